@@ -376,6 +376,10 @@ networks: debug-programs ### Real nodes in network namespaces: addresses, silenc
 	$(call need,ip nft python3)
 	$(CARGO) test $(WORKSPACE) --test main -- networks:: --ignored --test-threads 6 --show-output
 
+.PHONY: damage
+damage: test-programs ### Damage each kind of file in each way, on one and three real nodes, and follow the remedies
+	$(CARGO) test $(WORKSPACE) --test main -- damage::table:: --ignored --nocapture
+
 .PHONY: upgrade
 upgrade: ### Roll a live cluster from an older version to this one under load (OLDER=commit)
 	harness/compat/upgrade "$(TARGET)" "$(OLDER)"

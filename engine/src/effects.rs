@@ -239,6 +239,19 @@ pub enum Note {
         /// The log index at which the state hashes were compared.
         index: Index,
     },
+    /// A follower lacks entries that it acknowledged.
+    FollowerReverted {
+        /// The Raft group.
+        group: GroupId,
+        /// The follower.
+        node: NodeId,
+        /// The last index that it acknowledged.
+        acknowledged: Index,
+        /// The last index at which its log can match.
+        kept: Index,
+        /// True if its replica is replaced, and false if it only gets the entries again.
+        is_replaced: bool,
+    },
     /// A follower is so far behind that the leader sends it a snapshot.
     SnapshotSent {
         /// The Raft group whose snapshot is sent.
@@ -347,6 +360,9 @@ impl Note {
             raft::Event::Leader { term, leader } => Note::Leader { group, term, leader },
             raft::Event::Campaign { term } => Note::Campaign { group, term },
             raft::Event::SnapshotSent { to } => Note::SnapshotSent { group, to },
+            raft::Event::Reverted { node, acknowledged, kept, is_replaced } => {
+                Note::FollowerReverted { group, node, acknowledged, kept, is_replaced }
+            }
         }
     }
 }

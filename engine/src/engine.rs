@@ -3,6 +3,7 @@
 mod access;
 mod audited;
 mod clients;
+mod damaged;
 mod groups;
 mod input;
 #[cfg(any(test, feature = "simulator"))]
@@ -41,8 +42,8 @@ use crate::shard::{Shard, Shared, Step};
 use crate::status::EngineStatus;
 use crate::time::{Duration, Time};
 use crate::timing::Observed;
-use crate::wal::Torn;
 use crate::wal::high_water_mark::{Copies, HighWaterMark};
+use crate::wal::{Beside, Closing, Torn};
 use access::Greeting;
 use alloc::vec::Vec;
 use groups::KnownGroup;
@@ -51,6 +52,7 @@ use pacing::Pacing;
 
 pub use crate::shard::PageFiles;
 pub use crate::shard::step::QueueBudget;
+pub use damaged::DamagedReplica;
 pub use input::Input;
 use notifications::Notifications;
 pub use notifications::POLL_EVERY;
@@ -227,6 +229,8 @@ pub struct Engine {
     pacing: Pacing,
     /// Replicas that are being removed.
     removals: Vec<Removal>,
+    /// Replicas that could not be opened.
+    damaged: Vec<DamagedReplica>,
     /// The position in `shards` of the shard that did the last slice of background work.
     last_worked: usize,
 }
@@ -260,6 +264,16 @@ impl Engine {
         disk: Disk<'_>,
         effects: &mut Effects,
     ) -> Result<Engine, OpenError> {
+        Engine::open_from(config, now, disk, None, effects)
+    }
+
+    fn open_from(
+        config: EngineConfig,
+        now: Time,
+        disk: Disk<'_>,
+        salvage: Option<&Beside>,
+        effects: &mut Effects,
+    ) -> Result<Engine, OpenError> {
         let nodes = config.known_nodes();
         if nodes.level() > config.level_max {
             let (level, known) = (nodes.level(), config.level_max);
@@ -269,7 +283,7 @@ impl Engine {
         let placement = placements(&config, &nodes);
         let places = Placements { initial: &initial_placement, wanted: &placement };
         let pages = disk.pages;
-        let opened = open::open(&config, &places, now, disk)?;
+        let opened = open::open(&config, &places, now, disk, salvage)?;
         let notifications = Notifications::new(config.seed);
         let shared = Shared::new(config.engine, config.kinds, config.reads, opened.wal);
         let (bootstrap_shards, layout) = (config.shards, Layout::even(config.shards));
@@ -296,6 +310,7 @@ impl Engine {
             wake_at: now,
             pacing: Pacing::new(now),
             removals: Vec::new(),
+            damaged: opened.damaged,
             last_worked: 0,
         };
         engine.learn_groups(effects);
@@ -307,7 +322,8 @@ impl Engine {
 
     /// Removes the page files of groups without a local replica.
     fn remove_stray_pages(&self, files: &[PageFile], effects: &mut Effects) {
-        let left = files.iter().filter(|it| self.position_of(it.group).is_none());
+        let is_stray = |group| self.position_of(group).is_none() && !self.is_damaged(group);
+        let left = files.iter().filter(|it| is_stray(it.group));
         effects
             .pages
             .extend(left.map(|&PageFile { group, page, .. }| PageJob::Remove { group, page }));
@@ -391,11 +407,14 @@ impl Engine {
             Input::Nodes { nodes } => self.on_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
             Input::Resign => self.shards.touch_all().for_each(|shard| shard.replica.resign()),
-            Input::Tick => {
-                let step = &mut Step { now, shared: &mut self.shared, effects };
-                self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
-            }
+            Input::FilesLost => self.shared.wal.on_files_lost(),
+            Input::Tick => self.on_tick(now, effects),
         }
+    }
+
+    fn on_tick(&mut self, now: Time, effects: &mut Effects) {
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
     }
 
     /// Ends a loop iteration. All inputs since the previous one are batched into one message per peer and at most one
@@ -502,6 +521,20 @@ impl Engine {
         self.shared.wal.high_water_mark()
     }
 
+    /// Returns the next step of an orderly stop, which closes the WAL. `synced` is the position of the write that has
+    /// completed since the last input or step, if any. No write may be in progress, and no input may follow.
+    pub fn close(&mut self, synced: Option<Position>) -> Closing {
+        if let Some(position) = synced {
+            self.shared.wal.on_synced(position);
+        }
+        let mut step = self.shared.wal.close();
+        if let Closing::Done(mark) = &mut step {
+            // The next start must still know that the run before this one may have lost entries.
+            mark.is_closed &= !self.shards.iter().any(|it| it.raft().has_unrecorded_loss());
+        }
+        step
+    }
+
     /// The shards that have a replica in this engine.
     pub fn shards(&self) -> &[Shard] {
         self.shards.as_slice()
@@ -554,6 +587,7 @@ impl Engine {
                 !self.has_room(it.entries) || self.has_page_backlog(at, it.entries)
             }
             Message::Snapshot(it) => self.must_defer_snapshot(now, at, it.total),
+            Message::TimeoutNow(_) => self.shared.wal.has_lost_files(),
             _ => false,
         };
         if is_dropped {

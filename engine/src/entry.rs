@@ -32,7 +32,8 @@ pub const ENTRY_VERSION: u8 = 1;
 /// The kinds of log entries that are not one client request.
 pub mod kind {
     use wire::Kind;
-    /// The first entry of a leader's term. No payload.
+    /// The first entry of a leader's term. It has a payload only if a sole voter may have lost the end of its log: u64 number
+    /// of terms in which lost entries may have issued fences, versions and ids. Below level 24, the payload is ignored.
     pub const NOOP: Kind = Kind(0x8000);
     /// Advances the group's clock, so that due timers fire. No payload.
     pub const TICK: Kind = Kind(0x8001);

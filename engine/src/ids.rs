@@ -37,7 +37,7 @@ impl GroupId {
 }
 
 /// A Raft term, starting at 1; [`Term::ZERO`] before the first election.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Term(pub u64);
 
 impl Term {

@@ -34,7 +34,7 @@
 //! | 21 | log entries that hold several calls |
 //! | 22 | layouts of the Redis databases, conditions on values, ordered lists, holds; snapshots of version 19 |
 //! | 23 | subscriptions of topics; snapshots of version 20 |
-//! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces |
+//! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash |
 //!
 //! A build that does not support the cluster's level refuses to start. To keep a downgrade possible, an operator holds
 //! the level with `--level-max` until the new build has proved itself.
@@ -166,6 +166,8 @@ impl Level {
     pub const UNFILTERED_EXPIRY: Level = Level(24);
     /// From this level on, the writes of one batch to several namespaces that never evict must fit together.
     pub const JOINT_GROWTH: Level = Level(24);
+    /// From this level on, a sole voter that may have lost the end of its log skips the numbers that it could have issued.
+    pub const SKIPPED_NUMBERS: Level = Level(24);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

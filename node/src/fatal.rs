@@ -38,6 +38,12 @@ pub enum Fatal {
         "E207 writing a page of message bodies failed: {0}. Check the disk, then restart the node"
     )]
     PageWrite(String),
+    /// The data directory was deleted while the node was running. The node keeps running, because its memory may have the
+    /// only copy of the data.
+    #[error(
+        "E209 {0} was deleted or moved, so this node acknowledges no further writes. If no other node has the data, do not stop this one: run `tercet cluster backup` now, and restore that file. Otherwise replace the node"
+    )]
+    FilesLost(String),
     /// The cluster has moved to a feature level that this node does not support.
     #[error(transparent)]
     Outdated(Outdated),

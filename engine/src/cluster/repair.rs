@@ -1,7 +1,7 @@
 //! Repair of a damaged engine: it restarts empty, and its shards are copied from the other nodes.
 //!
-//! An engine's data is trusted as a whole or not at all, because the damage may have destroyed a vote or an
-//! acknowledged entry. So nothing is salvaged from the damaged directory. The engine restarts with an empty directory
+//! An engine's WAL is trusted as a whole or not at all, because the damage may have destroyed a vote or an
+//! acknowledged entry of any group. A damaged snapshot needs no such repair (`engine/damaged.rs`). The engine restarts with an empty directory
 //! and **does not create its initial Raft groups again**, so it has no replicas. The groups' leaders remove the lost
 //! replicas and add new ones ([`crate::shard::moves`]). A group with a damaged majority has no leader, so none of
 //! its replicas is removed.
@@ -17,14 +17,38 @@
 //! 3. [`RepairStep::MoveAside`]. This renames the damaged directory. After a crash, the engine opens an empty one.
 
 use super::NodeRecord;
-use crate::machine::meta::Meta;
+use crate::ids::NodeId;
 use alloc::vec::Vec;
 
 /// The maximum number of damaged directories kept for one engine. Further damage suggests a persistent fault, and is
 /// not repaired.
 pub const DAMAGED_MAX: u32 = 3;
-/// The minimum number of other nodes with replicas, so that they form a majority without the damaged one.
-const OTHERS_MIN: usize = 2;
+
+/// The other nodes that a node can turn to when it has lost data. They determine the remedy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Peers {
+    /// The node is the cluster's only member.
+    None,
+    /// Other nodes have copies, but no shard has a majority without this node.
+    Minority,
+    /// The other nodes can form a majority, and rebuild this node's replicas.
+    Majority,
+}
+
+impl Peers {
+    /// Counts the other members that `record` lists. A member that was just added may have no replicas yet. A repair then
+    /// leaves the shards without a leader, and the damaged directory for `tercetd recover`.
+    pub fn of(record: &NodeRecord) -> Peers {
+        let nodes = record.members();
+        let others = Vec::from_iter(nodes.members().filter(|node| *node != record.node));
+        let votes = |node: &&NodeId| nodes.profile(**node).is_none_or(|it| it.is_voting);
+        match others.iter().filter(votes).count() {
+            2.. => Peers::Majority,
+            _ if others.is_empty() => Peers::None,
+            _ => Peers::Minority,
+        }
+    }
+}
 
 /// One step of a repair. Each must be durable before the next starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,7 +82,7 @@ pub fn plan(
     engine: u32,
     set_aside: &[u32],
 ) -> Result<Vec<RepairStep>, RepairRefusal> {
-    if other_holders(record) < OTHERS_MIN {
+    if Peers::of(record) != Peers::Majority {
         return Err(RepairRefusal::TooFewPeers);
     }
     let number = (1..=DAMAGED_MAX).find(|number| !set_aside.contains(number));
@@ -88,12 +112,4 @@ pub fn may_found_groups(record: &NodeRecord, engine: u32) -> bool {
 /// Any other engine has lost its WAL, and would found its Raft groups a second time.
 pub fn may_start_empty(record: &NodeRecord, engine: u32) -> bool {
     record.renewed.contains(&engine) || record.nodes.is_empty() || !record.is_initial_member()
-}
-
-/// Returns a lower bound on the number of other nodes that hold replicas.
-fn other_holders(record: &NodeRecord) -> usize {
-    // Cap the result at the number of other initial members, because nodes that were added later may not be voters yet.
-    let initial_members = record.initial_members.iter().filter(|it| it.node != record.node).count();
-    let holders = |members: Meta| members.members().filter(|node| *node != record.node).count();
-    holders(record.members()).min(initial_members)
 }

@@ -61,6 +61,7 @@ impl Engine {
     pub(super) fn learn_groups(&mut self, effects: &mut Effects) {
         self.shared.raise_layout(self.nodes.layout(), effects);
         let replicas = self.shards.iter().map(|shard| shard.group().0);
+        let replicas = replicas.chain(self.damaged.iter().map(|replica| replica.group.0));
         let last = replicas.fold(self.nodes.groups() - 1, u32::max);
         self.add_groups_up_to(GroupId(last.max(self.shared.layout.count())));
     }

@@ -204,6 +204,9 @@ pub enum Input<'a> {
     /// The node is about to stop. For each group that the engine leads, it transfers leadership if another node can
     /// take over.
     Resign,
+    /// The engine's files were deleted, so nothing that it writes is durable. It stops accepting clients' entries, and hands
+    /// over its leaderships. It still votes, which is safe because this replica never starts again.
+    FilesLost,
     /// Time has passed. Send this no later than [`Engine::wake_at`](super::Engine::wake_at).
     Tick,
 }

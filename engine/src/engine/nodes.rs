@@ -310,6 +310,7 @@ impl Engine {
     /// - The member list, if this engine leads the meta group.
     /// - The highest feature level that this node supports, while the cluster's level is lower.
     /// - This node's budgets and shortage.
+    /// - The question whether this engine's damaged replicas are still members.
     ///
     /// It then proposes any pending feature level or settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
@@ -330,6 +331,7 @@ impl Engine {
                 .for_each(|peer| write_nodes(&bytes, effects.peers.to(peer.0)));
         }
         for peer in &self.shared.peers.linked {
+            self.ask_about_damaged(*peer, effects);
             self.shared.scratch.clear();
             for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
                 let members = shard.raft().configuration().members();
@@ -355,6 +357,9 @@ impl Engine {
         }
         if self.nodes.level() < self.config.level_max {
             self.broadcast_level(effects);
+        }
+        if self.shared.wal.has_lost_files() {
+            self.shards.touch_all().for_each(|shard| shard.replica.resign_again());
         }
         self.broadcast_at = now + LEADS_EVERY;
         self.raise_levels(now, effects);
@@ -420,10 +425,13 @@ impl Engine {
         if let Ok(sent_at) = sent_at {
             send_frame(effects, peer, group, Absent::KIND, |b| Absent { sent_at }.encode(b));
         }
+        if self.is_damaged(group) {
+            self.ask_about_damaged(peer, effects);
+        }
     }
 
     fn on_leave(&mut self, group: GroupId, leave: &Leave, effects: &mut Effects) {
-        let Some(at) = self.position_of(group) else { return };
+        let Some(at) = self.position_of(group) else { return self.dismiss_damaged(group, leave) };
         let raft = self.shards[at].raft();
         let incarnation = raft.incarnation();
         if incarnation == Incarnation(leave.incarnation) && Term(leave.term) >= raft.term() {
@@ -456,7 +464,7 @@ impl Engine {
     }
 }
 
-fn send_frame(
+pub(super) fn send_frame(
     effects: &mut Effects,
     to: NodeId,
     group: GroupId,

@@ -81,6 +81,9 @@ impl Engine {
         if self.shared.is_snapshot_awaited {
             self.start_awaited_snapshots();
         }
+        if self.shared.wal.has_lost_files() {
+            return;
+        }
         let is_full = !self.shared.wal.has_room(0);
         if is_full && !self.pacing.is_full {
             let segments = self.shared.wal.status().segments_live;
@@ -103,7 +106,10 @@ impl Engine {
         }
         for at in 0..self.pacing.pins.len() {
             let pin = self.pacing.pins[at];
-            let Some(place) = self.position_of(pin.group) else { continue };
+            let Some(place) = self.position_of(pin.group) else {
+                self.unpin_damaged(pin);
+                continue;
+            };
             if !self.shared.rooms.fits_on_disk(self.shards[place].replica.footprint().disk) {
                 self.give_up_installs(now, effects);
             }
@@ -193,8 +199,9 @@ impl Engine {
         // A decoded state is up to twice as large as its snapshot.
         let lacks_memory =
             incoming > 0 && bytes > self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
-        !receives(&self.shards[at])
-            && (lacks_disk || lacks_memory || !self.shared.rooms.admits_snapshot(now, bytes))
+        self.shared.wal.has_lost_files()
+            || !receives(&self.shards[at])
+                && (lacks_disk || lacks_memory || !self.shared.rooms.admits_snapshot(now, bytes))
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.

@@ -10,8 +10,7 @@
 //! - Each replica has its own incarnation. It inherits no vote or acknowledgement from an earlier one, and is never
 //!   mistaken for it.
 
-use super::Engine;
-use super::open;
+use super::{DamagedReplica, Engine, open};
 use crate::budget::log::LogBudget;
 use crate::effects::{Effects, Note, PageJob};
 use crate::ids::{GroupId, Incarnation, Index, Position};
@@ -50,7 +49,8 @@ impl Engine {
             }
             return;
         }
-        if self.is_being_removed(group) || !self.shared.wal.can_add_group(group) {
+        let has_remains = self.is_being_removed(group) || self.is_damaged(group);
+        if has_remains || !self.shared.wal.can_add_group(group) {
             return;
         }
         self.shared.wal.append(Record::Replica { group, replica: Some(incarnation) });
@@ -80,6 +80,14 @@ impl Engine {
             }
             Some(_) => {}
         }
+    }
+
+    /// Records the removal of a replica that was never opened, and so writes no file.
+    pub(super) fn remove_damaged(&mut self, replica: DamagedReplica) {
+        let DamagedReplica { group, incarnation, snapshot, pages, .. } = replica;
+        let position = self.shared.wal.append(Record::Replica { group, replica: None });
+        let gone = Some((position, Some(snapshot)));
+        self.removals.push(Removal { group, incarnation, gone, pages });
     }
 
     pub(super) fn update_wal_limits(&mut self) {

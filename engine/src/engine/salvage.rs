@@ -1,13 +1,27 @@
 //! Extracts an engine's data after the loss of its cluster: see [`Salvaged`].
 
-use super::Engine;
-use super::open;
+use super::{Disk, Engine, EngineConfig, OpenError, open};
+use crate::effects::Effects;
 use crate::ids::GroupId;
 use crate::machine::Machine;
 use crate::shard::salvage::Salvaged;
+use crate::time::Time;
+use crate::wal::Beside;
 use alloc::vec::Vec;
 
 impl Engine {
+    /// Opens an engine from what is left of its damaged files. It may only be used for [`Engine::salvage`].
+    ///
+    /// # Errors
+    /// [`OpenError`] if this version cannot use the data.
+    pub fn open_damaged(
+        config: EngineConfig,
+        disk: Disk<'_>,
+        beside: &Beside,
+    ) -> Result<Engine, OpenError> {
+        Engine::open_from(config, Time::ZERO, disk, Some(beside), &mut Effects::default())
+    }
+
     /// Passes the newest local state of each of this engine's groups to `each`. A group without a local replica gets an
     /// empty state. The engine must not be used afterwards.
     pub fn salvage(&mut self, each: &mut dyn FnMut(Salvaged)) {

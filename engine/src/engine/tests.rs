@@ -12,6 +12,7 @@ mod notices;
 mod envelopes;
 mod notifications;
 mod reserve;
+mod restarts;
 mod room;
 mod script;
 mod settings;

@@ -35,7 +35,10 @@ const SORTED: [PutSorted; SECTIONS.len()] = [
 impl Machine {
     /// Runs the first half of [`Machine::apply`], which fires due timers and does deferred work.
     /// [`Machine::apply_rest`] must follow.
-    pub fn apply_due(&mut self, time: Elapsed, kind: Kind, wakes: &mut Vec<Wake>) {
+    pub fn apply_due(&mut self, time: Elapsed, kind: Kind, payload: &[u8], wakes: &mut Vec<Wake>) {
+        if kind == crate::entry::kind::NOOP {
+            self.skip_lost_numbers(payload);
+        }
         if self.is_paused() {
             // A shard that is paused for a split has no due work. But `SPLIT_RESUME` must be applied here, because it
             // needs `time`, which `apply_rest` does not get. That entry has no payload.
@@ -98,6 +101,11 @@ impl Machine {
     /// The number of leases: owners that gateways create for callers without a session.
     pub fn leases(&self) -> usize {
         self.registry.leases()
+    }
+
+    /// True if `id` is that of a lease, and not of a session.
+    pub fn is_lease(&self, id: crate::ids::SessionId) -> bool {
+        self.registry.find_session(id).is_some_and(|slot| self.registry.is_lease(slot))
     }
 
     /// Checks the invariants of every row. This is slow.

@@ -224,7 +224,7 @@ impl Raft {
     }
 
     /// The number of voters in `configuration` that have replied recently, including this replica.
-    fn heard(&self, configuration: &Configuration) -> usize {
+    pub(super) fn heard(&self, configuration: &Configuration) -> usize {
         let (now, timeout) = (self.now, self.election_timeout_max);
         let heard = |member: &&Member| {
             let of_it =

@@ -9,6 +9,7 @@ use crate::ids::{Incarnation, Index, NodeId, Term};
 use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
 use alloc::vec::Vec;
+use wire::bytes::u64_bytes;
 use wire::{Kind, peer};
 
 /// The in-memory log is trimmed once it exceeds its limit by `limit / LOG_SLACK_DIVISOR` bytes.
@@ -156,12 +157,23 @@ impl Raft {
             asked_at: None,
             making: None,
         });
-        if next == Index::ZERO.next() {
+        self.open_term();
+    }
+
+    /// Appends the first entry of this leader's term.
+    fn open_term(&mut self) {
+        if self.log.last_index() == Index::ZERO {
             // Record the initial members, so that replicas that join later learn them from the log.
             self.append_members(&self.configuration().clone());
+        } else if self.has_unrecorded_loss() {
+            // This entry can be lost too, with the calls after it. The vote for each term is durable before its entries,
+            // so the next start then counts one term more.
+            let terms = self.term.0 - self.log.last_term().0;
+            self.append_internal(kind::NOOP, &u64_bytes(terms));
         } else {
             self.append_internal(kind::NOOP, &[]);
         }
+        self.may_have_lost = false;
     }
 
     fn next_beat(&self) -> Time {
@@ -237,6 +249,11 @@ impl Raft {
         if !stale && !matches!(follower.state, ProgressState::Snapshot(_)) {
             let (index, term) = (Index(m.index), Term(m.index_term));
             follower.floor = stamp + Duration::from_nanos(1);
+            if index < follower.promised {
+                self.on_reverted(from, index, out);
+                return self.confirm();
+            }
+            follower.promised = follower.matched;
             match self.log.last_with_term_at_most(index, term) {
                 Some(agreed) => follower.probe(agreed.next(), Due::Now),
                 None if follower.matched >= self.log.first_index().prev() => {

@@ -79,6 +79,7 @@ mod persistent;
 pub mod progress;
 mod quiet;
 mod reads;
+mod reverted;
 mod role;
 mod send;
 mod snapshot;
@@ -237,6 +238,8 @@ pub struct Raft {
     installing: Option<(Index, Term)>,
     /// The entries after this index stay in memory, because a shard split still needs them.
     pinned: Option<Index>,
+    /// True if the log may have lost its last entries, and no entry records that yet. See [`Raft::suspect_loss`].
+    may_have_lost: bool,
     /// The connected peers.
     links: Vec<NodeId>,
     /// The term and leader last reported in an `Event::Leader`.
@@ -378,11 +381,23 @@ impl Raft {
             campaign_at: now + if is_sole_voter { silence } else { campaign_delay },
             installing: None,
             pinned: None,
+            may_have_lost: false,
             links: Vec::new(),
             reported: (Term::ZERO, None),
             now,
             limits: Limits::of(config.append_bytes_max, config.uncommitted_bytes_max),
         }
+    }
+
+    /// Reports that the restored log may lack its last entries, although they were durable. If this replica next leads as the
+    /// sole voter, its first entry records that, because no other replica is sure to have them.
+    pub fn suspect_loss(&mut self) {
+        self.may_have_lost = true;
+    }
+
+    /// True if a suspected loss has yet to be recorded in the log.
+    pub fn has_unrecorded_loss(&self) -> bool {
+        self.may_have_lost && self.configuration().voters().all(|it| it.node == self.node)
     }
 
     /// Replaces [`RaftConfig::append_bytes_max`] and [`RaftConfig::uncommitted_bytes_max`].

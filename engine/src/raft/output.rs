@@ -71,6 +71,17 @@ pub enum Event {
         /// The follower.
         to: NodeId,
     },
+    /// The leader has found that a follower lacks entries which it acknowledged.
+    Reverted {
+        /// The follower.
+        node: NodeId,
+        /// The last index that it acknowledged.
+        acknowledged: Index,
+        /// The last index at which its log can match.
+        kept: Index,
+        /// True if its replica is replaced, and false if it only gets the entries again.
+        is_replaced: bool,
+    },
 }
 
 /// A record for the WAL.

@@ -79,6 +79,11 @@ pub enum RestoreError {
 }
 
 impl PersistentState {
+    /// The term of the last replayed vote.
+    pub fn term(&self) -> Term {
+        self.term
+    }
+
     /// Replays a log entry. An identical duplicate is ignored, because reclaiming WAL space can copy an entry into a
     /// newer segment.
     ///

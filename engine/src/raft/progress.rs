@@ -21,7 +21,7 @@ const ABSENT_AFTER: u8 = 3;
 
 /// The replication progress of one follower.
 ///
-/// Invariant: `matched < next`, and `matched` never falls.
+/// Invariant: `matched < next`, and `matched` never falls, unless the follower has lost entries (`reverted.rs`).
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     /// The follower.
@@ -50,6 +50,10 @@ pub struct Progress {
     pub(super) floor: Time,
     /// The number of consecutive "no such replica" replies from the follower's node.
     pub(super) absences: u8,
+    /// The value of `matched` when a rejection last raised `floor`. Any later rejection must still have this index.
+    pub(super) promised: Index,
+    /// True if the follower has lost entries that it acknowledged, and is to be replaced.
+    pub(super) is_reverted: bool,
 }
 
 /// A follower's replication state.
@@ -105,6 +109,8 @@ impl Progress {
             advanced_at: None,
             floor: Time::ZERO,
             absences: 0,
+            promised: Index::ZERO,
+            is_reverted: false,
         }
     }
 
@@ -123,10 +129,10 @@ impl Progress {
         }
     }
 
-    /// True if the follower's node has replied "no such replica" `ABSENT_AFTER` times in a row. The follower then no
-    /// longer counts as reachable, however recently it acknowledged entries.
+    /// True if the follower's node has replied "no such replica" `ABSENT_AFTER` times in a row, or the follower is
+    /// reverted. The follower then no longer counts as reachable, however recently it acknowledged entries.
     pub fn is_absent(&self) -> bool {
-        self.absences >= ABSENT_AFTER
+        self.absences >= ABSENT_AFTER || self.is_reverted
     }
 
     /// The state's display name.

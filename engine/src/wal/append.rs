@@ -128,8 +128,12 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     assert!(position > wal.synced, "positions only grow");
     start_flight(wal, current.number);
     wal.marked = marked;
+    if !marked || offset == 0 {
+        wal.needed = position;
+    }
     // Opening a segment raises the high-water mark, so that recovery detects the loss of that segment.
-    let high_water_mark = (offset == 0).then_some(HighWaterMark { wal: wal.id, position });
+    let high_water_mark =
+        (offset == 0).then(|| HighWaterMark { position, ..wal.high_water_mark() });
     Some(Write { slot: current.slot, offset, length: padded, position, high_water_mark })
 }
 

@@ -5,7 +5,7 @@
 //!   0     4  checksum  CRC-32C of all that follows this field
 //!   4     4  magic     "TCWT"
 //!   8     4  version   1
-//!  12     4  zero
+//!  12     4  closed    1 after an orderly stop, otherwise 0; older builds ignore it, and write 0
 //!  16     8  wal       the WAL's id, as in every batch
 //!  24     8  position  every batch up to this one was synced
 //! ```
@@ -27,8 +27,8 @@ const MAGIC: u32 = u32::from_le_bytes(*b"TCWT");
 const AT_CHECKSUM: usize = 0;
 const AT_MAGIC: usize = AT_CHECKSUM + 4;
 const AT_VERSION: usize = AT_MAGIC + 4;
-const AT_ZERO: usize = AT_VERSION + 4;
-const AT_WAL: usize = AT_ZERO + 4;
+const AT_CLOSED: usize = AT_VERSION + 4;
+const AT_WAL: usize = AT_CLOSED + 4;
 const AT_POSITION: usize = AT_WAL + 8;
 const _: () = assert!(AT_POSITION + 8 == HIGH_WATER_MARK_BYTES);
 
@@ -39,6 +39,8 @@ pub struct HighWaterMark {
     pub wal: u64,
     /// The number of a batch that is known to be synced, or [`Position::ZERO`] if there is none yet.
     pub position: Position,
+    /// True if the node stopped in order, and no batch after `position` has a record of any group.
+    pub is_closed: bool,
 }
 
 /// The contents of the high-water mark's files, with `None` for a missing file.
@@ -50,6 +52,7 @@ impl HighWaterMark {
         let mut bytes = [0; HIGH_WATER_MARK_BYTES];
         put_u32_at(&mut bytes, AT_MAGIC, MAGIC);
         put_u32_at(&mut bytes, AT_VERSION, VERSION);
+        put_u32_at(&mut bytes, AT_CLOSED, self.is_closed.into());
         put_u64_at(&mut bytes, AT_WAL, self.wal);
         put_u64_at(&mut bytes, AT_POSITION, self.position.0);
         let sum = wire::crc::sum(&bytes[AT_MAGIC..]);
@@ -70,7 +73,8 @@ impl HighWaterMark {
             return Err(WalError::NewerFormat { got, known: VERSION });
         }
         let position = Position(u64_at(bytes, AT_POSITION));
-        Ok(Some(HighWaterMark { wal: u64_at(bytes, AT_WAL), position }))
+        let is_closed = u32_at(bytes, AT_CLOSED) == 1;
+        Ok(Some(HighWaterMark { wal: u64_at(bytes, AT_WAL), position, is_closed }))
     }
 }
 
@@ -81,10 +85,12 @@ impl HighWaterMark {
 /// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged. [`WalError::NewerFormat`] if a copy has an
 /// unknown format version.
 pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
+    // At the same position, a copy that says "closed" may be left over from before the last start.
+    let rank = |mark: HighWaterMark| (mark.position, !mark.is_closed);
     let mut newest: Option<HighWaterMark> = None;
     for bytes in copies.iter().flatten() {
         if let Some(high_water_mark) = HighWaterMark::from_bytes(bytes)?
-            && newest.is_none_or(|newest| newest.position <= high_water_mark.position)
+            && newest.is_none_or(|newest| rank(newest) <= rank(high_water_mark))
         {
             newest = Some(high_water_mark);
         }

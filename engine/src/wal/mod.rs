@@ -60,7 +60,7 @@
 //! 4. Batch 42 is intact but unreachable, which is damage.
 //!
 //! The last batch has no successor to prove that it was synced, so damage to it would look like a torn write. An idle
-//! engine therefore writes one empty batch after it (`Wal::mark`).
+//! engine therefore writes one empty batch after it (`Wal::mark`), and so does an engine that stops in order.
 //!
 //! The records are then replayed in write order, noting only where each group's entries are. The entries that are still live at the end
 //! are returned, each group's in log order.
@@ -109,9 +109,17 @@
 //! is damage. A directory from an older build has no high-water mark and gets one. Downgrading stays possible, because
 //! that build only extends the WAL past the high-water mark.
 //!
-//! The high-water mark costs two small syncs per segment, and none per batch. So it does not detect that the newest
-//! segment has lost its last batches, if they were written after the mark's latest update. That would need a second
-//! location that is synced with every batch.
+//! The high-water mark costs two small syncs per segment, and none per batch. So after a crash it does not detect that the
+//! newest segment has lost its last batches. That would need a second location that is synced with every batch.
+//!
+//! # An orderly stop
+//!
+//! An orderly stop *closes* the WAL ([`Wal::close`]). It writes the pending batch and an empty one. It then stores a
+//! high-water mark that names the last batch with records, and says that the WAL is closed. The mark also covers what an
+//! empty batch cannot: the loss of both batches, and a WAL that has no room for one.
+//!
+//! So a closed WAL is recovered whole, or not at all. Any other WAL may have lost its last batch unnoticed
+//! ([`Wal::was_closed`]).
 //!
 //! # Not implemented
 //!
@@ -129,12 +137,12 @@
 
 mod append;
 mod groups;
-#[cfg(any(test, feature = "simulator"))]
 mod inspect;
 pub mod record;
 mod recover;
 mod replay;
 mod room;
+mod salvage;
 mod segments;
 mod size;
 mod spans;
@@ -151,11 +159,11 @@ use batch::{BATCH_HEADER_BYTES, PAGE_BYTES};
 pub use groups::GroupRow;
 use groups::Groups;
 use high_water_mark::HighWaterMark;
-#[cfg(any(test, feature = "simulator"))]
 pub use inspect::{Found, inspect};
 use rkyv::util::AlignedVec;
 use room::Room;
 pub use room::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, SEGMENTS_RESERVED};
+pub use salvage::Beside;
 pub use segments::start_bytes;
 use segments::{Segments, count};
 pub use size::Sizing;
@@ -307,6 +315,15 @@ pub struct Write {
     pub high_water_mark: Option<HighWaterMark>,
 }
 
+/// A step of an orderly stop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Closing {
+    /// The caller performs this write, and then asks for the next step.
+    Write(Write),
+    /// The caller stores this high-water mark in both files, which ends the stop.
+    Done(HighWaterMark),
+}
+
 /// The first page of a batch that was torn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Torn {
@@ -331,7 +348,7 @@ pub enum WalError {
     },
     /// The WAL ends before its high-water mark.
     #[error(
-        "E109 the WAL ends at batch {found}, but batch {synced} was synced: its newest segment is missing, empty or an older copy"
+        "E109 the WAL ends at batch {found}, but batch {synced} was synced: its newest segment is missing, damaged or an older copy"
     )]
     Lost {
         /// The number of the last batch that recovery found.
@@ -354,6 +371,13 @@ pub enum WalError {
         /// The newest format version that this build can read.
         known: u32,
     },
+}
+
+impl WalError {
+    /// True unless the WAL may be intact.
+    pub fn is_damage(&self) -> bool {
+        !matches!(self, WalError::NewerFormat { .. })
+    }
 }
 
 /// The state of a WAL.
@@ -425,6 +449,12 @@ pub struct Wal {
     /// The number of the last batch that was sealed or, if none has been sealed yet, recovered.
     sealed: Position,
     synced: Position,
+    /// The number of the last batch that recovery must find. Any later batch is empty, and opens no segment.
+    needed: Position,
+    /// True if the previous run closed the WAL.
+    was_closed: bool,
+    /// True if the segments were deleted while they were open.
+    has_lost_files: bool,
     /// The sealed batch's bytes.
     flight: AlignedVec<PAGE_BYTES>,
     in_flight: Option<Flight>,
@@ -465,9 +495,48 @@ impl Wal {
         recover::recover(config, seed, segments, high_water_mark, visit)
     }
 
+    /// Passes what is left of a damaged WAL to `visit` (`salvage.rs`). Returns a WAL that knows the groups but has no
+    /// segment, and must not be written.
+    pub fn salvage(
+        mut config: WalConfig,
+        segments: &[(u32, &[u8])],
+        beside: &Beside,
+        visit: &mut dyn FnMut(Replay<'_>),
+    ) -> Wal {
+        salvage::salvage(segments, beside, &mut |replay| {
+            if matches!(replay, Replay::Replica { .. }) && !config.groups.contains(&replay.group())
+            {
+                config.groups.push(replay.group());
+            }
+            visit(replay);
+        });
+        Wal::recover(config, 0, &[], None, &mut |_| {}).expect("an empty WAL has no damage")
+    }
+
     /// Returns the high-water mark. The caller must store it in both high-water mark files before the first write.
     pub fn high_water_mark(&self) -> HighWaterMark {
-        HighWaterMark { wal: self.id, position: self.synced }
+        HighWaterMark { wal: self.id, position: self.needed.min(self.synced), is_closed: false }
+    }
+
+    /// True if the previous run closed the WAL. Otherwise recovery may have taken a damaged last batch for a torn one.
+    pub fn was_closed(&self) -> bool {
+        self.was_closed
+    }
+
+    /// Returns the next step of an orderly stop. No record may be appended after the first call.
+    ///
+    /// # Panics
+    /// If a batch is in flight.
+    pub fn close(&mut self) -> Closing {
+        assert!(self.in_flight.is_none(), "each write is synced before the next step");
+        self.mark();
+        match self.seal() {
+            Some(write) => Closing::Write(write),
+            None => {
+                let is_closed = self.records == 0;
+                Closing::Done(HighWaterMark { is_closed, ..self.high_water_mark() })
+            }
+        }
     }
 
     /// Returns the pages of torn writes. The caller must zero and sync them before writing to the WAL.
@@ -497,7 +566,18 @@ impl Wal {
     pub fn has_room(&self, bytes: usize) -> bool {
         let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
         batch <= self.room.entries
+            && !self.has_lost_files
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED
+    }
+
+    /// Reports that the segments were deleted. The WAL then has no room for client entries, and requests no segments.
+    pub fn on_files_lost(&mut self) {
+        self.has_lost_files = true;
+    }
+
+    /// True after [`Wal::on_files_lost`].
+    pub fn has_lost_files(&self) -> bool {
+        self.has_lost_files
     }
 
     /// True if the pending batch has records, and does not help to free a segment.
@@ -614,7 +694,9 @@ impl Wal {
     /// A slot is requested only if it has no file yet, or if it is free and its file is sparse or has the wrong size.
     /// Other free slots are reused as they are.
     pub fn take_wanted_segments(&mut self, each: &mut dyn FnMut(u32)) {
-        self.segments.take_wanted(each);
+        if !self.has_lost_files {
+            self.segments.take_wanted(each);
+        }
     }
 
     /// Records a group's commit index. The next checkpoint persists it, unless a record of entries does so earlier.

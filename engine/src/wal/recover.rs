@@ -61,6 +61,9 @@ pub(super) fn recover(
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(1, Head::number);
+    // A build without a high-water mark leaves "closed" in place, and writes on.
+    let was_closed =
+        high_water_mark.is_some_and(|it| it.is_closed && replayed.last_of_groups <= it.position);
     let gap = 2 + rng.draw() % GAP_MAX;
     let mut wal = Wal {
         segments_max: slots.max,
@@ -79,10 +82,13 @@ pub(super) fn recover(
         pending: AlignedVec::new(),
         records: 0,
         mark: false,
-        marked: replayed.marked,
+        marked: replayed.last_of_groups < replayed.last,
         next: Position(replayed.last.0.max(replayed.torn.0) + gap),
         sealed: replayed.last,
         synced: replayed.last,
+        needed: replayed.last,
+        was_closed,
+        has_lost_files: false,
         flight: AlignedVec::new(),
         in_flight: None,
         torn,

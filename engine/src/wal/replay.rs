@@ -37,8 +37,8 @@ pub(super) struct Replayed {
     pub ends: Vec<usize>,
     /// The highest batch number found in the header of any torn batch after `last`.
     pub torn: Position,
-    /// True if the last batch contains no record of any group, like the empty batch that `Wal::mark` requests.
-    pub marked: bool,
+    /// The number of the last batch that has a record of some group, unlike the empty batch that `Wal::mark` requests.
+    pub last_of_groups: Position,
 }
 
 impl Replayed {
@@ -48,7 +48,7 @@ impl Replayed {
             last: Position::ZERO,
             ends: Vec::new(),
             torn: Position::ZERO,
-            marked: false,
+            last_of_groups: Position::ZERO,
         }
     }
 
@@ -116,7 +116,6 @@ impl Replayed {
         let malformed = || head.damaged(batch.offset, "a batch holds no well-formed records");
         let mut at = batch.offset + BATCH_HEADER_BYTES;
         let mut taken = 0;
-        self.marked = true;
         for (header, body) in batch.records() {
             let opens = batch.offset == 0 && taken == 0;
             if opens != (header.kind == RecordKind::Checkpoint) {
@@ -127,7 +126,10 @@ impl Replayed {
             let applied = match header.kind {
                 RecordKind::Checkpoint => self.checkpoint(segment == 0, body),
                 RecordKind::Free => Ok(()),
-                _ => self.of_group(&header, place),
+                _ => {
+                    self.last_of_groups = batch.header.number;
+                    self.of_group(&header, place)
+                }
             };
             applied.map_err(|what| head.damaged(at, what))?;
             at = offset + body.len();
@@ -142,7 +144,6 @@ impl Replayed {
     }
 
     fn of_group(&mut self, header: &RecordHeader, place: Extent) -> Result<(), &'static str> {
-        self.marked = false;
         let at = match header.kind {
             RecordKind::Replica => self.admit(header.group),
             _ => self.groups.find(header.group),

@@ -11,8 +11,8 @@ use crossbeam::channel::Sender;
 use crossbeam::queue::ArrayQueue;
 use engine::budget::node::Footprint;
 use engine::timing::Timing;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The state shared by all data threads.
 pub(super) struct Common {
@@ -34,6 +34,8 @@ pub(super) struct Common {
     pub stopping: AtomicBool,
     /// The first fatal error.
     pub broken: Latch,
+    /// Set once the data directory is known to be deleted.
+    pub lost_files: OnceLock<Fatal>,
 }
 
 impl Common {

@@ -10,13 +10,14 @@
 mod common;
 pub mod counters;
 mod error;
+mod lost_files;
 mod plan;
 pub mod repair;
 #[cfg(test)]
 mod tests;
 mod worker;
 
-pub use error::StartError;
+pub use error::{Damage, StartError};
 pub use plan::{LoadSnapshot, MakeConfig, Plan};
 pub use worker::front::{Front, FrontIo, MakeFront};
 
@@ -34,7 +35,7 @@ use futures_lite::future::block_on;
 use glommio::{LocalExecutorBuilder, Placement};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use worker::{Pause, Worker, WorkerSetup};
@@ -101,6 +102,7 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         stamps,
         stopping: AtomicBool::new(false),
         broken,
+        lost_files: OnceLock::new(),
     };
     let common = Arc::new(common);
 

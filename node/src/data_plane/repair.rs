@@ -3,20 +3,19 @@
 //!
 //! Only corrupted data is repaired. The node instead refuses to start if:
 //! - the data has another version's format;
-//! - a file cannot be opened, or has an unexpected length;
+//! - a file cannot be opened, or is longer than expected;
 //! - the WAL is intact but contradicts itself (`E104`). The cause may be a bug in this version, which would make every
 //!   node discard its data at once.
 
 pub use engine::cluster::repair::DAMAGED_MAX;
 
-use super::error::StartError;
+use super::error::{Damage, StartError};
 use crate::storage::data_dir::{DataDir, Manifest};
 use crate::storage::files::sync_dir;
 use crate::storage::snapshots;
 use crate::storage::wal::high_water;
 use crate::storage::wal::segments::engine_dir;
-use engine::cluster::repair::{self, RepairRefusal, RepairStep};
-use engine::engine::OpenError;
+use engine::cluster::repair::{self, Peers, RepairRefusal, RepairStep};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -39,6 +38,11 @@ impl Repair {
         self.lock().clone()
     }
 
+    /// The other nodes from which lost data can be rebuilt.
+    pub fn peers(&self) -> Peers {
+        Peers::of(&self.lock().record())
+    }
+
     /// True if `reset` has ever discarded the engine's data. Such an engine must not create its initial Raft groups
     /// again: it has forgotten its votes, and could vote twice in one term.
     pub fn was_reset(&self, engine: u32) -> bool {
@@ -57,7 +61,7 @@ impl Repair {
     /// # Errors
     /// [`StartError::Damaged`] if there are too few other nodes to recover from, [`StartError::DamagedAgain`] after
     /// [`DAMAGED_MAX`] repairs, or [`StartError::Io`] if a file operation fails.
-    pub fn reset(&self, engine: u32, error: OpenError) -> Result<(), StartError> {
+    pub fn reset(&self, engine: u32, error: Damage) -> Result<(), StartError> {
         // Hold the lock for the whole repair. Otherwise a concurrent repair of another engine could save a manifest
         // that omits this repair.
         let mut manifest = self.lock();
@@ -68,7 +72,10 @@ impl Repair {
             .map_err(failed(format!("choosing a new name for {}", dir.display())))?;
         let steps = match repair::plan(&manifest.record(), engine, &damaged_numbers) {
             Ok(steps) => steps,
-            Err(RepairRefusal::TooFewPeers) => return Err(StartError::Damaged { engine, error }),
+            Err(RepairRefusal::TooFewPeers) => {
+                let peers = Peers::of(&manifest.record());
+                return Err(StartError::Damaged { engine, error, peers });
+            }
             Err(RepairRefusal::TooOften) => return Err(StartError::DamagedAgain { engine, error }),
         };
         for step in steps {

@@ -4,6 +4,7 @@
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
 //!                          g7-120034.snap.new  a snapshot that is being written or deleted; removed at the next start
+//!                          g7-120034.log       the log entries after a damaged snapshot, one after the other
 //!
 //!  at  size  field
 //!   0     8  magic      "TCTSNAP1"
@@ -35,7 +36,7 @@ use super::files;
 use super::wal::segments::is_lost;
 use engine::ids::{GroupId, Index, Term};
 use rustix::io::Errno;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, ErrorKind, Read, Seek};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -58,6 +59,7 @@ const FREE_STEP_BYTES: u64 = 16 << 20;
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 const SUFFIX: &str = ".snap";
 const SUFFIX_NEW: &str = ".snap.new";
+const SUFFIX_LOG: &str = ".log";
 
 const _: () = assert!(8 + 4 + 4 + 4 + 4 + 8 + 8 + 8 + 16 == HEADER_BYTES);
 const _: () = assert!(PIECE_BYTES.is_multiple_of(PAGE_BYTES) && HEADER_BYTES < PAGE_BYTES);
@@ -119,7 +121,8 @@ pub fn prepare(engine_dir: &Path) -> io::Result<()> {
     files::sync_dir(&dir)
 }
 
-/// Removes all snapshots except those in `named`, which the WAL refers to.
+/// Removes all snapshots except those in `named`, which the WAL refers to. A group whose named snapshot is missing keeps its
+/// other files, for a recovery.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -127,18 +130,86 @@ pub fn remove_unreferenced(
     engine_dir: &Path,
     named: &BTreeSet<(GroupId, Index)>,
 ) -> io::Result<()> {
+    let missing = named.iter().filter(|(group, index)| !path(engine_dir, *group, *index).exists());
+    let lacking = BTreeSet::from_iter(missing.map(|(group, _)| *group));
+
     for row in fs::read_dir(dir(engine_dir))? {
         let row = row?;
         let name = row.file_name();
-        if parse_name(&name.to_string_lossy()).is_some_and(|name| !named.contains(&name)) {
+        let name = name.to_string_lossy();
+        let of = parse_name(&name, SUFFIX).or_else(|| parse_name(&name, SUFFIX_LOG));
+        if of.is_some_and(|of| !named.contains(&of) && !lacking.contains(&of.0)) {
             fs::remove_file(row.path())?;
         }
     }
     Ok(())
 }
 
-fn parse_name(name: &str) -> Option<(GroupId, Index)> {
-    let (group, index) = name.strip_prefix('g')?.strip_suffix(SUFFIX)?.split_once('-')?;
+/// Saves the log entries after a damaged snapshot, which `write` produces. The file is removed with the snapshot.
+///
+/// # Errors
+/// Any error from the operating system, or from `write`.
+pub fn save_log(
+    engine_dir: &Path,
+    group: GroupId,
+    index: Index,
+    write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let snapshot = path(engine_dir, group, index);
+    let partial = snapshot.with_extension("snap.new");
+    let mut file = io::BufWriter::new(fs::File::create(&partial)?);
+    write(&mut file)?;
+    file.into_inner()?.sync_all()?;
+
+    fs::rename(partial, snapshot.with_extension("log"))?;
+    files::sync_dir(&dir(engine_dir))
+}
+
+/// Reads the files that [`save_log`] has written.
+///
+/// # Errors
+/// Any error from the operating system.
+pub fn load_logs(engine_dir: &Path) -> io::Result<Vec<Vec<u8>>> {
+    let read = |(group, index)| fs::read(path(engine_dir, group, index).with_extension("log"));
+    list(engine_dir, SUFFIX_LOG)?.into_iter().map(read).collect()
+}
+
+/// Lists the files that have this suffix. A missing directory has none.
+fn list(engine_dir: &Path, suffix: &str) -> io::Result<BTreeSet<(GroupId, Index)>> {
+    let rows = match fs::read_dir(dir(engine_dir)) {
+        Err(why) if why.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
+        rows => rows?.collect::<io::Result<Vec<_>>>()?,
+    };
+    Ok(rows.iter().filter_map(|row| parse_name(row.file_name().to_str()?, suffix)).collect())
+}
+
+/// Finds the index and the term of each group's newest intact snapshot, without the help of the WAL. This reads the files.
+///
+/// # Errors
+/// [`LoadError`] if a file that may be intact cannot be read.
+pub fn find_intact(engine_dir: &Path) -> Result<BTreeMap<GroupId, (Index, Term)>, LoadError> {
+    let names = list(engine_dir, SUFFIX);
+    let names = names.map_err(|why| LoadError::Io { path: dir(engine_dir), why })?;
+
+    let mut newest = BTreeMap::new();
+    for (group, index) in names {
+        match load(engine_dir, group, index, &mut |_| {}) {
+            Ok(true) => {}
+            Ok(false) | Err(LoadError::Damaged { .. }) => continue,
+            Err(error) => return Err(error),
+        }
+
+        let path = path(engine_dir, group, index);
+        let mut head = [0; HEADER_BYTES];
+        let read = fs::File::open(&path).and_then(|file| file.read_exact_at(&mut head, 0));
+        read.map_err(|why| LoadError::Io { path, why })?;
+        newest.insert(group, (index, Term(u64_at(&head, 32))));
+    }
+    Ok(newest)
+}
+
+fn parse_name(name: &str, suffix: &str) -> Option<(GroupId, Index)> {
+    let (group, index) = name.strip_prefix('g')?.strip_suffix(suffix)?.split_once('-')?;
     Some((GroupId(group.parse().ok()?), Index(index.parse().ok()?)))
 }
 
@@ -411,7 +482,7 @@ impl File {
     }
 }
 
-/// Removes a snapshot, if it exists.
+/// Removes a snapshot and its saved log, if they exist.
 ///
 /// A large file is freed in steps. Freeing 1 GiB at once can stall every sync on the file system, the WAL's too, for 300 ms.
 ///
@@ -419,6 +490,9 @@ impl File {
 /// Any error from the operating system.
 pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()> {
     let path = path(engine_dir, group, index);
+    // A log that remains is removed at the next start.
+    let _ = fs::remove_file(path.with_extension("log"));
+
     let partial = path.with_extension("snap.new");
     match fs::rename(&path, &partial) {
         Ok(()) => remove_in_steps(&partial),

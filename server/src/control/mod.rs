@@ -13,9 +13,11 @@
 //! - An engine never waits for this thread. Its messages go into a bounded mailbox, and a reply that does not fit the
 //!   engine's mailbox is delivered later.
 //! - A failure to write a snapshot or a segment stops the node, because the engine would wait forever. So does a failure to
-//!   write the manifest, because after a restart the node would look for its peers at stale addresses.
+//!   write the manifest, because after a restart the node would look for its peers at stale addresses. The exception is a
+//!   deleted data directory, from which the node never restarts.
 
 mod headroom;
+mod notes;
 mod pages;
 mod queries;
 mod snapshots;
@@ -30,12 +32,9 @@ use crate::telemetry::otlp::Tally;
 use crate::telemetry::status::{Facts, Gathered, NoteCounts, Phase, Report};
 use crossbeam::channel::{Receiver, Sender, TryRecvError};
 use engine::cluster::{Halt, PeerAddresses};
-use engine::effects::Note;
-use engine::ids::{GroupId, NodeId, Term};
 use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
 use futures_lite::AsyncReadExt;
-use headroom::log_shortage;
 use node::bootstrap::{Prober, RollCalls};
 use node::data_plane::DataPlane;
 use node::data_plane::counters::Counters;
@@ -43,11 +42,11 @@ use node::fatal::Fatal;
 use node::io::executor::{self, Async};
 use node::mailbox::{Inbox, Post, ToControl, ToCore};
 use node::storage::data_dir::{DataDir, Manifest};
+use notes::{Leaders, log_leaders};
 use pages::Pagers;
 use queries::Queries;
 use snapshots::{Job, SnapshotWriters};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::rc::Rc;
@@ -55,12 +54,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use tracing::{debug, error, info, warn};
+use tracing::{error, info, warn};
 use writers::SegmentJob::{Make, Remove};
 use writers::Writers;
 
-/// The minimum interval between warnings that a peer's round-trip time is too long.
-const ROUND_TRIP_WARN_EVERY: Duration = Duration::from_secs(60);
 /// The pause before retrying a send to a full mailbox.
 const FULL_RETRY: Duration = Duration::from_millis(1);
 /// The minimum time for which a stopping node keeps redirecting clients to the new leaders.
@@ -69,16 +66,10 @@ const REDIRECTS_FOR: Duration = Duration::from_millis(100);
 const ANSWERS_FOR: Duration = Duration::from_secs(1);
 /// The polling interval while waiting for startup, or for leadership transfers.
 const POLL_EVERY: Duration = Duration::from_millis(10);
+/// The interval at which the data directory is checked for having been deleted.
+const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
 /// The interval at which the node secret, certificates and keys are checked for changes.
 const RELOAD_EVERY: Duration = Duration::from_secs(1);
-
-const PAGE_DAMAGED: &str = "a page of messages cannot be read; fetching it from another replica. Check the disk. If every copy is missing or has a wrong checksum, its messages are removed and logged as lost (from feature level 14 on)";
-const MESSAGES_LOST: &str = "are LOST and were removed: no replica can read their page. Check the disks, then push the messages again or take them from a backup";
-const QUEUES_FULL: &str = "the shard's queues are near their memory limit, and the largest will refuse pushes. Consume messages, or raise --queue-memory";
-const QUEUES_FILL_DISK: &str = "the shard's queues are near their disk limit, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
-const WAL_FULL: &str = "the WAL has no free segment, so no write is acknowledged until one is available. If this persists, use a faster disk or raise --segments-max";
-const DIVERGED: &str = "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide";
-const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
 /// The shutdown request. Signals set it, and the control plane acts on it.
 #[derive(Clone)]
@@ -225,6 +216,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     http::spawn(await_policy(Rc::clone(&state)));
     let observer = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
+    http::spawn(watch_files(cores.clone()));
 
     let mut bell = doorbell(&inbox)?;
     let mut leaders = Leaders::default();
@@ -276,7 +268,14 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     // The panic hook has already reported any panic.
     let _ = manifest_writer.join();
     pagers.join();
-    state.fatal.take().map_or(Ok(()), Err)
+    state.fatal.take().or_else(|| cores.lost_files()).map_or(Ok(()), Err)
+}
+
+/// Checks that the data directory still exists, until it does not.
+async fn watch_files(cores: Cores) {
+    while !cores.has_lost_files() {
+        executor::sleep(CHECK_FILES_EVERY).await;
+    }
 }
 
 /// Shares the cluster's membership and settings with the ports.
@@ -374,26 +373,6 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
     stop.bell.ring();
 }
 
-/// Maps each new leader (`None` for no leader) to the shards that changed to it, with their terms.
-type Leaders = BTreeMap<Option<NodeId>, Vec<(GroupId, Term)>>;
-
-/// Logs and clears the collected leader changes. There is one line per leader, because many shards change leader
-/// together.
-fn log_leaders(me: NodeId, leaders: &mut Leaders) {
-    while let Some((leader, changes)) = leaders.pop_first() {
-        let list = |name: fn(GroupId) -> String| {
-            Vec::from_iter(changes.iter().map(|(group, term)| format!("{}@{term}", name(*group))))
-                .join(" ")
-        };
-        let (groups, shards) = (list(|group| group.to_string()), list(GroupId::label));
-        match leader {
-            Some(leader) if leader == me => info!(groups, shards, "this node leads"),
-            Some(leader) => info!(groups, shards, "node {leader} leads"),
-            None => debug!(groups, shards, "no leader is known"),
-        }
-    }
-}
-
 /// Sends to another thread's bounded channel, waiting asynchronously while the channel is full.
 async fn deliver<T>(to: &Sender<T>, mut message: T) {
     use crossbeam::channel::TrySendError::{Disconnected, Full};
@@ -433,6 +412,21 @@ impl Cores {
             // The data plane has been dropped, so the node is already stopping. Only log the error.
             None => error!(engine, "{reason}"),
         }
+    }
+
+    /// Checks whether the data directory was deleted. A failed write does not stop the node then, because its memory may
+    /// have the only copy of the data.
+    fn has_lost_files(&self) -> bool {
+        self.0.upgrade().is_some_and(|plane| plane.check_files())
+    }
+
+    /// Counts a failed write as done if the data directory was deleted.
+    fn unless_files_lost(&self, written: io::Result<()>) -> io::Result<()> {
+        written.or_else(|error| if self.has_lost_files() { Ok(()) } else { Err(error) })
+    }
+
+    fn lost_files(&self) -> Option<Fatal> {
+        self.0.upgrade().and_then(|plane| plane.lost_files())
     }
 
     /// Counts bytes that were written to an engine's snapshots.
@@ -551,113 +545,6 @@ impl State {
         }
     }
 
-    /// Logs an event that an engine has reported.
-    fn log_note(&self, engine: u32, note: Note, leaders: &mut Leaders) {
-        match note {
-            Note::Leader { group, term, leader } => {
-                leaders.entry(leader).or_default().push((group, term));
-            }
-            Note::Campaign { group, term } => {
-                debug!(%group, shard = %group.label(), %term, engine, "campaigning");
-            }
-            Note::SnapshotMade { group, index, bytes } => {
-                info!(%group, shard = %group.label(), %index, bytes, engine, "created a snapshot");
-            }
-            Note::SnapshotInstalled { group, index, bytes } => {
-                info!(%group, shard = %group.label(), %index, bytes, engine, "installed the leader's snapshot");
-            }
-            Note::StateDiffers { group, node, index } => {
-                error!(%group, shard = %group.label(), %node, %index, "{DIVERGED}");
-            }
-            Note::SnapshotSent { group, to } => {
-                info!(%group, shard = %group.label(), %to, engine, "sending a snapshot to a lagging follower");
-            }
-            Note::BackupMade { group, index, bytes } => {
-                info!(%group, shard = %group.label(), %index, bytes, engine, "created a snapshot for a backup");
-            }
-            Note::Outage { group, lasted } => {
-                info!(%group, shard = %group.label(), "the shard was down; counting an outage of {lasted:.1?} toward TTLs and delays");
-            }
-            Note::SessionsExpired { group, sessions } => {
-                debug!(%group, shard = %group.label(), sessions, engine, "sessions expired");
-            }
-            Note::Members { group, index } => {
-                info!(%group, shard = %group.label(), %index, engine, "applied a membership change");
-            }
-            Note::ChangeAnswered { group, change, answer: Ok(index) } => {
-                info!(%group, shard = %group.label(), ?change, %index, engine, "proposed a membership change");
-            }
-            Note::ChangeAnswered { group, change, answer: Err(why) } => {
-                info!(%group, shard = %group.label(), ?change, %why, engine, "refused a membership change");
-            }
-            Note::ClockDrift { node, ppm } => {
-                warn!(%node, ppm, engine, "a peer's clock runs at a different rate, so reads are confirmed by a majority for at least 1 minute. Check the clocks of both hosts")
-            }
-            Note::SlowLink { node, round_trip, timeout_min } => {
-                self.warn_of_round_trip(node, round_trip, timeout_min);
-            }
-            Note::ReplicaMade { group } => {
-                info!(%group, shard = %group.label(), engine, "created a replica on this node")
-            }
-            Note::ReplicaRemoved { group } => {
-                info!(%group, shard = %group.label(), engine, "removed a replica from this node")
-            }
-            Note::PageDamaged { group, page } => {
-                error!(%group, shard = %group.label(), page, engine, "{PAGE_DAMAGED}")
-            }
-            Note::MessagesLost { group, page, messages } => {
-                error!(%group, shard = %group.label(), page, engine, "{messages} {MESSAGES_LOST}");
-            }
-            Note::QueuesFull { group, bytes } => {
-                warn!(%group, shard = %group.label(), bytes, "{QUEUES_FULL}")
-            }
-            Note::QueuesFillDisk { group, bytes } => {
-                warn!(%group, shard = %group.label(), bytes, "{QUEUES_FILL_DISK}")
-            }
-            Note::QueuesHalted { group, partitions } => {
-                warn!(%group, shard = %group.label(), partitions, "{HALTED}")
-            }
-            Note::Shortage { shortage, disk_lacking } => log_shortage(shortage, disk_lacking),
-            Note::SplitWaits { group, lacking } => headroom::log_split_waits(group, lacking),
-            Note::WalFull { segments } => warn!(segments, engine, "{WAL_FULL}"),
-        }
-    }
-
-    fn count_note(&self, note: &Note) {
-        let mut counts = self.notes.get();
-        match note {
-            Note::Leader { .. } => counts.leader_changes += 1,
-            Note::Campaign { .. } => counts.campaigns += 1,
-            Note::SnapshotMade { .. } => counts.snapshots_made += 1,
-            Note::SnapshotInstalled { .. } => counts.snapshots_installed += 1,
-            Note::SnapshotSent { .. } => counts.snapshots_sent += 1,
-            Note::BackupMade { .. } => counts.snapshots_backed_up += 1,
-            Note::SessionsExpired { sessions, .. } => counts.sessions_expired += sessions,
-            Note::WalFull { .. } => counts.journal_full += 1,
-            _ => {}
-        }
-        self.notes.set(counts);
-    }
-
-    /// Warns about a long round-trip time. The warning is rate-limited, because every engine reports the same
-    /// condition.
-    fn warn_of_round_trip(&self, node: NodeId, round_trip: Duration, timeout_min: Duration) {
-        let warned_at = self.round_trip_warned_at.get();
-        if warned_at.is_some_and(|at: Instant| at.elapsed() < ROUND_TRIP_WARN_EVERY) {
-            return;
-        }
-        self.round_trip_warned_at.set(Some(Instant::now()));
-        let ms = |d: Duration| d.as_millis();
-        // Recommend an election timeout of ten round trips, rounded up to 100 ms. That has proved sufficient.
-        let min = ms(round_trip * 10).div_ceil(100) * 100;
-        let max = 2 * min;
-        warn!(
-            "the round-trip time to node {node} is {} ms, too long for --election-timeout-min-ms {}: followers time out on healthy leaders and start needless elections. Start every node with --election-timeout-min-ms {min} --election-timeout-max-ms {max}",
-            ms(round_trip),
-            ms(timeout_min)
-        );
-    }
-
     async fn gathered(&self) -> Gathered {
         let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
         // Skip shards that a split is still creating: they have no leader yet, which is not an outage.
@@ -687,7 +574,7 @@ impl State {
             } else {
                 Phase::Running
             },
-            fatal,
+            fatal: fatal.or_else(|| self.cores.lost_files()),
             nodes: self.nodes.borrow().clone(),
             security: self.guard.status(),
         }

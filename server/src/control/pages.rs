@@ -62,7 +62,8 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             let dir = engine_dir(data_dir, engine);
             match job {
                 PageJob::Save { group, page, file } => {
-                    pages::save(&dir, group, page, &file).map_err(|why| (engine, why))?;
+                    let written = pages::save(&dir, group, page, &file);
+                    cores.unless_files_lost(written).map_err(|why| (engine, why))?;
                     saved.push((engine, ToCore::PageSaved { engine, group, page }));
                 }
                 PageJob::Load { group, page } => {
@@ -80,7 +81,8 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             }
         }
         for engine in saved.iter().map(|(engine, _)| *engine).collect::<BTreeSet<u32>>() {
-            pages::sync(&engine_dir(data_dir, engine)).map_err(|why| (engine, why))?;
+            let synced = pages::sync(&engine_dir(data_dir, engine));
+            cores.unless_files_lost(synced).map_err(|why| (engine, why))?;
         }
         saved.into_iter().for_each(|(engine, message)| tell(engine, message));
     }

@@ -67,10 +67,13 @@ impl Writer {
             let dir = segments::engine_dir(&self.data_dir, engine);
             match job {
                 _ if self.is_stopping.load(Relaxed) => return,
-                Job::Save(part) => match self.write(&dir, &part) {
-                    Ok(()) => self.report(engine, &part),
-                    Err(e) => return self.cores.fail(engine, cannot_save(&dir, part.group, &e)),
-                },
+                Job::Save(part) => {
+                    let written = self.write(&dir, &part);
+                    if let Err(e) = self.cores.unless_files_lost(written) {
+                        return self.cores.fail(engine, cannot_save(&dir, part.group, &e));
+                    }
+                    self.report(engine, &part);
+                }
                 Job::Read(SnapshotRead::Piece(read)) => {
                     let bytes = snapshots::read_range(
                         &dir,
@@ -130,7 +133,8 @@ impl Writer {
         let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);
         let mut file = match part.offset {
             0 => files::retry_for_descriptor("a snapshot", begin)?,
-            _ => self.unfinished.remove(&name).expect("a snapshot's first part comes first"),
+            // An earlier part can have failed only if the data directory was deleted.
+            _ => self.unfinished.remove(&name).ok_or(io::ErrorKind::NotFound)?,
         };
         file.add(&part.bytes)?;
         if part.last {

@@ -63,6 +63,9 @@ impl Writers {
             let pace = Pace::Throttled { written, is_urgent: &|| self.is_urgent(slot, wanted) };
             let prepare = || segments::prepare(&path, self.segment_bytes, self.writer, pace);
             if let Err(e) = files::retry_for_descriptor("a segment", prepare) {
+                if cores.has_lost_files() {
+                    continue;
+                }
                 // Stop the node, because the engine would wait for this segment forever.
                 cores.fail(engine, wal::fatal(&path, &e));
                 return;
@@ -101,7 +104,8 @@ pub fn start_manifest(
     let keep = move || {
         for nodes in receiver {
             manifest.nodes = nodes.to_vec();
-            if let Err(e) = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest)) {
+            let written = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest));
+            if let Err(e) = cores.unless_files_lost(written) {
                 cores.fail(0, manifest_error(dir.path(), &e));
                 return;
             }

@@ -31,7 +31,7 @@ use engine::machine::meta::{Node, Standing};
 use engine::machine::{Corrupt, Times};
 use engine::restore::{BackupPages, Restoration, Source};
 use engine::wal::high_water_mark::HighWaterMark;
-use engine::wal::{Record, SEGMENTS_MIN, Wal, WalConfig, WalError, Write};
+use engine::wal::{Closing, Record, SEGMENTS_MIN, Wal, WalConfig, WalError, Write};
 use node::host::environment::{random_secret, random_seed};
 use node::storage::data_dir::{DataDir, DirError, Manifest, new_cluster};
 use node::storage::files::sync_dir;
@@ -363,17 +363,17 @@ fn create_wal(
         wal.append(Record::Vote { group, term, vote: None });
         wal.append(Record::Snapshot { group, index, term });
     }
-    // The first iteration writes and syncs the records. The second writes the empty batch that `wal.mark()` requests,
-    // which proves to WAL recovery that the records before it were synced. Without that batch, recovery could mistake
-    // damaged records for a torn last write.
-    while let Some(Write { slot, offset, position, .. }) = wal.seal() {
+
+    loop {
+        let Write { slot, offset, position, .. } = match wal.close() {
+            Closing::Write(write) => write,
+            Closing::Done(mark) => return Ok(mark),
+        };
         let segment = OpenOptions::new().write(true).open(segments::path(engine_dir, slot))?;
         segment.write_all_at(wal.in_flight(), offset)?;
         segment.sync_all()?;
         wal.on_synced(position);
-        wal.mark();
     }
-    Ok(wal.high_water_mark())
 }
 
 #[cfg(test)]

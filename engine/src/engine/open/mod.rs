@@ -4,7 +4,7 @@ mod replay;
 
 use crate::engine::groups::wanted_for;
 use crate::engine::splits::parent_of;
-use crate::engine::{Disk, EngineConfig, PageFile};
+use crate::engine::{DamagedReplica, Disk, EngineConfig, PageFile};
 use crate::entry::kind;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use crate::level::Level;
@@ -17,7 +17,7 @@ use crate::shard::balance::Balance;
 use crate::shard::moves::Moves;
 use crate::shard::state::State;
 use crate::time::Time;
-use crate::wal::{Record, Wal, WalConfig, WalError, high_water_mark};
+use crate::wal::{Beside, Record, Replay, Wal, WalConfig, WalError, high_water_mark};
 use alloc::vec::Vec;
 use replay::{Recovered, Replayer};
 use wire::Kind;
@@ -30,17 +30,20 @@ pub enum OpenError {
     /// The WAL cannot be recovered.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// A snapshot that the WAL refers to is missing or damaged.
-    #[error("E102 the snapshot of {} at index {index} is missing or damaged", .group.shard_name())]
-    Snapshot {
-        /// The Raft group whose snapshot is missing or damaged.
+    /// A snapshot that the WAL refers to is intact, but this version cannot read it.
+    #[error(
+        "E106 the snapshot of {} at index {index} is intact, but this version cannot read it. Start the version that wrote it",
+        .group.shard_name()
+    )]
+    UnsupportedSnapshot {
+        /// The snapshot's Raft group.
         group: GroupId,
         /// The last log index that the snapshot includes.
         index: Index,
     },
     /// The WAL is undamaged, but its records contradict each other.
     #[error(
-        "E104 the WAL has inconsistent records for {}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node",
+        "E104 the WAL has inconsistent records for {}: {error}. Start the newest version that has run on this node. If it reports the same error, replace the node, or restore a backup if it has no peers",
         .group.shard_name()
     )]
     Contradiction {
@@ -65,6 +68,7 @@ pub enum OpenError {
 pub(crate) struct Opened {
     pub wal: Wal,
     pub shards: Vec<Shard>,
+    pub damaged: Vec<DamagedReplica>,
 }
 
 /// The placement of each group, by group id.
@@ -88,12 +92,14 @@ impl Placements<'_> {
     }
 }
 
-/// Replays the WAL, loads the snapshots that it refers to, and builds the shards.
+/// Replays the WAL, loads the snapshots that it refers to, and builds the shards. With `salvage`, it loads those files
+/// instead, and reads past any damage in the WAL.
 pub(crate) fn open(
     config: &EngineConfig,
     places: &Placements<'_>,
     now: Time,
     disk: Disk<'_>,
+    salvage: Option<&Beside>,
 ) -> Result<Opened, OpenError> {
     let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
     // List only the groups that existed at bootstrap. Groups created by splits are discovered during WAL replay.
@@ -120,13 +126,18 @@ pub(crate) fn open(
         level: Level::OLDEST,
     };
     let mut replayed = Ok(());
-    let high_water_mark = high_water_mark::read(disk.high_water_mark)?;
-    let mut wal =
-        Wal::recover(wal_config, config.seed, disk.segments, high_water_mark, &mut |replay| {
-            if replayed.is_ok() {
-                replayed = replayer.take(replay);
-            }
-        })?;
+    let visit = &mut |replay: Replay<'_>| {
+        if replayed.is_ok() {
+            replayed = replayer.take(replay);
+        }
+    };
+    let mut wal = match salvage {
+        Some(beside) => Wal::salvage(wal_config, disk.segments, beside, visit),
+        None => {
+            let mark = high_water_mark::read(disk.high_water_mark)?;
+            Wal::recover(wal_config, config.seed, disk.segments, mark, visit)?
+        }
+    };
     let mut recovered = replayed.and_then(|()| replayer.finish())?;
     if !recovered.iter().all(|it| is_ours(&it.group)) {
         let what = "the WAL holds a replica that belongs to another engine";
@@ -134,6 +145,7 @@ pub(crate) fn open(
     }
     disk.sparse.iter().for_each(|slot| wal.on_segment_sparse(*slot));
     if wal.is_fresh()
+        && salvage.is_none()
         && let Some(incarnation) = config.initial_member_incarnation()
     {
         let here = |group: &GroupId| places.initial[group.0 as usize].nodes.contains(&config.node);
@@ -142,8 +154,18 @@ pub(crate) fn open(
             recovered.push(empty(group, incarnation));
         }
     }
+
+    let damaged = recovered.extract_if(.., |it| it.is_damaged);
+    let damaged = damaged.map(|it| damaged_replica(&it, disk.pages)).collect();
     let shards = recovered.into_iter().map(|it| shard(config, places, &wal, it, now, disk.pages));
-    Ok(Opened { shards: shards.collect(), wal })
+    Ok(Opened { shards: shards.collect(), damaged, wal })
+}
+
+fn damaged_replica(recovered: &Recovered, files: &[PageFile]) -> DamagedReplica {
+    let Recovered { group, incarnation, snapshot: (snapshot, snapshot_term), .. } = *recovered;
+    let term = recovered.restored.term().max(snapshot_term);
+    let pages = files.iter().filter(|it| it.group == group).map(|it| it.page).collect();
+    DamagedReplica { group, snapshot, incarnation, term, pages }
 }
 
 /// Builds a shard from its recovered replica.
@@ -155,11 +177,14 @@ fn shard(
     now: Time,
     files: &[PageFile],
 ) -> Shard {
-    let Recovered { group, incarnation, restored, snapshot, state, pages } = recovered;
+    let Recovered { group, incarnation, restored, snapshot, state, pages, .. } = recovered;
     let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
     let (at, founds) = (group.0 as usize, places.founded(config, group, incarnation));
     let raft = raft_config(config, founds, wal, group, incarnation);
-    let raft = Raft::new(raft, restored, now);
+    let mut raft = Raft::new(raft, restored, now);
+    if !wal.was_closed() && !wal.is_fresh() {
+        raft.suspect_loss();
+    }
     let placement_drivers =
         placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
     let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());

@@ -24,6 +24,8 @@ pub(super) struct Recovered {
     pub snapshot: Point,
     pub state: State,
     pub pages: ReplayedPages,
+    /// True if the snapshot is missing or damaged. The entries after it are then skipped.
+    pub is_damaged: bool,
 }
 
 impl Recovered {
@@ -37,7 +39,7 @@ impl Recovered {
         let mut restored = PersistentState::default();
         restored.on_configuration(members);
         let (snapshot, pages) = ((Index::ZERO, Term::ZERO), ReplayedPages::default());
-        Recovered { group, incarnation, restored, snapshot, state, pages }
+        Recovered { group, incarnation, restored, snapshot, state, pages, is_damaged: false }
     }
 
     fn load(
@@ -50,11 +52,12 @@ impl Recovered {
         self.snapshot = (index, term);
         self.restored.on_snapshot(index, term);
         let loaded = snapshots::read(&self.state, machine, &mut |each| read(group, index, each));
-        if let Ok(Some((configuration, state))) = loaded {
-            self.restored.on_configuration(configuration);
-            self.state = state;
-        } else {
-            return Err(OpenError::Snapshot { group, index });
+        match loaded.map_err(|_| OpenError::UnsupportedSnapshot { group, index })? {
+            Some((configuration, state)) => {
+                self.restored.on_configuration(configuration);
+                self.state = state;
+            }
+            None => self.is_damaged = true,
         }
         Ok(())
     }
@@ -102,8 +105,8 @@ impl Replayer<'_, '_> {
                 if header.kind == kind::LEVEL {
                     self.level = self.level.max(Level::decode(payload).unwrap_or_default());
                 }
-                // The engine will not open, and cannot apply this entry. Read on only to report the highest level.
-                if self.level > self.config.level_max {
+                // This entry cannot be applied. Read on only to report the highest level.
+                if self.level > self.config.level_max || replica.is_damaged {
                     return Ok(());
                 }
                 replica.restored.on_entry(entry).map_err(contradiction)?;
@@ -129,7 +132,9 @@ impl Replayer<'_, '_> {
         if level > known {
             return Err(OpenError::NewerLevel { level, known });
         }
-        for &Recovered { group, ref restored, .. } in &self.replicas {
+        for &Recovered { group, ref restored, .. } in
+            self.replicas.iter().filter(|it| !it.is_damaged)
+        {
             restored.check().map_err(|error| OpenError::Contradiction { group, error })?;
         }
         Ok(self.replicas)

@@ -17,6 +17,7 @@ mod sessions;
 
 use super::cache::adoption::Adoption;
 use super::queues::schedules::ScheduleTick;
+use super::snapshot::backup::{TOKENS_BEGUN_MAX, TOKENS_SKIPPED};
 use super::{Applied, ApplyContext, Machine, Outcome, Wake, decode_lease_holders};
 use crate::budget::node::Shortage;
 use crate::entry::kind;
@@ -42,6 +43,9 @@ impl Machine {
             self.apply_run(time, payload, wakes);
             return Applied::Nothing;
         }
+        if kind == kind::NOOP {
+            self.skip_lost_numbers(payload);
+        }
         if self.is_paused() {
             return self.apply_paused(time, kind, payload);
         }
@@ -49,6 +53,19 @@ impl Machine {
         let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
         self.begin_entry(kind, context);
         self.end_entry(kind, payload, context)
+    }
+
+    /// Moves the counter past the fences, versions and ids that lost entries may have issued. This comes before any timer
+    /// fires, and also applies during a split's pause, whose end may be among those entries.
+    #[cold]
+    pub(super) fn skip_lost_numbers(&mut self, payload: &[u8]) {
+        if self.registry.level() < Level::SKIPPED_NUMBERS {
+            return;
+        }
+        let terms = Reader::new(payload).u64().unwrap_or(0);
+        let issued = self.registry.issued();
+        let above = issued.saturating_add(terms.saturating_mul(TOKENS_SKIPPED));
+        self.registry.skip_to(above.min(TOKENS_BEGUN_MAX).max(issued));
     }
 
     /// Fires due timers and continues deferred work, before the entry itself is applied.

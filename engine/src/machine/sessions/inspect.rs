@@ -99,6 +99,10 @@ impl SessionRegistry {
         self.sessions.leases
     }
 
+    pub(in crate::machine) fn is_lease(&self, slot: u32) -> bool {
+        self.sessions.table[slot].lease.is_some()
+    }
+
     /// Checks a waiter that `session` lists under `ticket`. Returns false if `session` belongs to a gateway that waits
     /// on another session's behalf.
     fn verify_waiter(&self, session: u32, ticket: u64, waiter: u32) -> bool {

@@ -15,11 +15,12 @@
 use crate::machine::{ApplyContext, Corrupt, Machine, MachineConfig};
 use alloc::vec::Vec;
 
-/// The safety margin by which a restored token counter exceeds the highest token that the old cluster can have issued.
+/// The safety margin by which a restored token counter exceeds the highest token that the old cluster can have issued. It is
+/// also far more than one WAL batch can issue.
 pub const TOKENS_SKIPPED: u64 = 1 << 32;
 
-/// The maximum starting value of a restored token counter. It leaves headroom in the 56 bits of a message id.
-const TOKENS_BEGUN_MAX: u64 = 1 << 55;
+/// The maximum value to which a token counter skips. It leaves headroom in the 56 bits of a message id.
+pub(in crate::machine) const TOKENS_BEGUN_MAX: u64 = 1 << 55;
 
 /// The times of a backup and of its restore, as Unix time in microseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

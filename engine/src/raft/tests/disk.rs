@@ -17,7 +17,7 @@ pub enum Record {
 }
 
 /// A simulated disk with the WAL records written so far. Only the records up to the last sync are durable.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Disk {
     records: Vec<(u64, Record)>,
     /// The number of the batch that is being filled.

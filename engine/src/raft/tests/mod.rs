@@ -8,6 +8,7 @@ mod lag;
 mod model;
 mod parts;
 mod quiet;
+mod reverted;
 mod script;
 mod packet;
 

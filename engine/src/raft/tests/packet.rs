@@ -98,6 +98,7 @@ pub fn describe_event(id: NodeId, event: &Event) -> String {
         Event::Leader { term, leader: None } => format!("{id} has no leader in term {term}"),
         Event::Campaign { term } => format!("{id} campaigns in term {term}"),
         Event::SnapshotSent { to } => format!("{id} sends {to} a snapshot"),
+        Event::Reverted { node, .. } => format!("{id} finds that {node} has lost entries"),
     }
 }
 

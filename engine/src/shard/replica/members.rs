@@ -102,6 +102,11 @@ impl Replica {
         self.resignations.get_or_insert(0);
     }
 
+    /// Like [`Replica::resign`], but also after earlier attempts have failed.
+    pub fn resign_again(&mut self) {
+        self.resignations = Some(0);
+    }
+
     /// True if this replica leads, and should transfer leadership because the node is stopping.
     pub(in crate::shard) fn should_resign(&self) -> bool {
         self.resignations.is_some_and(|tried| tried < RESIGNATIONS_MAX) && self.raft.is_leader()

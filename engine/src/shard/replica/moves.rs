@@ -7,7 +7,8 @@
 //!
 //! # How it works
 //!
-//! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no such replica.
+//! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no such replica, or
+//!    if it lacks entries that it acknowledged.
 //! 2. A learner that the placement lists as a voter is promoted once it has caught up. One that it lists as an observer
 //!    (a non-voting replica) stays a learner. Any other learner is removed.
 //! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and is added as a

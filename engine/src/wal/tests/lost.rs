@@ -103,7 +103,11 @@ fn one_copy_of_the_high_water_mark_is_enough() {
     let (world, _) = long();
     let mut lacking = world.disk.clone();
     lacking.remove(&newest(&world.disk));
-    let first = HighWaterMark { wal: world.wal.high_water_mark().wal, position: Position(1) };
+    let first = HighWaterMark {
+        wal: world.wal.high_water_mark().wal,
+        position: Position(1),
+        is_closed: false,
+    };
     let torn = world.high_water_marks[0].clone().map(|mut bytes| {
         bytes[24] ^= 1;
         bytes
@@ -134,8 +138,9 @@ fn an_unreadable_high_water_mark_is_damage_but_a_missing_one_is_not() {
 #[test]
 fn a_high_water_mark_of_another_wal_is_damage() {
     let (world, _) = long();
-    let HighWaterMark { wal, position } = world.wal.high_water_mark();
-    let other = Some(HighWaterMark { wal: wal ^ 1, position }.to_bytes().to_vec());
+    let HighWaterMark { wal, position, .. } = world.wal.high_water_mark();
+    let other =
+        Some(HighWaterMark { wal: wal ^ 1, position, is_closed: false }.to_bytes().to_vec());
     assert!(is_damage(&world.disk, &[other.clone(), other]));
 }
 

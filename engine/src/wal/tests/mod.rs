@@ -1,9 +1,11 @@
 //! Tests of the WAL on an in-memory disk, against a simple reference model.
 
 mod basics;
+mod close;
 mod crash;
 mod damage;
 mod growth;
 mod lost;
+mod salvage;
 mod torn;
 mod world;

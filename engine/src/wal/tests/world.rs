@@ -8,7 +8,7 @@ use crate::wal::Write;
 use crate::wal::batch::PAGE_BYTES;
 use crate::wal::high_water_mark;
 use crate::wal::high_water_mark::{Copies, HIGH_WATER_MARK_COPIES};
-use crate::wal::{Pin, Record, Replay, Wal, WalConfig};
+use crate::wal::{Closing, Pin, Record, Replay, Wal, WalConfig};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const SEGMENT: u64 = 64 << 10;
@@ -278,6 +278,23 @@ impl World {
             self.wal.on_synced(write.position);
             assert_eq!(self.wal.synced(), write.position);
             self.synced = self.sealed.clone();
+        }
+    }
+
+    /// Closes the WAL, as an orderly stop does.
+    pub fn close(&mut self) {
+        self.sync();
+        loop {
+            match self.wal.close() {
+                Closing::Write(write) => {
+                    self.write = Some(write);
+                    self.sealed = self.now.clone();
+                    self.sync();
+                }
+                Closing::Done(mark) => {
+                    return self.high_water_marks.fill(Some(mark.to_bytes().to_vec()));
+                }
+            }
         }
     }
 

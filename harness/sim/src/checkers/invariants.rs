@@ -234,7 +234,9 @@ impl Invariants {
                 ));
             }
         }
-        for group in self.layout.groups_of(engine_id) {
+        // A damaged replica is still watched, because it must stay until its group has removed it.
+        let is_damaged = |group: &GroupId| engine.damaged().iter().any(|it| it.group == *group);
+        for group in self.layout.groups_of(engine_id).filter(|group| !is_damaged(group)) {
             self.seen[node as usize][group.0 as usize] = None;
         }
         self.on_turn(at, clocks, engine_id, engine).map(|_| ())
@@ -420,10 +422,11 @@ impl Invariants {
         let seen = &self.seen[node as usize];
         let of_engine =
             self.layout.groups_of(engine_id).filter(|group| seen[group.0 as usize].is_some());
-        if of_engine.count() > engine.shards().len() {
+        if of_engine.count() > engine.shards().len() + engine.damaged().len() {
             for group in self.layout.groups_of(engine_id) {
                 let seen = self.seen[node as usize][group.0 as usize];
-                let kept = engine.shards().iter().any(|shard| shard.group() == group);
+                let kept = engine.shards().iter().any(|shard| shard.group() == group)
+                    || engine.damaged().iter().any(|replica| replica.group == group);
                 if let Some(seen) = seen.filter(|_| !kept) {
                     self.check_removal(group, node, seen.incarnation)?;
                     self.seen[node as usize][group.0 as usize] = None;
@@ -460,6 +463,15 @@ impl Invariants {
         let of_engine =
             of_engine.filter_map(|group| Some(((node, group), seen[group.0 as usize]?)));
         self.lost.extend(of_engine);
+    }
+
+    /// Lets an engine restart with less than it had stored.
+    pub(crate) fn on_revert(&mut self, engine_id: EngineId) {
+        self.on_disk_lost(engine_id);
+        for group in self.layout.groups_of(engine_id) {
+            let seen = self.seen[engine_id.node as usize][group.0 as usize].as_mut();
+            seen.into_iter().for_each(|seen| seen.durable = Index::ZERO);
+        }
     }
 
     /// Checks, when `node` wins an election, that no leader of an earlier term still has a lease.

@@ -114,8 +114,12 @@ impl Model {
             return MachineStatus::default();
         }
 
-        let is_alive = |id: &&Id| self.shadow().session_deadline(SessionId(**id)).is_some();
-        let sessions = self.sharing.sessions.iter().filter(is_alive).count() as u64;
-        MachineStatus { sessions, ..self.shadow().holdings(|name| !is_modelled(name)) }
+        // A session does not open if a lease has its id.
+        let shadow = self.shadow();
+        let is_open =
+            |id: &SessionId| shadow.session_deadline(*id).is_some() && !shadow.is_lease(*id);
+        let ids = self.sharing.sessions.iter().map(|id| SessionId(*id));
+        let sessions = ids.filter(is_open).count() as u64;
+        MachineStatus { sessions, ..shadow.holdings(|name| !is_modelled(name)) }
     }
 }

@@ -33,6 +33,7 @@ impl World {
             && self.invariants.models.iter().all(Model::is_quiescent)
             && self.invariants.outbox.is_delivered()
             && self.groups().all(|group| self.is_whole(group) && self.is_balanced(group))
+            && self.engines().all(|(_, engine)| engine.damaged().is_empty())
             && self.outdated_engine().is_none()
             && self.newest_nodes().is_none_or(|meta| meta.rebalanced().is_none())
     }
@@ -163,7 +164,7 @@ impl World {
                 text.push_str(&format!(", group {group} at {level}"));
             }
             let status = engine.status(self.clocks[id].read(self.now));
-            text.push_str(&format!(", {:?}", status.wal));
+            text.push_str(&format!(", {:?}, damaged: {:?}", status.wal, engine.damaged()));
             for group in status.groups {
                 text.push_str(&format!("\n  node {} {group:?}", id + 1));
             }

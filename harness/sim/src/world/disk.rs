@@ -16,7 +16,7 @@ use engine::time::Time;
 use engine::wal::high_water_mark::{
     self, Copies, HIGH_WATER_MARK_BYTES, HIGH_WATER_MARK_COPIES, HighWaterMark,
 };
-use engine::wal::{Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
+use engine::wal::{Closing, Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::crc;
 use wire::random::Random;
@@ -37,6 +37,7 @@ const COPIED_ONE_IN: u32 = 40;
 const LAST_MISDIRECTED_ONE_IN: u32 = 4;
 
 /// A corrupted range, with its original bytes.
+#[derive(Clone)]
 struct Corruption {
     file: File,
     at: usize,
@@ -74,6 +75,7 @@ struct HighWaterWrite {
 }
 
 /// The disk of one engine.
+#[derive(Clone)]
 pub struct Disk {
     pub(super) pages: Pages,
     segments: BTreeMap<u32, Vec<u8>>,
@@ -90,6 +92,8 @@ pub struct Disk {
     saving: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The last write that was synced.
     last: Option<Write>,
+    /// True from an orderly stop until the next start. Damage to the end of the WAL must then be detected too.
+    is_closed: bool,
     /// The corrupted ranges, oldest first.
     corruptions: Vec<Corruption>,
     /// The slots of the WAL segments whose files a fault has deleted.
@@ -121,6 +125,7 @@ impl Disk {
             high_water_write: None,
             saving: BTreeMap::new(),
             last: None,
+            is_closed: false,
             corruptions: Vec::new(),
             gone: BTreeSet::new(),
             older: None,
@@ -179,7 +184,24 @@ impl Disk {
         }
         let kept = engine.high_water_mark().to_bytes().to_vec();
         self.high_water_copies = [Some(kept.clone()), Some(kept)];
+        self.is_closed = false;
         Ok(engine)
+    }
+
+    /// Completes the write in progress and closes the WAL, as the server does in an orderly stop.
+    pub fn close(&mut self, engine: &mut Engine) {
+        let mark = loop {
+            while self.writing.is_some() || self.high_water_write.is_some() {
+                self.finish_write(engine.in_flight());
+            }
+            let synced = self.last.filter(|_| !engine.in_flight().is_empty());
+            match engine.close(synced.map(|write| write.position)) {
+                Closing::Write(write) => self.begin_write(write, engine.in_flight()),
+                Closing::Done(mark) => break mark,
+            }
+        };
+        self.high_water_copies.fill(Some(mark.to_bytes().to_vec()));
+        self.is_closed = true;
     }
 
     /// Redistributes the WALs, snapshots and page files of `old` over `engines` new disks, as the server does when a
@@ -285,6 +307,11 @@ impl Disk {
     pub fn remove_unreferenced(&mut self, engine: &Engine) {
         let loaded = || engine.shards().iter().map(|it| (it.group(), it.snapshot_index()));
         self.snapshots.retain(|name, _| loaded().any(|it| it == *name));
+        // An empty file with a wrong checksum takes the place of a damaged snapshot, until the engine drops it.
+        for replica in engine.damaged() {
+            self.snapshots.insert((replica.group, replica.snapshot), Vec::new());
+            self.sums.insert((replica.group, replica.snapshot), 1);
+        }
         self.saving.clear();
     }
 
@@ -367,10 +394,15 @@ impl Disk {
     ///   page.
     /// - An older snapshot replaces a newer one.
     /// - A whole file is deleted, zeroed or rolled back.
+    /// - After an orderly stop, the last batch is not spared, and the last few batches may be zeroed.
     pub fn corrupt(&mut self) -> bool {
         let places = self.places();
         if places.is_empty() {
             return false;
+        }
+        if self.is_closed && self.rng.bool() {
+            self.zero_end();
+            return true;
         }
         if self.rng.u32(..3) == 0 {
             self.lose_file();
@@ -398,6 +430,19 @@ impl Disk {
         true
     }
 
+    /// Zeroes the last few batches of the newest segment.
+    fn zero_end(&mut self) {
+        let Some(last) = self.last else { return };
+        let end = usize::try_from(last.offset).expect("an offset fits memory") + last.length;
+        let start = end.saturating_sub(last.length + self.rng.usize(..4) * PAGE);
+        self.overwrite(File::Segment(last.slot), start, vec![0; end - start]);
+    }
+
+    /// Makes a group's snapshots unreadable.
+    pub fn corrupt_snapshots(&mut self, group: GroupId) {
+        self.replaced.extend(self.snapshots.keys().filter(|(of, _)| *of == group));
+    }
+
     /// Deletes, zeroes or rolls back one file: a WAL segment, or a copy of the WAL's high-water mark. Half of the
     /// segments that are deleted or zeroed are the newest one, and the rest are chosen at random.
     fn lose_file(&mut self) {
@@ -410,12 +455,14 @@ impl Disk {
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
                 let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
-                // Roll a segment file back to the copy in `older`, but only if recovery can detect that. Recovery
-                // cannot detect that the newest segment has lost its last batches, because no later batch proves that
-                // they existed. So roll that file back only if the copy holds a previous segment, from before the file
+                // Roll a segment file back to the copy in `older`, but only if recovery can detect that. After a
+                // crash, it cannot detect that the newest segment has lost its last batches, because no later batch proves
+                // that they existed. So roll that file back only if the copy holds a previous segment, from before the file
                 // was reused. Such a copy has a different `seed` in its batch headers.
                 let noticed = |(slot, bytes): &(u32, Vec<u8>)| {
-                    Some(*slot) != newest || seed(bytes) != seed(&self.segments[slot])
+                    self.is_closed
+                        || Some(*slot) != newest
+                        || seed(bytes) != seed(&self.segments[slot])
                 };
                 if let Some((slot, bytes)) = self.older.take().filter(noticed) {
                     self.overwrite(File::Segment(slot), 0, bytes);
@@ -432,8 +479,11 @@ impl Disk {
         }
     }
 
-    /// Undoes a corruption that turned out to be harmless.
-    pub fn undo_corruption(&mut self) {
+    /// Undoes a corruption, except that the snapshots of the engine's damaged replicas stay unreadable.
+    pub fn undo_corruption(&mut self, engine: &Engine) {
+        for replica in engine.damaged() {
+            self.sums.remove(&(replica.group, replica.snapshot));
+        }
         self.replaced.clear();
         self.gone.clear();
         while let Some(Corruption { file, at, was }) = self.corruptions.pop() {
@@ -441,7 +491,7 @@ impl Disk {
         }
     }
 
-    /// Returns the byte ranges that a fault may corrupt: the snapshots, and all WAL batches except the last.
+    /// Returns the byte ranges that a fault may corrupt: the snapshots, and all WAL batches but the last one before a crash.
     fn places(&self) -> Vec<Extent> {
         let mut places = Vec::new();
         for (slot, segment) in &self.segments {
@@ -463,10 +513,10 @@ impl Disk {
         places
     }
 
-    /// True if an offset is in or after the last WAL batch.
+    /// True if an offset is in or after the last batch of a WAL that was not closed.
     fn is_last(&self, slot: u32, offset: usize) -> bool {
         let last = self.last.as_ref();
-        last.is_none_or(|last| last.slot == slot && offset as u64 >= last.offset)
+        last.is_none_or(|last| !self.is_closed && last.slot == slot && offset as u64 >= last.offset)
     }
 
     /// Simulates a misdirected write. The page overwrites another page, and its intended location gets stale contents.

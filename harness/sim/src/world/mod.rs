@@ -39,6 +39,7 @@ use crate::layout::{EngineId, INITIAL_MEMBERS, Layout, NODES_MAX, SHARDS_MAX};
 use crate::model::Model;
 use crate::{Coverage, Options};
 use actors::backups::Backups;
+use actors::damage::Damage;
 use actors::flood::Flood;
 use actors::fuzzer::Fuzzer;
 use actors::misdirected::Misdirected;
@@ -47,7 +48,6 @@ use conditions::Conditions;
 use connections::Connection;
 use engine::budget::node::Measurement;
 use engine::engine::machine_config;
-use engine::ids::{GroupId, Incarnation};
 use engine::secret::Secret;
 use engine::time::{Elapsed, Time};
 use engines::EngineSlot;
@@ -169,8 +169,7 @@ struct World {
     damaged: u64,
     /// A counter for unique replica incarnations and operator connections.
     incarnations: u32,
-    /// The incarnations of replicas whose disk was lost.
-    dead: BTreeSet<(GroupId, Incarnation)>,
+    damage: Damage,
 }
 
 impl Node {
@@ -266,7 +265,7 @@ impl World {
             lost: 0,
             damaged: 0,
             incarnations: 0,
-            dead: BTreeSet::new(),
+            damage: Damage::new(options.seed),
             conditions,
         }
     }

@@ -322,6 +322,10 @@ impl World {
                 Note::WalFull { .. } => self.wal_full += 1,
                 Note::ChangeAnswered { answer: Ok(_), .. } => self.changes += 1,
                 Note::ReplicaRemoved { .. } => self.removed += 1,
+                Note::FollowerReverted { group, node, .. } => {
+                    let is_true = self.damage.reverted.contains(&node);
+                    assert!(is_true, "group {group}: node {node} is wrongly reported as reverted");
+                }
                 Note::StateDiffers { group, node, index } => {
                     panic!("the state of group {group} on node {node} differs at index {index}")
                 }

@@ -27,7 +27,7 @@ const SLOW_ONE_IN: u32 = 16;
 const QUICK_MICROS_MAX: u64 = 1_000;
 
 /// The queue page files on one simulated disk.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Pages {
     pub(super) files: BTreeMap<(GroupId, u64), Vec<u8>>,
     /// The pending saves and removals, in order.

@@ -8,8 +8,8 @@ use engine::wal::high_water_mark::HighWaterMark;
 use std::fs;
 use std::path::Path;
 
-const DAMAGE: OpenError =
-    OpenError::Wal(WalError::Damaged { slot: 0, offset: 4096, what: "a test says so" });
+const DAMAGE: Damage =
+    Damage::Wal(WalError::Damaged { slot: 0, offset: 4096, what: "a test says so" });
 
 fn manifest(initial_members: u32) -> Manifest {
     let member = |id| InitialMember {
@@ -59,7 +59,7 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
         let engine_dir = engine_dir(temp.path(), 1);
         let damaged_dir = temp.path().join("engine-01.damaged-1");
         damage(&engine_dir);
-        let mark = HighWaterMark { wal: 7, position: Position(5) };
+        let mark = HighWaterMark { wal: 7, position: Position(5), is_closed: false };
         high_water::create(temp.path(), 1, mark).unwrap();
         let cut_off = start(temp.path());
         let plan = repair::plan(&cut_off.manifest().record(), 1, &[]).unwrap();
@@ -94,16 +94,35 @@ fn a_repair_that_a_crash_cut_off_anywhere_comes_to_the_same_end() {
 
 #[test]
 fn an_engine_without_a_majority_of_others_to_fetch_from_is_refused_and_stays_as_it_is() {
-    for initial_members in [1, 2] {
-        let temp = member_dir(initial_members);
+    for (members, remedy) in [(&[2][..], "No other node has"), (&[1, 2], "on one of them")] {
+        let mut stored = manifest(2);
+        stored.initial_members.retain(|it| members.contains(&it.node.0));
+        let temp = TempDir::new();
+        DataDir::take(temp.path(), CODEC).unwrap().write(&stored).unwrap();
         let engine_dir = engine_dir(temp.path(), 0);
         damage(&engine_dir);
         let repair = start(temp.path());
         let e = repair.reset(0, DAMAGE).unwrap_err().to_string();
-        assert!(e.contains("E101 ") && e.ends_with("and replace the node"), "{e}");
+        assert!(e.contains("E101 ") && e.contains(remedy), "{e}");
+        assert!(e.contains("keep this data directory") && !e.contains("replace"), "{e}");
         assert!(engine_dir.join("wal/0000.seg").exists());
-        assert_eq!(repair.manifest(), manifest(initial_members));
+        assert_eq!(repair.manifest(), stored);
     }
+}
+
+#[test]
+fn a_cluster_that_has_grown_from_one_node_repairs_itself() {
+    let mut grown = manifest(3);
+    grown.record().members().snapshot(&mut grown.nodes);
+    grown.initial_members.retain(|it| it.node == NodeId(2));
+    let temp = TempDir::new();
+    DataDir::take(temp.path(), CODEC).unwrap().write(&grown).unwrap();
+    damage(&engine_dir(temp.path(), 0));
+
+    let repair = start(temp.path());
+    repair.reset(0, DAMAGE).unwrap();
+
+    assert!(repair.was_reset(0));
 }
 
 #[test]

@@ -53,10 +53,10 @@ fn a_file_that_an_engine_lost_is_noticed_before_it_serves_or_was_not_needed() {
     assert!(holds(0) && !holds(1), "all is in the first segment");
     let table = [
         ("engine-00/wal/0000.seg", Loss::Gone, Some("E109")),
-        ("engine-00/wal/0000.seg", Loss::Empty, Some("E306")),
+        ("engine-00/wal/0000.seg", Loss::Empty, Some("E109")),
         ("engine-00/wal/0000.seg", Loss::Zeroed, Some("E109")),
         ("engine-00/wal/0001.seg", Loss::Gone, None),
-        ("engine-00/wal/0001.seg", Loss::Empty, Some("E306")),
+        ("engine-00/wal/0001.seg", Loss::Empty, None),
         ("engine-00/wal/0001.seg", Loss::Zeroed, None),
         ("engine-00/wal/witness", Loss::Gone, None),
         ("engine-00/wal/witness", Loss::Empty, None),

@@ -1,22 +1,21 @@
-//! `Hosted` is one engine as a data thread owns it, together with its pending effects and WAL files. This module opens
-//! an engine from disk, starts its WAL writes, and sends its requests to the control plane.
+//! `Hosted` is one engine as a data thread owns it, together with its pending effects and WAL files. This module starts
+//! its WAL writes, and sends its requests to the control plane.
 
+use super::open::{self, Opened};
 use crate::data_plane::counters::Counters;
 use crate::data_plane::error::StartError;
 use crate::data_plane::plan::Plan;
 use crate::fatal::Fatal;
 use crate::host::clock;
-use crate::io::ring::Ring;
+use crate::io::ring::{Completion, Ring};
 use crate::mailbox::{Post, ToControl};
-use crate::storage::snapshots::LoadError;
-use crate::storage::wal::segments::{self, ReadError};
-use crate::storage::wal::{self, Wal, high_water};
-use crate::storage::{files, pages, stamps};
+use crate::storage::files;
+use crate::storage::wal::{self, Wal};
 use engine::effects::{Effects, EngineUpdate, Note};
-use engine::engine::{Disk, Engine, Input, OpenError};
-use engine::ids::{GroupId, Incarnation, Index};
+use engine::engine::{Engine, Input};
+use engine::ids::Position;
 use engine::time::{Duration, Time};
-use engine::wal::WalError;
+use engine::wal::Closing;
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
@@ -40,78 +39,9 @@ pub(super) struct Hosted {
 }
 
 impl Hosted {
-    /// Opens an engine from disk. If the engine's data is damaged and repair is allowed, resets the data and opens an
-    /// empty engine.
+    /// Opens an engine from disk, and repairs it if that is necessary and possible.
     pub fn open(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
-        loop {
-            match (Hosted::open_as_is(plan, index), &plan.repair) {
-                (Err(StartError::Damaged { error, .. }), Some(repair)) => {
-                    repair.reset(index, error)?;
-                }
-                (opened, _) => return opened,
-            }
-        }
-    }
-
-    /// Opens an engine from disk, without repairing it.
-    ///
-    /// Also saves the high-water mark, which records how far the WAL is known to be durable. The mark can safely
-    /// include everything that recovery found, because the segments were synced before they were read.
-    fn open_as_is(plan: &Plan, index: u32) -> Result<Hosted, StartError> {
-        let dir = segments::engine_dir(&plan.data_dir, index);
-        let failed = |what: &str| {
-            let what = format!("{what} in {}", dir.display());
-            move |error| StartError::Io { what, error }
-        };
-        let (bytes, writer) = (plan.segment_bytes, plan.writer);
-        let is_new = segments::list(&dir).map_or(true, |segments| segments.is_empty());
-        let marks = high_water::load(&plan.data_dir, index)
-            .map_err(failed("reading the WAL's high-water mark"))?;
-        let may_be_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
-        if is_new && !(may_be_new && marks.allow_new()) {
-            return Err(StartError::Missing { engine: index, dir });
-        }
-        segments::ensure_sparse(&dir, bytes, writer).map_err(failed("creating WAL segments"))?;
-        let sparse = &segments::list_sparse(&dir).map_err(failed("listing WAL segments"))?;
-        let mut maps = Vec::new();
-        for (slot, path) in segments::list(&dir).map_err(failed("listing WAL segments"))? {
-            let map = segments::map(&path, bytes);
-            maps.push((slot, map.map_err(|error| unmapped(&dir, index, slot, error))?));
-        }
-        let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
-        let mut loaded = Ok(Found::No);
-        let mut snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
-            loaded = match (plan.load_snapshot)(index, group, at, each) {
-                Ok(true) => Ok(Found::Yes),
-                Ok(false) => Ok(Found::No),
-                Err(error) => {
-                    tracing::error!("{error}");
-                    Err(error)
-                }
-            };
-            matches!(loaded, Ok(Found::Yes))
-        };
-        let high_water_mark = marks.copies();
-        let pages = &pages::prepare(&dir).map_err(failed("listing pages"))?;
-        let (snapshot, mut files) = (&mut snapshot, pages::Opening(&dir));
-        let page_files = Some(&mut files as _);
-        let disk = Disk { segments: &slices, sparse, high_water_mark, pages, page_files, snapshot };
-        let mut effects = Effects::default();
-        let mut config = (plan.make_config)(index);
-        if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(index)) {
-            config.incarnation = Incarnation::NONE;
-        }
-        let mut engine = Engine::open(config, clock::now(), disk, &mut effects)
-            .map_err(|error| refusal(index, error, loaded))?;
-        pages::sync(&dir).map_err(failed("saving pages"))?;
-        feed_start(&mut engine, &dir, &mut effects);
-        drop(maps);
-        segments::erase(&dir, engine.torn())
-            .map_err(failed("erasing a torn write from the WAL"))?;
-        segments::evict(&dir).map_err(failed("opening WAL segments"))?;
-        let mut wal = Wal::open(&dir, writer, bytes).map_err(failed("opening WAL segments"))?;
-        let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark());
-        wal.set_high_water_files(mark_files.map_err(failed("writing the WAL's high-water mark"))?);
+        let Opened { engine, effects, wal } = open::open(plan, index)?;
         Ok(Hosted {
             index,
             engine,
@@ -165,6 +95,35 @@ impl Hosted {
         counters.sync_us.record_us(now.since(self.write_began));
         self.on(now, Input::Synced { position });
         Ok(())
+    }
+
+    /// Starts the next step of closing the WAL. `synced` is the position of the write that has just completed, if any.
+    /// The WAL is closed once it is no longer busy.
+    pub fn close_wal(
+        &mut self,
+        synced: Option<Position>,
+        ring: &mut Ring,
+        token: u64,
+    ) -> Result<(), Fatal> {
+        match self.engine.close(synced) {
+            // SAFETY: as in `start_write`. The bytes stay until the next step, which follows the completion.
+            Closing::Write(write) => unsafe {
+                self.wal.start(ring, &write, self.engine.in_flight(), token)
+            },
+            Closing::Done(mark) => self.wal.store_last_mark(mark),
+        }
+    }
+
+    /// Like [`Hosted::on_written`], while the WAL is being closed.
+    pub fn on_closing_write(
+        &mut self,
+        ring: &mut Ring,
+        completion: &Completion,
+    ) -> Result<(), Fatal> {
+        match self.wal.on_completion(ring, completion.result)? {
+            Some(position) => self.close_wal(Some(position), ring, completion.token),
+            None => Ok(()),
+        }
     }
 
     /// Opens a newly prepared segment, and tells the engine. If no descriptor is free, the open is retried later.
@@ -244,57 +203,6 @@ impl Hosted {
             }
             control.note(engine, note);
         }
-    }
-}
-
-/// Classifies the failure to map a WAL segment as damage or an I/O error.
-fn unmapped(dir: &Path, engine: u32, slot: u32, error: ReadError) -> StartError {
-    match error {
-        ReadError::Lost { offset } => {
-            let error = WalError::Damaged { slot, offset, what: "the disk cannot read it" };
-            StartError::Damaged { engine, error: error.into() }
-        }
-        ReadError::Io(error) => {
-            StartError::Io { what: format!("mapping WAL segments in {}", dir.display()), error }
-        }
-    }
-}
-
-/// Gives a newly opened engine the wall-clock time and the clock readings in its `stamp` file. The engine compares them
-/// to compute how long it was down.
-fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
-    let (boot, stamp) = (stamps::boot_id(), &stamps::load(dir));
-    // Read the wall clock first, so that a delay between the two reads can only shorten the measured outage.
-    let (unix_ms, now) = (clock::unix_ms(), clock::now());
-    engine.on(now, Input::Calendar { unix_ms }, effects);
-    engine.on(now, Input::Started { boot, stamp }, effects);
-}
-
-/// The result of looking for a snapshot file.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Found {
-    Yes,
-    No,
-}
-
-/// Classifies an error from opening an engine as damage, an I/O error, or intact data that this version cannot use.
-/// `loaded` is the result of the last snapshot read.
-fn refusal(engine: u32, error: OpenError, loaded: Result<Found, LoadError>) -> StartError {
-    match (error, loaded) {
-        (
-            error @ (OpenError::Wal(WalError::NewerFormat { .. })
-            | OpenError::NewerLevel { .. }
-            | OpenError::Contradiction { .. }),
-            _,
-        ) => StartError::Open { engine, error },
-        (
-            OpenError::Snapshot { group, index },
-            Ok(Found::Yes) | Err(LoadError::OtherVersion { .. }),
-        ) => StartError::UnsupportedSnapshot { engine, group, index },
-        (OpenError::Snapshot { .. }, Err(LoadError::Io { path, why })) => {
-            StartError::Io { what: format!("reading the snapshot {}", path.display()), error: why }
-        }
-        (error, _) => StartError::Damaged { engine, error },
     }
 }
 

@@ -25,6 +25,7 @@ mod effects;
 pub(super) mod front;
 mod peers;
 mod hosted;
+mod open;
 mod sockets;
 
 use super::common::{Common, thread_of};
@@ -174,6 +175,7 @@ impl Worker {
         loop {
             let (park, inline, timeout) = self.turn()?;
             if self.is_finished() {
+                self.close_wals()?;
                 return Ok(Pause::Stopped);
             }
             let waited = self.ring.wait(park, inline, timeout);
@@ -298,6 +300,9 @@ impl Worker {
                 }
             }
         }
+        if self.common.lost_files.get().is_some() {
+            self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::FilesLost));
+        }
         if self.stop_by.is_none() && self.common.stopping.load(Ordering::Acquire) {
             self.stop_by = Some(now + STOP_MAX);
         }
@@ -355,6 +360,31 @@ impl Worker {
         let Some(stop_by) = self.stop_by else { return false };
         let syncing = self.engines.iter().any(|hosted| hosted.wal.is_busy());
         (!syncing && self.net.is_quiet()) || clock::now() >= stop_by
+    }
+
+    /// Closes each engine's WAL, so that the next start can tell damage to its end from a torn write. The engines get no
+    /// further input. This waits for the disk without a limit: the server's watchdog ends a stop that hangs.
+    fn close_wals(&mut self) -> Result<(), Broken> {
+        for (at, hosted) in self.engines.iter_mut().enumerate().filter(|(_, it)| !it.wal.is_busy())
+        {
+            let started = hosted.close_wal(None, &mut self.ring, token(Op::Write, at as u64));
+            started.map_err(|fatal| (hosted.index, fatal))?;
+        }
+
+        while self.engines.iter().any(|hosted| hosted.wal.is_busy()) {
+            let waited = self.ring.wait(Park::Block, 0, SLEEP_MAX);
+            waited.map_err(|error| self.ring_failed(error))?;
+            self.completions.clear();
+            self.ring.drain(&mut self.completions);
+
+            for completion in &self.completions {
+                let (Op::Write, at) = read_token(completion.token) else { continue };
+                let hosted = &mut self.engines[at as usize];
+                let closing = hosted.on_closing_write(&mut self.ring, completion);
+                closing.map_err(|fatal| (hosted.index, fatal))?;
+            }
+        }
+        Ok(())
     }
 
     fn count(&mut self, completions: usize) {

@@ -57,6 +57,9 @@ const RESTORING: &str = "RESTORING";
 const ENGINE: &str = "engine-";
 /// The entry that a new file system has in its root directory.
 const LOST_AND_FOUND: &str = "lost+found";
+/// The remedy for a lost manifest. Only the manifest says whether the node has peers.
+const LOST_MANIFEST: &str =
+    "replace the node. If it has no peers, restore a backup instead (`tercetd restore`)";
 
 /// A node's identity and settings, as stored in its data directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -220,7 +223,7 @@ pub enum DirError {
     },
     /// The manifest is damaged.
     #[error(
-        "E116 the MANIFEST in {path:?} is damaged: {why}. Move the directory away and replace the node"
+        "E116 the MANIFEST in {path:?} is damaged: {why}. Keep the directory under another name, and {LOST_MANIFEST}"
     )]
     Damaged {
         /// The data directory.
@@ -230,7 +233,7 @@ pub enum DirError {
     },
     /// There is engine data, but no manifest.
     #[error(
-        "E117 {path:?} has engine data but no MANIFEST. Put the MANIFEST back, or move the directory away and replace the node"
+        "E117 {path:?} has engine data but no MANIFEST. Put the MANIFEST back. Otherwise keep the directory under another name, and {LOST_MANIFEST}"
     )]
     NoManifest {
         /// The data directory.
@@ -238,7 +241,7 @@ pub enum DirError {
     },
     /// There is engine data, but the manifest is from before the node joined a cluster.
     #[error(
-        "E134 {path:?} has engine data, but its MANIFEST is an old copy from before the node joined a cluster. Put the newest MANIFEST back, or move the directory away and replace the node"
+        "E134 {path:?} has engine data, but its MANIFEST is an old copy from before the node joined a cluster. Put the newest MANIFEST back. Otherwise keep the directory under another name, and {LOST_MANIFEST}"
     )]
     OldManifest {
         /// The data directory.

@@ -35,7 +35,8 @@
 //!
 //! - Whatever is reported as durable was synced. A short write, an error or an unexpected completion is [`Fatal`], and the
 //!   writer stays failed. A failed sync is never retried, because the kernel may have dropped the dirty pages and marked them
-//!   clean (Rebello et al., Can Applications Recover from fsync Failures?, 2020).
+//!   clean (Rebello et al., Can Applications Recover from fsync Failures?, 2020). For the same reason, recovery evicts a
+//!   segment from the page cache before it reads it.
 //! - A segment gets its final name only when it is all zeros on disk.
 
 mod mapped;
@@ -191,6 +192,20 @@ impl Wal {
     /// Sets the files of the high-water mark. This must precede any write that carries a mark.
     pub fn set_high_water_files(&mut self, high_water_files: [File; HIGH_WATER_MARK_COPIES]) {
         self.high_water_files = Some(high_water_files);
+    }
+
+    /// Writes and syncs the high-water mark of an orderly stop, one copy after the other. This blocks.
+    ///
+    /// # Errors
+    /// [`Fatal`] if a copy cannot be written.
+    pub fn store_last_mark(&mut self, mark: HighWaterMark) -> Result<(), Fatal> {
+        assert!(self.in_flight.is_none(), "the mark follows the last write");
+        let store = |file: &File| {
+            file.write_all_at(&mark.to_bytes(), 0)?;
+            file.sync_data()
+        };
+        let stored = self.high_water_files.iter().flatten().try_for_each(store);
+        stored.map_err(|error| self.fail(&error))
     }
 
     /// Submits a write. Its completions carry `token`.

@@ -228,6 +228,8 @@ pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     // everything that it reads as durable. Otherwise the node could acknowledge an entry or a vote that a power failure
     // then erases.
     file.sync_data()?;
+    // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Read the disk instead.
+    drop_page_cache(&file);
     let used = read_through(&file, bytes)?;
     // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing writes
     // to it while recovery reads.
@@ -305,9 +307,8 @@ pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()>
         return Ok(());
     }
     let path = path.display();
-    Err(io::Error::other(format!(
-        "{path} has {got} bytes, but this data directory's segments have {bytes}"
-    )))
+    let how = if got < bytes { "was cut short" } else { "has grown" };
+    Err(io::Error::other(format!("{path} {how} to {got} bytes, and is damaged")))
 }
 
 /// Evicts the pages that recovery has cached, once its mappings are dropped. They are in large folios, which the mapped

@@ -161,7 +161,8 @@ fn a_write_with_a_high_water_mark_is_reported_once_both_copies_are_written() {
         segments::ensure(&engine_dir, SEGMENT, writer).unwrap();
         let mut ring = Ring::new(SMALL_SIZES).unwrap();
         let mut wal = Wal::open(&engine_dir, writer, SEGMENT).unwrap();
-        let mark = |position| HighWaterMark { wal: 7, position: Position(position) };
+        let mark =
+            |position| HighWaterMark { wal: 7, position: Position(position), is_closed: false };
         let first = mark(0).to_bytes().to_vec();
         wal.set_high_water_files(high_water::create(&dir.0, 0, mark(0)).unwrap());
         let page = pages(1, 1);
@@ -194,7 +195,7 @@ fn a_failed_write_of_the_high_water_mark_is_fatal() {
     segments::ensure(&engine_dir, SEGMENT, Writer::Direct).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
     let mut wal = Wal::open(&engine_dir, Writer::Direct, SEGMENT).unwrap();
-    let high_water = HighWaterMark { wal: 7, position: Position(5) };
+    let high_water = HighWaterMark { wal: 7, position: Position(5), is_closed: false };
     let [inside, _] = high_water::create(&dir.0, 0, high_water).unwrap();
     // Opened read-only, so that the write fails.
     let unwritable = File::open(dir.0.join("engine-00.witness")).unwrap();
@@ -317,7 +318,7 @@ fn a_segment_of_another_size_is_refused() {
     let dir = Dir::new("size");
     segments::ensure(&dir.0, SEGMENT, Writer::Direct).unwrap();
     let error = Wal::open(&dir.0, Writer::Direct, 2 * SEGMENT).err().unwrap().to_string();
-    assert!(error.contains("0000.seg has 262144 bytes"), "{error}");
+    assert!(error.contains("0000.seg was cut short to 262144 bytes"), "{error}");
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //!
 //! # How it works
 //!
-//! 1. The directory is locked and read as at startup.
+//! 1. The directory is locked and read as at startup. Of damaged files it reads what is left, and it also reads the
+//!    directories that a repair has set aside.
 //! 2. The other known nodes are contacted. If those that respond form a majority of any group with this node, the cluster is
 //!    not lost, and recovery is refused.
 //! 3. The data found for each group is reported. Nothing is written without `--accept-loss`.
@@ -20,37 +21,35 @@
 //! - No data directory is changed.
 //! - The backup is written under a temporary name, and renamed only once it is complete and durable.
 
+mod directories;
 mod lineage;
 mod survivor;
 
 use super::RestoreError;
 use crate::config::RecoverArguments;
 use crate::manifest::CODEC;
-use engine::effects::Effects;
-use engine::engine::{Disk, Engine, OpenError};
-use engine::ids::{ClusterId, GroupId, Index, NodeId};
+use directories::Directory;
+use engine::engine::OpenError;
+use engine::ids::{ClusterId, GroupId, NodeId};
 use engine::raft::Suffrage;
 use engine::restore::merge::{Merged, SurvivorState, merge};
 use engine::shard::salvage::Salvaged;
-use engine::time::Time;
 use lineage::{Candidate, unreadable};
 use node::bootstrap;
 use node::data_plane::MakeConfig;
 use node::storage::data_dir::{DataDir, DirError, Manifest};
 use node::storage::files::sync_dir;
-use node::storage::wal::{high_water, segments};
-use node::storage::{pages, snapshots};
+use node::storage::pages;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use survivor::OtherSurvivor;
 use wire::backup::{Head, Section, Writer, version_of_level};
 use wire::layout::Layout;
-use wire::topology::engine_of_group;
 
 /// The time allowed for another node to answer a probe.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -84,8 +83,8 @@ pub enum RecoverError {
         "E152 no file was written, because recovery may lose data. Read the report, then run the command again with --accept-loss"
     )]
     Unconfirmed,
-    /// An engine's data cannot be read.
-    #[error("engine {engine}: {error}. Recover from another node")]
+    /// This version cannot use an engine's data.
+    #[error("engine {engine}: {error}")]
     Open {
         /// The index of the engine.
         engine: u32,
@@ -121,6 +120,10 @@ pub struct Survivor {
     layout: Layout,
     /// This node's recovered state of each group in the layout, and of any child shard of an unfinished split.
     groups: BTreeMap<GroupId, Salvaged>,
+    /// The directory from which each group's state was read.
+    sources: BTreeMap<GroupId, PathBuf>,
+    /// The damaged directories, each with a description of the damage.
+    damage: Vec<(PathBuf, String)>,
     /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and `others[i]` is `i + 1`.
     others: Vec<OtherSurvivor>,
     /// The timestamp of the backup that will be written, in Unix microseconds. It is the time of the last write to this
@@ -177,7 +180,7 @@ impl Survivor {
     /// Reads the state of every replica in a data directory.
     ///
     /// # Errors
-    /// [`RecoverError::Open`] if an engine's data cannot be read. [`RecoverError::Io`] if a file operation fails.
+    /// [`RecoverError::Open`] if this version cannot use an engine's data. [`RecoverError::Io`] if a file operation fails.
     pub fn open(
         data_dir: &Path,
         manifest: Manifest,
@@ -188,19 +191,33 @@ impl Survivor {
             layout: Layout::even(manifest.shards),
             manifest,
             groups: BTreeMap::new(),
+            sources: BTreeMap::new(),
+            damage: Vec::new(),
             others: Vec::new(),
             written_us: 0,
         };
-        for index in 0..survivor.manifest.engines {
-            let engine_dir = segments::engine_dir(data_dir, index);
-            let failed = |why| RecoverError::Io { what: format!("{engine_dir:?}"), why };
-            survivor.written_us = survivor.written_us.max(written_us(&engine_dir).map_err(failed)?);
-            let mut engine = open_engine(data_dir, &engine_dir, &survivor.manifest, config, index)?;
-            engine.salvage(&mut |kept| _ = survivor.groups.insert(kept.group, kept));
-            survivor.layout = survivor.layout.max(engine.layout());
+        for source in directories::list(data_dir, survivor.manifest.engines)? {
+            survivor.read(&source, config)?;
         }
         survivor.follow_splits()?;
         Ok(survivor)
+    }
+
+    /// Reads one engine's directory, and keeps each state that is newer than those found so far.
+    fn read(&mut self, source: &Directory, config: &MakeConfig) -> Result<(), RecoverError> {
+        let (mut engine, damage) = source.open(&self.data_dir, &self.manifest, config)?;
+        self.written_us = self.written_us.max(source.written_us()?);
+        self.layout = self.layout.max(engine.layout());
+        self.damage.extend(damage.map(|damage| (source.path.clone(), damage)));
+
+        let rank = |it: &Salvaged| (!it.members.is_empty(), it.index_term, it.index);
+        engine.salvage(&mut |kept| {
+            if self.groups.get(&kept.group).is_none_or(|best| rank(best) < rank(&kept)) {
+                self.sources.insert(kept.group, source.path.clone());
+                self.groups.insert(kept.group, kept);
+            }
+        });
+        Ok(())
     }
 
     /// Probes the other known nodes, and returns those that respond as members of this cluster.
@@ -233,7 +250,8 @@ impl Survivor {
         };
         let groups = self.kept().filter(goes_on);
         let groups: Vec<u32> = groups.map(|kept| kept.group.0).collect();
-        if groups.is_empty() {
+        // A damaged node that is alone does not start, even if it is the only voter.
+        if groups.is_empty() || answer.is_empty() && !self.damage.is_empty() {
             return Ok(());
         }
         let answer: Vec<u32> = answer.iter().map(|node| node.0).collect();
@@ -311,9 +329,8 @@ impl Survivor {
         if let Some(file) = kept.sealed.get(&page) {
             return Ok(Some(file.clone()));
         }
-        let engine = engine_of_group(kept.group.0, self.manifest.engines);
-        let dir = segments::engine_dir(&self.data_dir, engine);
-        match pages::load(&dir, kept.group, page) {
+        let Some(dir) = self.sources.get(&kept.group) else { return Ok(None) };
+        match pages::load(dir, kept.group, page) {
             Ok(file) => Ok(Some(file)),
             Err(why) if pages::is_damage(&why) => Ok(None),
             Err(why) => {
@@ -369,7 +386,18 @@ impl Survivor {
                 list(&gone)
             );
         }
-        out + &plan.of_messages()
+        out + &self.describe_damage() + &plan.of_messages()
+    }
+
+    fn describe_damage(&self) -> String {
+        let mut out = String::new();
+        for (dir, damage) in &self.damage {
+            let _ = writeln!(
+                out,
+                "DAMAGED: {dir:?}: {damage}.\nIts shards were read up to the first entry that is lost, so they may lack acknowledged writes."
+            );
+        }
+        out
     }
 
     /// Writes the backup to a temporary file, then renames it to `file`. Returns the backup's size in bytes.
@@ -485,56 +513,6 @@ fn target(file: &Path) -> io::Result<PathBuf> {
         }
         Err(why) => Err(why),
     }
-}
-
-/// Opens an engine as node startup does, but writes nothing to disk.
-fn open_engine(
-    data_dir: &Path,
-    engine_dir: &Path,
-    manifest: &Manifest,
-    make_config: &MakeConfig,
-    index: u32,
-) -> Result<Engine, RecoverError> {
-    let failed = |why| RecoverError::Io { what: format!("reading {engine_dir:?}"), why };
-    let marks = high_water::load(data_dir, index).map_err(failed)?;
-    let mut maps = Vec::new();
-    for (slot, path) in segments::list(engine_dir).map_err(failed)? {
-        let map = segments::map(&path, manifest.segment_bytes);
-        maps.push((slot, map.map_err(|why| failed(io::Error::other(why)))?));
-    }
-    if maps.is_empty() {
-        let why = io::Error::new(io::ErrorKind::NotFound, "it has no WAL");
-        return Err(failed(why));
-    }
-    let slices: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
-    let mut snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
-        let loaded = snapshots::load(engine_dir, group, at, each);
-        loaded.unwrap_or_else(|error| {
-            tracing::error!("{error}");
-            false
-        })
-    };
-    let high_water_mark = marks.copies();
-    let disk = Disk {
-        segments: &slices,
-        sparse: &[],
-        pages: &[],
-        page_files: None,
-        high_water_mark,
-        snapshot: &mut snapshot,
-    };
-    let opened = Engine::open(make_config(index), Time::ZERO, disk, &mut Effects::default());
-    opened.map_err(|error| RecoverError::Open { engine: index, error })
-}
-
-/// The latest modification time of an engine's WAL segments, in Unix microseconds.
-fn written_us(engine_dir: &Path) -> io::Result<u64> {
-    let mut newest = UNIX_EPOCH;
-    for (_, path) in segments::list(engine_dir)? {
-        newest = newest.max(std::fs::metadata(path)?.modified()?);
-    }
-    let since: Duration = newest.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Ok(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
 
 fn list(numbers: &[u32]) -> String {

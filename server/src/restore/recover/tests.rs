@@ -2,7 +2,7 @@ use super::*;
 use crate::restore::growth_tests::{check_restore, cut, filled, stored};
 use engine::engine::machine_config;
 use engine::entry::kind;
-use engine::ids::{Incarnation, Term};
+use engine::ids::{Incarnation, Index, Term};
 use engine::level::Level;
 use engine::machine::Machine;
 use engine::machine::meta::Meta;
@@ -74,6 +74,8 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
         manifest,
         layout,
         groups,
+        sources: BTreeMap::new(),
+        damage: Vec::new(),
         others: Vec::new(),
         written_us: 1_000,
     }

@@ -91,7 +91,7 @@ pub struct Gathered {
     pub notes: NoteCounts,
     /// The node's lifecycle phase.
     pub phase: Phase,
-    /// The fatal error that is stopping the node, if any.
+    /// The fatal error that is stopping the node, or that keeps it from acknowledging writes.
     pub fatal: Option<Fatal>,
     /// The cluster's nodes, as known to the local node.
     pub nodes: Meta,
@@ -135,6 +135,9 @@ impl Gathered {
     pub fn unready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
             return Some("the node is stopping".into());
+        }
+        if let Some(fatal) = &self.fatal {
+            return Some(fatal.to_string());
         }
         if self.engines.len() < facts.engines as usize {
             let silent = facts.engines as usize - self.engines.len();

@@ -55,6 +55,7 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         limits: _,
         level_max: _,
         pinned: _,
+        may_have_lost: _,
     } = &node.raft;
     assert!(installing.is_none(), "logs are kept whole");
     let mut key = format!("{} {} {} ", renamed(*id, to), term.0, option(*vote, to));

@@ -152,7 +152,7 @@ impl TopicModel {
         self.woken.clear();
         self.shadow.set_index(entry.header.index.0);
         self.shadow.take_backfill_copies();
-        self.shadow.apply_due(entry.header.time, entry.header.kind, &mut self.wakes);
+        self.shadow.apply_due(entry.header.time, entry.header.kind, entry.payload, &mut self.wakes);
         self.mark_before_request = self.shadow.mark();
         if let Some(request) = self.own_request(entry) {
             for (place, _) in writes(request) {

@@ -7,13 +7,10 @@
 //! assigned to their groups. The groups must then return to their assigned nodes. The adversary gives each new replica
 //! a unique incarnation, because the engine assumes that incarnations are unique.
 
-use crate::Failure;
 use crate::Feature;
-use crate::layout::{EngineId, INITIAL_MEMBERS};
+use crate::layout::INITIAL_MEMBERS;
 use crate::world::World;
-use crate::world::disk::Disk;
 use crate::world::events::{Event, Incoming};
-use engine::engine::{Engine, OpenError};
 use engine::ids::{ConnId, GroupId, Incarnation, Index, NodeId};
 use engine::machine::meta::Standing as Place;
 use engine::raft::{Configuration, Member, MemberChange, Suffrage};
@@ -91,7 +88,7 @@ impl World {
     }
 
     /// The number of voting nodes that are left if every drain takes effect that is in some log of the meta shard.
-    fn staying_nodes(&self) -> usize {
+    pub(super) fn staying_nodes(&self) -> usize {
         let mut staying = BTreeSet::from_iter(self.voting_nodes());
         for (_, replica) in self.replicas(GroupId::META) {
             let log = replica.raft().log();
@@ -107,7 +104,7 @@ impl World {
 
     /// True if some group still has a member whose disk was lost.
     fn has_lost_member(&self) -> bool {
-        self.dead.iter().any(|(group, incarnation)| {
+        self.damage.dead.iter().any(|(group, incarnation)| {
             let members = self.invariants.members(*group);
             members.is_some_and(|all| all.members().iter().any(|it| it.incarnation == *incarnation))
         })
@@ -121,13 +118,6 @@ impl World {
         self.deliver(to, Incoming::Opened(conn));
         self.deliver(to, Incoming::Request(conn, frame));
         self.deliver(to, Incoming::Closed(conn));
-    }
-
-    /// The incarnations of a node's replicas.
-    fn incarnations_of(&self, id: u32) -> Vec<(GroupId, Incarnation)> {
-        let engines = self.engines().filter(|(at, _)| at.node == id);
-        let shards = engines.flat_map(|(_, engine)| engine.shards());
-        shards.map(|shard| (shard.group(), shard.raft().incarnation())).collect()
     }
 
     pub(in crate::world) fn change_members(&mut self, group: GroupId) {
@@ -149,7 +139,8 @@ impl World {
         let enough = self.voters_of(group, node_count.max(INITIAL_MEMBERS as usize));
         // `well` is false if a member's data is permanently lost. Remove no voter then: `any` might be a healthy one,
         // and removing it could leave the group without a working majority.
-        let well = !members.members().iter().any(|m| self.dead.contains(&(group, m.incarnation)));
+        let well =
+            !members.members().iter().any(|m| self.damage.dead.contains(&(group, m.incarnation)));
         let change = match learner {
             Some(learner) if draw > 0 => promote(learner),
             Some(learner) => remove(learner),
@@ -186,76 +177,6 @@ impl World {
         self.deliver(self.layout.engine_for(leader, group), Incoming::Change(group, add));
     }
 
-    /// Destroys or corrupts the disk of node `id`, but only if every Raft group would keep a majority, whichever way
-    /// its pending membership changes end. A node that lost its disk returns as a new node, not as an initial member.
-    pub(in crate::world) fn lose_disk(&mut self, id: u32) {
-        let is_change = |incoming: &Incoming| matches!(incoming, Incoming::Change(..));
-        let mut slots = self.nodes.iter().flat_map(|node| &node.slots);
-        let asked = slots.any(|slot| slot.inbox.iter().any(is_change));
-        let down = self.all().any(|node| !self.is_up(node));
-        // Destroy no further disk if the child of a pending split has already lost a replica. The `SPLIT` entry may
-        // still make the lost replica a member of the child, and a second loss would then leave the child without a
-        // majority.
-        let child = GroupId::of_shard(self.invariants.splits.layout.count());
-        let is_child_hurt = self.dead.iter().any(|(group, _)| *group == child);
-        // Concurrent drains can leave two nodes. Every group then shrinks to two voters, and needs both.
-        let is_needed =
-            self.staying_nodes() <= 2 && self.voting_nodes().any(|it| it == NodeId(id + 1));
-        if asked
-            || is_needed
-            || down
-            || is_child_hurt
-            || !self.is_faulty()
-            || !self.groups().all(|group| self.tolerates_loss(group, id))
-        {
-            return;
-        }
-        let incarnations = self.incarnations_of(id);
-        self.crash(id);
-        let engine = self.layout.draw_engine(id, &mut self.membership);
-        let at = EngineId { node: id, engine };
-        // Either corrupt one engine's disk slightly, or replace all of the node's disks. If the corruption affects
-        // durable data, the engine must detect it at startup.
-        if self.membership.bool() && self.slot_mut(at).disk.corrupt() {
-            let layout = self.layout;
-            let of_engine =
-                incarnations.into_iter().filter(|(group, _)| layout.engine_for(id, *group) == at);
-            let incarnations: Vec<(GroupId, Incarnation)> = of_engine.collect();
-            self.dead.extend(&incarnations);
-            self.slot_mut(at).corrupted = Some(incarnations);
-        } else {
-            self.lost += 1;
-            self.dead.extend(&incarnations);
-            let node = &mut self.nodes[id as usize];
-            (node.is_initial, node.member_list) = (false, Vec::new());
-            for at in self.layout.engine_ids(id) {
-                self.replace_disk(at);
-                self.slot_mut(at).renewed = false;
-            }
-        }
-        let back = Duration::from_millis(self.membership.u64(1..500));
-        self.schedule(back, Event::Start { node: id });
-    }
-}
-
-impl World {
-    /// True if a group tolerates the loss of node `id`'s replica. Including that replica, at most one voter may be
-    /// lost, and a majority must remain. This is checked in the committed configuration and in each replica's newest
-    /// one.
-    ///
-    /// The limit is one voter even in a large group, because a leader may remove a healthy voter before it learns of
-    /// the loss.
-    fn tolerates_loss(&self, group: GroupId, id: u32) -> bool {
-        let Some(committed) = self.invariants.members(group) else { return false };
-        let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
-        appended.chain([committed]).filter(|all| **all != Configuration::UNKNOWN).all(|members| {
-            let is_lost =
-                |m: &&Member| self.dead.contains(&(group, m.incarnation)) || m.node.0 == id + 1;
-            let lost = members.voters().filter(is_lost).count();
-            lost <= 1 && members.voters().count() - lost >= members.majority()
-        })
-    }
-
     /// Temporarily cuts all of a node's links, except its link to `spared`.
     fn cut_off(&mut self, isolated: u32, spared: Option<u32>) {
         let others = self.all().filter(|other| *other != isolated && Some(*other) != spared);
@@ -285,42 +206,6 @@ impl World {
         self.cut_off(elected, Some(learner.node.0 - 1));
         let after = Duration::from_millis(self.membership.u64(1..100));
         self.schedule(after, Event::LoseDisk { node: elected });
-    }
-
-    /// Gives an engine an empty disk.
-    fn replace_disk(&mut self, at: EngineId) {
-        self.invariants.on_disk_lost(at);
-        let (seed, segment_bytes) = (self.membership.u64(..), self.conditions.segment_bytes);
-        self.slot_mut(at).disk = Disk::new(seed, segment_bytes);
-    }
-
-    /// Handles the result of opening a disk that a fault has corrupted. If the engine detected the damage, it gets an
-    /// empty disk, as in the server. If it opened successfully, this checks that it has all durable entries, and then
-    /// undoes the corruption.
-    ///
-    /// Returns true in both cases, because the disk has changed and must be opened again. Returns false if the disk was
-    /// not corrupted.
-    pub(in crate::world) fn on_corrupted(
-        &mut self,
-        at: EngineId,
-        opened: &Result<Engine, OpenError>,
-    ) -> Result<bool, Failure> {
-        let Some(incarnations) = self.slot_mut(at).corrupted.take() else { return Ok(false) };
-        if let Ok(engine) = opened {
-            let watched = self.invariants.on_start(self.now, &self.clocks, at, engine);
-            watched.map_err(Failure::Safety)?;
-            self.slot_mut(at).disk.undo_corruption();
-            self.dead.retain(|replica| !incarnations.contains(replica));
-        } else {
-            self.damaged += 1;
-            self.replace_disk(at);
-            match self.layout.engines_of(at.node) {
-                // The node lost its only disk, so it rejoins with a new incarnation, not as an initial member.
-                1 => self.nodes[at.node as usize].is_initial = false,
-                _ => self.slot_mut(at).renewed = true,
-            }
-        }
-        Ok(true)
     }
 }
 

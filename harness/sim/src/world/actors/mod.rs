@@ -2,9 +2,11 @@
 //! stream.
 
 pub(super) mod backups;
+pub(super) mod damage;
 pub(super) mod flood;
 pub(super) mod fuzzer;
 pub(super) mod membership;
 pub(super) mod misdirected;
 mod outbox;
+mod reverts;
 pub(super) mod subscriber;

@@ -1,16 +1,20 @@
-//! Disk corruption: the node quarantines the damaged directory, and recovers its replicas from the other nodes.
+//! Damaged, reverted and deleted files. A node recovers its replicas from the other nodes, or says what to do.
+
+mod table;
 
 use crate::common::written::WrittenKeys;
 use client::Client;
 use engine::wal::batch;
 use engine::wal::batch::BATCH_HEADER_BYTES;
-use fixture::{Nodes, Setup};
+use fixture::{Nodes, Setup, program};
 use node::storage::{snapshots, wal::segments};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
 use wait::STALL_MAX;
 
 const SHARDS: u32 = 4;
@@ -45,23 +49,128 @@ fn a_wal_with_a_flipped_bit_is_quarantined_and_recovered_from_peers() {
 }
 
 #[test]
-fn a_snapshot_with_a_flipped_bit_is_quarantined_and_recovered_from_peers() {
-    let mut cluster = start(&["--segment-size", "20MiB", "--segments-max", "4"]);
+fn damaged_snapshots_of_different_shards_on_every_node_cost_only_their_replicas() {
+    let mut cluster = start(&["--segment-size", "17MiB", "--segments-max", "4"]);
     let client = cluster.client();
-    let written_keys =
-        write_until(&client, "there is a snapshot", || !snapshots(&cluster).is_empty());
+    // Node N loses its snapshot of group N.
+    let have_snapshots = || (1..=3).all(|node| !snapshots(&cluster, node, node).is_empty());
+    let written_keys = write_until(&client, "there are snapshots", have_snapshots);
     let before = await_new_incarnations(&cluster, &Incarnations::new());
 
-    cluster.stop_node(DAMAGED).expect("a node stops");
-    // Damage every snapshot file. A single one might be an obsolete file that the node no longer reads.
-    snapshots(&cluster).iter().for_each(|path| flip_in_the_middle(path));
-    cluster.restart(DAMAGED, &[]).expect("it starts all the same");
-    assert_named(&cluster, "E102");
-    await_new_incarnations(&cluster, &before);
+    cluster.kill_all();
+    for node in 1..=3 {
+        // A single file might be an obsolete one that the node no longer reads.
+        snapshots(&cluster, node, node).iter().for_each(|path| flip_in_the_middle(path));
+    }
+    cluster.restart_all();
 
-    cluster.kill(1).expect("a node dies");
-    cluster.wait_leaders().expect("the healed node and the third go on");
+    let after = await_new_incarnations(&cluster, &Incarnations::new());
+    let replaced = Vec::from_iter(before.keys().filter(|group| before[group] != after[group]));
+    assert_eq!(replaced, [&u64::from(DAMAGED)]);
+    assert!(cluster.log(DAMAGED).contains("E102 ") && !quarantine_dir(&cluster, 1).exists());
     written_keys.assert_present(&client);
+}
+
+#[test]
+fn a_reverted_follower_is_named_and_rebuilt() {
+    let mut cluster = Setup::replicated(3).flags(&["--engines", "1"]).start();
+    let leader = cluster.leader(0);
+    let follower = leader % 3 + 1;
+    let dir = cluster.nodes()[follower as usize - 1].data_dir.clone();
+    let image = dir.with_extension("image");
+    cluster.kill(follower).expect("a node dies");
+    copy(&dir, &image);
+    cluster.restart(follower, &[]).expect("it starts");
+    let written_keys = WrittenKeys::put_many(&cluster.client(), 30);
+    cluster.await_groups("the followers have all entries", 2, |group| {
+        let followers = group["peers"].as_array().expect("a leader has followers");
+        followers.iter().all(|it| it["match_index"] == group["last_index"])
+    });
+
+    cluster.kill(follower).expect("a node dies");
+    copy(&image, &dir);
+    cluster.restart(follower, &[]).expect("it is rebuilt");
+
+    cluster.await_log(leader, "a follower lacks writes that it acknowledged");
+    cluster.await_log(follower, "removed a replica from this node");
+    written_keys.assert_present(&cluster.client());
+}
+
+#[test]
+fn a_node_whose_directory_is_deleted_refuses_writes_and_can_be_backed_up() {
+    let mut cluster = Setup::one_node().start();
+    let written_keys = WrittenKeys::put_many(&cluster.client(), 30);
+    let hasty = cluster.config().deadline(Duration::from_millis(300));
+    let hasty = wait::until_ok("a client connects", || hasty.clone().connect());
+    let dir = cluster.nodes()[0].data_dir.clone();
+
+    wait::until_ok("the directory is deleted", || fs::remove_dir_all(&dir));
+
+    let status = cluster.await_status(1, "the node is not ready", |it| it["ready"] == false);
+    assert!(status["not_ready_because"].to_string().contains("E209 "), "{status}");
+    wait::until("a write is refused", || hasty.cache().put("later", "lost").wait().is_err());
+    let file = cluster.data_dir().join("backup");
+    let backup = cluster.tool().args(["cluster", "backup"]).arg(&file).output().unwrap();
+    assert!(backup.status.success(), "{backup:?}");
+
+    assert_eq!(cluster.stop_node(1).unwrap().and_then(|it| it.code()), Some(74));
+    let refused = cluster.restart(1, &[]).expect_err("it does not start empty").to_string();
+    assert!(refused.contains("restore"), "{refused}");
+    restore(&mut cluster, &file);
+    written_keys.assert_present(&cluster.client());
+}
+
+#[test]
+fn a_node_without_peers_refuses_a_damaged_last_batch_and_its_remedy_saves_the_rest() {
+    let mut cluster = Setup::one_node().start();
+    let client = cluster.client();
+    let written_keys = WrittenKeys::put_many(&client, 30);
+    let version = client.cache().put("last", "needle").wait().expect("a put is acknowledged");
+    cluster.stop_node(1).expect("a node stops");
+
+    let dir = cluster.nodes()[0].data_dir.clone();
+    let segment = dir.join("engine-00/wal/0000.seg");
+    let mut bytes = fs::read(&segment).expect("the file is there");
+    let at = bytes.windows(6).position(|it| it == b"needle").expect("the put is in the WAL");
+    bytes[at] ^= 1;
+    fs::write(&segment, bytes).expect("the file is written");
+
+    let refused = cluster.restart(1, &[]).expect_err("it does not start").to_string();
+    assert!(refused.contains("E101 ") && refused.contains("tercetd recover"), "{refused}");
+    let file = cluster.data_dir().join("recovered");
+    let report = tercetd("recover", &file, &dir, &["--accept-loss"]);
+    assert!(report.contains("DAMAGED: "), "{report}");
+    restore(&mut cluster, &file);
+
+    let client = cluster.client();
+    written_keys.assert_present(&client);
+    assert!(client.cache().put("last", "again").wait().expect("it serves") > version);
+}
+
+/// Replaces the directory `to` with a copy of `from`.
+fn copy(from: &Path, to: &Path) {
+    let _ = fs::remove_dir_all(to);
+    let copied = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(copied.expect("cp starts").success());
+}
+
+/// Runs a subcommand of the server, and returns its standard output.
+fn tercetd(subcommand: &str, file: &Path, dir: &Path, flags: &[&str]) -> String {
+    let mut command = Command::new(program("tercetd"));
+    command.arg(subcommand).arg(file).arg("--data-dir").arg(dir).args(flags);
+    let output = command.output().expect("tercetd starts");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Restores a backup in the place of the only node, and starts it.
+fn restore(cluster: &mut Nodes, file: &Path) {
+    let dir = cluster.nodes()[0].data_dir.clone();
+    let address = cluster.nodes()[0].address.to_string();
+    cluster.lose_disk(1).expect("it makes room");
+    let flags = ["--cores", "1", "--segment-size", "17MiB", "--listen", &address];
+    tercetd("restore", file, &dir, &flags);
+    cluster.restart(1, &[]).expect("it starts from the file");
 }
 
 #[test]
@@ -143,16 +252,24 @@ fn quarantine_dir(cluster: &Nodes, number: u32) -> PathBuf {
     engine_dir(cluster).with_file_name(format!("engine-00.damaged-{number}"))
 }
 
-/// Returns the paths of the damaged node's snapshot files.
-fn snapshots(cluster: &Nodes) -> Vec<PathBuf> {
-    let rows = fs::read_dir(engine_dir(cluster).join("snapshots")).expect("a directory");
-    let paths = rows.flatten().map(|row| row.path());
-    paths.filter(|path| path.extension().is_some_and(|extension| extension == "snap")).collect()
+/// Returns the paths of a node's snapshot files of a group.
+fn snapshots(cluster: &Nodes, node: u32, group: u32) -> Vec<PathBuf> {
+    let dir = cluster.nodes()[node as usize - 1].data_dir.join("engine-00/snapshots");
+    let rows = fs::read_dir(dir).expect("a directory").flatten();
+    let is_wanted = |name: &str| name.starts_with(&format!("g{group}-")) && name.ends_with(".snap");
+    rows.filter(|row| row.file_name().to_str().is_some_and(is_wanted))
+        .map(|row| row.path())
+        .collect()
 }
 
 /// Returns the number and path of the damaged node's newest WAL segment.
 fn newest_segment(cluster: &Nodes) -> (u64, PathBuf) {
-    let rows = fs::read_dir(engine_dir(cluster).join("wal")).expect("a directory");
+    segments_of(&engine_dir(cluster)).pop().expect("a node that served has a segment")
+}
+
+/// Returns the number and path of each WAL segment that was written to, oldest first.
+fn segments_of(engine_dir: &Path) -> Vec<(u64, PathBuf)> {
+    let rows = fs::read_dir(engine_dir.join("wal")).expect("a directory");
     let segments = rows.flatten().map(|row| row.path());
     let segments = segments.filter(|path| path.extension().is_some_and(|it| it == "seg"));
     let begun = segments.filter_map(|path| {
@@ -160,7 +277,7 @@ fn newest_segment(cluster: &Nodes) -> (u64, PathBuf) {
         fs::File::open(&path).and_then(|file| file.read_exact_at(&mut head, 0)).ok()?;
         Some((batch::claim(&head, 0)?.segment, path))
     });
-    begun.max().expect("a node that served has a segment")
+    Vec::from_iter(BTreeMap::from_iter(begun))
 }
 
 /// Flips one bit of a nonzero byte in the middle of the file's written part.

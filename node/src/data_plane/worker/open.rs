@@ -1,0 +1,253 @@
+//! Opens an engine from its files, and tells damage from data that this version cannot use.
+
+use crate::data_plane::error::{Damage, StartError};
+use crate::data_plane::plan::Plan;
+use crate::host::clock;
+use crate::storage::snapshots::{self, LoadError};
+use crate::storage::wal::segments::{self, ReadError};
+use crate::storage::wal::{Wal, high_water};
+use crate::storage::{pages, stamps};
+use engine::cluster::repair::Peers;
+use engine::effects::Effects;
+use engine::engine::{DamagedReplica, Disk, Engine, Input, OpenError};
+use engine::ids::{GroupId, Incarnation, Index};
+use engine::wal::{Replay, SEGMENTS_MIN, Torn, WalConfig, WalError, batch};
+use memmap2::Mmap;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+const REBUILDS: &str = "The replica is rebuilt from the other nodes, once they have a majority without it. Until then it keeps its files. Check the disk";
+const DROPPED: &str = "dropped an incomplete batch at the end of the WAL. After a power failure this is normal, and the batch was not acknowledged. Otherwise check the disk";
+
+/// An engine that is ready for its first iteration.
+pub(super) struct Opened {
+    pub engine: Engine,
+    pub effects: Effects,
+    pub wal: Wal,
+}
+
+/// Opens an engine. If its WAL is damaged and repair is allowed, resets its data and opens an empty engine.
+pub(super) fn open(plan: &Plan, index: u32) -> Result<Opened, StartError> {
+    let opening = Opening { plan, index, dir: segments::engine_dir(&plan.data_dir, index) };
+    loop {
+        match (opening.open_as_is(), &plan.repair) {
+            (Err(StartError::Damaged { error, .. }), Some(repair)) => repair.reset(index, error)?,
+            (opened, _) => return opened,
+        }
+    }
+}
+
+struct Opening<'a> {
+    plan: &'a Plan,
+    index: u32,
+    dir: PathBuf,
+}
+
+/// An engine's segment files.
+#[derive(Default)]
+struct Segments {
+    maps: Vec<(u32, Mmap)>,
+    /// The files that were cut short. Recovery treats them as missing.
+    short: Vec<PathBuf>,
+}
+
+impl Opening<'_> {
+    /// Opens the engine without repairing it.
+    ///
+    /// Also saves the high-water mark, which records how far the WAL is known to be durable. The mark can safely
+    /// include everything that recovery found, because the segments were synced before they were read.
+    fn open_as_is(&self) -> Result<Opened, StartError> {
+        let Opening { plan, index, ref dir } = *self;
+        let marks = high_water::load(&plan.data_dir, index)
+            .map_err(self.failed("reading the WAL's high-water mark"))?;
+        let is_new = segments::list(dir).map_or(true, |segments| segments.is_empty());
+        let may_be_new = plan.repair.as_ref().is_none_or(|repair| repair.may_be_new(index));
+        if is_new && !(may_be_new && marks.allow_new()) {
+            return Err(StartError::Missing {
+                engine: index,
+                dir: dir.clone(),
+                peers: self.peers(),
+            });
+        }
+
+        segments::ensure_sparse(dir, plan.segment_bytes, plan.writer)
+            .map_err(self.failed("creating WAL segments"))?;
+        let Segments { maps, short } = self.map_segments(&marks)?;
+        let mut effects = Effects::default();
+        let mut engine = self.recover(&maps, &marks, &mut effects)?;
+        pages::sync(dir).map_err(self.failed("saving pages"))?;
+        feed_start(&mut engine, dir, &mut effects);
+        self.log_losses(&engine, &maps);
+        for replica in engine.damaged() {
+            self.save_log(replica, &maps).map_err(self.failed("saving a damaged replica's log"))?;
+        }
+        drop(maps);
+
+        // Recovery has succeeded without the short segments, so they were free.
+        short.iter().try_for_each(fs::remove_file).map_err(self.failed("removing a segment"))?;
+        segments::erase(dir, engine.torn())
+            .map_err(self.failed("erasing a torn write from the WAL"))?;
+        segments::evict(dir).map_err(self.failed("opening WAL segments"))?;
+        let mut wal = Wal::open(dir, plan.writer, plan.segment_bytes)
+            .map_err(self.failed("opening WAL segments"))?;
+        let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark())
+            .map_err(self.failed("writing the WAL's high-water mark"))?;
+        wal.set_high_water_files(mark_files);
+        Ok(Opened { engine, effects, wal })
+    }
+
+    fn map_segments(&self, marks: &high_water::Found) -> Result<Segments, StartError> {
+        let mut found = Segments::default();
+        for (slot, path) in
+            segments::list(&self.dir).map_err(self.failed("listing WAL segments"))?
+        {
+            let damaged = |offset, what| self.damaged(WalError::Damaged { slot, offset, what });
+            let length = fs::metadata(&path).map_err(self.failed("listing WAL segments"))?.len();
+            if length < self.plan.segment_bytes {
+                // Only a high-water mark can show that the newest segment is not among the short ones.
+                if marks.allow_new() {
+                    return Err(damaged(length, "the file was cut short"));
+                }
+                tracing::warn!(
+                    engine = self.index,
+                    "{path:?} was cut short, and counts as missing"
+                );
+                found.short.push(path);
+                continue;
+            }
+
+            let map =
+                segments::map(&path, self.plan.segment_bytes).map_err(|error| match error {
+                    ReadError::Lost { offset } => damaged(offset, "the disk cannot read it"),
+                    ReadError::Io(error) => self.failed("mapping WAL segments")(error),
+                })?;
+            found.maps.push((slot, map));
+        }
+        Ok(found)
+    }
+
+    /// Replays the WAL, and loads the snapshots that it names.
+    fn recover(
+        &self,
+        maps: &[(u32, Mmap)],
+        marks: &high_water::Found,
+        effects: &mut Effects,
+    ) -> Result<Engine, StartError> {
+        let Opening { plan, index, ref dir } = *self;
+        let mut config = (plan.make_config)(index);
+        if plan.repair.as_ref().is_some_and(|repair| repair.was_reset(index)) {
+            config.incarnation = Incarnation::NONE;
+        }
+
+        let mut refusal = None;
+        let mut snapshot = |group: GroupId, at: Index, each: &mut dyn FnMut(&[u8])| {
+            (plan.load_snapshot)(index, group, at, each).unwrap_or_else(|error| {
+                tracing::error!("{error}");
+                refusal = refusal.take().or_else(|| self.unless_damage(group, at, error));
+                false
+            })
+        };
+        let disk = Disk {
+            segments: &slices(maps),
+            sparse: &segments::list_sparse(dir).map_err(self.failed("listing WAL segments"))?,
+            high_water_mark: marks.copies(),
+            pages: &pages::prepare(dir).map_err(self.failed("listing pages"))?,
+            page_files: Some(&mut pages::Opening(dir)),
+            snapshot: &mut snapshot,
+        };
+        let opened = Engine::open(config, clock::now(), disk, effects);
+        if let Some(refusal) = refusal {
+            return Err(refusal);
+        }
+
+        let engine = opened.map_err(|error| match error {
+            OpenError::Wal(damage) if damage.is_damage() => self.damaged(damage),
+            error => StartError::Open { engine: index, error },
+        })?;
+        match engine.damaged().first() {
+            Some(replica) if self.peers() != Peers::Majority => Err(self.damaged(replica.clone())),
+            _ => Ok(engine),
+        }
+    }
+
+    /// Returns the reason not to start, if a snapshot that could not be loaded may be intact.
+    fn unless_damage(&self, group: GroupId, index: Index, error: LoadError) -> Option<StartError> {
+        match error {
+            LoadError::Damaged { .. } => None,
+            LoadError::OtherVersion { .. } => {
+                let error = OpenError::UnsupportedSnapshot { group, index };
+                Some(StartError::Open { engine: self.index, error })
+            }
+            LoadError::Io { path, why } => {
+                let what = format!("reading the snapshot {}", path.display());
+                Some(StartError::Io { what, error: why })
+            }
+        }
+    }
+
+    /// Copies a damaged replica's entries out of the WAL, which may free them.
+    fn save_log(&self, replica: &DamagedReplica, maps: &[(u32, Mmap)]) -> io::Result<()> {
+        let segment_bytes = self.plan.segment_bytes;
+        let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: Vec::new() };
+        snapshots::save_log(&self.dir, replica.group, replica.snapshot, |file| {
+            let mut written = Ok(());
+            let recovered =
+                engine::wal::Wal::recover(config, 0, &slices(maps), None, &mut |replay| {
+                    if let Replay::Entry(entry) = replay
+                        && entry.header.group == replica.group
+                        && written.is_ok()
+                    {
+                        written = file.write_all(entry.bytes);
+                    }
+                });
+            recovered.map_err(io::Error::other)?;
+            written
+        })
+    }
+
+    /// Logs the replicas and the WAL batches without which the engine starts.
+    fn log_losses(&self, opened: &Engine, maps: &[(u32, Mmap)]) {
+        let engine = self.index;
+        for replica in opened.damaged() {
+            let group = replica.group;
+            tracing::error!(%group, shard = %group.label(), engine, "{replica}. {REBUILDS}");
+        }
+
+        for &Torn { slot, offset } in opened.torn() {
+            let map = maps.iter().find(|(mapped, _)| *mapped == slot);
+            let header = map.and_then(|(_, map)| batch::claim(map, offset as usize));
+            let (records, bytes) = header.map(|it| (it.records, it.length)).unzip();
+            tracing::warn!(engine, slot, offset, records, bytes, "{DROPPED}");
+        }
+    }
+
+    fn peers(&self) -> Peers {
+        self.plan.repair.as_ref().map_or(Peers::None, |repair| repair.peers())
+    }
+
+    fn damaged(&self, error: impl Into<Damage>) -> StartError {
+        StartError::Damaged { engine: self.index, error: error.into(), peers: self.peers() }
+    }
+
+    fn failed(&self, what: &str) -> impl FnOnce(io::Error) -> StartError + use<> {
+        let what = format!("{what} in {}", self.dir.display());
+        move |error| StartError::Io { what, error }
+    }
+}
+
+fn slices(maps: &[(u32, Mmap)]) -> Vec<(u32, &[u8])> {
+    maps.iter().map(|(slot, map)| (*slot, &map[..])).collect()
+}
+
+/// Gives a newly opened engine the wall-clock time and the clock readings in its `stamp` file. The engine compares them
+/// to compute how long it was down.
+fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
+    let boot = stamps::boot_id();
+    let stamp = &stamps::load(dir);
+
+    // Read the wall clock first, so that a delay between the two reads can only shorten the measured outage.
+    let unix_ms = clock::unix_ms();
+    let now = clock::now();
+    engine.on(now, Input::Calendar { unix_ms }, effects);
+    engine.on(now, Input::Started { boot, stamp }, effects);
+}

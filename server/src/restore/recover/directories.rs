@@ -1,0 +1,170 @@
+//! Reads the directories of a survivor's engines, intact or not. Nothing is written to them.
+
+use super::RecoverError;
+use engine::cluster::repair::DAMAGED_MAX;
+use engine::effects::Effects;
+use engine::engine::{Disk, Engine, EngineConfig, OpenError, ReadSnapshot};
+use engine::ids::{GroupId, Incarnation, Index};
+use engine::time::Time;
+use engine::wal::Beside;
+use node::data_plane::MakeConfig;
+use node::storage::data_dir::Manifest;
+use node::storage::snapshots;
+use node::storage::wal::high_water;
+use node::storage::wal::segments::{self, ReadError};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+use std::{fs, io};
+
+/// The directory of an engine.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    engine: u32,
+    /// True if a repair has set the directory aside.
+    is_set_aside: bool,
+}
+
+/// Returns the directories of `engines` engines, and then those that were set aside.
+pub(super) fn list(data_dir: &Path, engines: u32) -> Result<Vec<Directory>, RecoverError> {
+    let current = |engine| Directory {
+        path: segments::engine_dir(data_dir, engine),
+        engine,
+        is_set_aside: false,
+    };
+    let mut all = Vec::from_iter((0..engines).map(current));
+
+    // The node may have had more engines when it set a directory aside.
+    let failed = |why| RecoverError::Io { what: format!("reading {data_dir:?}"), why };
+    for row in fs::read_dir(data_dir).map_err(failed)? {
+        let path = row.map_err(failed)?.path();
+        if let Some(engine) = set_aside_engine(&path) {
+            all.push(Directory { path, engine, is_set_aside: true });
+        }
+    }
+    all.sort_by_key(|it| (it.is_set_aside, it.path.clone()));
+    Ok(all)
+}
+
+/// Returns KK if `path` is named `engine-KK.damaged-N`.
+fn set_aside_engine(path: &Path) -> Option<u32> {
+    let name = path.file_name()?.to_str()?;
+    let (engine, number) = name.strip_prefix("engine-")?.split_once(".damaged-")?;
+    (1..=DAMAGED_MAX).contains(&number.parse().ok()?).then_some(engine.parse().ok()?)
+}
+
+impl Directory {
+    /// Opens the directory as a node does. If it is damaged, opens what is left, and also returns a description of the damage.
+    pub(super) fn open(
+        &self,
+        data_dir: &Path,
+        manifest: &Manifest,
+        make_config: &MakeConfig,
+    ) -> Result<(Engine, Option<String>), RecoverError> {
+        // One engine accepts all groups, and without an incarnation it creates none.
+        let config = EngineConfig {
+            engine: 0,
+            engines: 1,
+            incarnation: Incarnation::NONE,
+            ..make_config(0)
+        };
+        let mut damage = self.is_set_aside.then(|| String::from("a repair has set it aside"));
+
+        let mut maps = Vec::new();
+        for (slot, path) in self.segments()? {
+            let length = fs::metadata(&path).map_err(|why| self.failed(why))?.len();
+            match segments::map(&path, length) {
+                Ok(map) => maps.push((slot, map)),
+                Err(ReadError::Io(why)) => return Err(self.failed(why)),
+                Err(lost) => damage = Some(format!("segment {slot}: {lost}")),
+            }
+            if length < manifest.segment_bytes {
+                damage = Some(format!("segment {slot} was cut short"));
+            }
+        }
+        if maps.is_empty() {
+            damage = Some(String::from("it has no WAL"));
+        }
+        let segments = Vec::from_iter(maps.iter().map(|(slot, map)| (*slot, &map[..])));
+
+        let damage = match damage {
+            Some(damage) => damage,
+            None => match self.open_intact(data_dir, config.clone(), &segments)? {
+                Ok(engine) => return Ok((engine, None)),
+                Err(damage) => damage,
+            },
+        };
+        Ok((self.open_damaged(config, &segments)?, Some(damage)))
+    }
+
+    /// The inner error describes the damage that was found.
+    fn open_intact(
+        &self,
+        data_dir: &Path,
+        config: EngineConfig,
+        segments: &[(u32, &[u8])],
+    ) -> Result<Result<Engine, String>, RecoverError> {
+        let marks = high_water::load(data_dir, self.engine).map_err(|why| self.failed(why))?;
+        let mut snapshot = |group, at, each: &mut dyn FnMut(&[u8])| self.load(group, at, each);
+        let disk = Disk { high_water_mark: marks.copies(), ..disk_of(segments, &mut snapshot) };
+
+        match Engine::open(config, Time::ZERO, disk, &mut Effects::default()) {
+            Ok(engine) if engine.damaged().is_empty() => Ok(Ok(engine)),
+            Ok(engine) => {
+                let replicas = Vec::from_iter(engine.damaged().iter().map(ToString::to_string));
+                Ok(Err(replicas.join("; ")))
+            }
+            Err(OpenError::Wal(error)) if error.is_damage() => Ok(Err(error.to_string())),
+            Err(error) => Err(RecoverError::Open { engine: self.engine, error }),
+        }
+    }
+
+    fn open_damaged(
+        &self,
+        config: EngineConfig,
+        segments: &[(u32, &[u8])],
+    ) -> Result<Engine, RecoverError> {
+        // This fails if a snapshot is unreadable for another reason than damage, which must not pass for a loss.
+        let snapshots = snapshots::find_intact(&self.path);
+        let snapshots = snapshots.map_err(|why| self.failed(io::Error::other(why)))?;
+        let logs = snapshots::load_logs(&self.path).map_err(|why| self.failed(why))?;
+        let beside = Beside { snapshots, logs };
+
+        let mut snapshot = |group, at, each: &mut dyn FnMut(&[u8])| self.load(group, at, each);
+        let opened = Engine::open_damaged(config, disk_of(segments, &mut snapshot), &beside);
+        opened.map_err(|error| RecoverError::Open { engine: self.engine, error })
+    }
+
+    fn load(&self, group: GroupId, index: Index, each: &mut dyn FnMut(&[u8])) -> bool {
+        snapshots::load(&self.path, group, index, each).unwrap_or_else(|error| {
+            tracing::error!("{error}");
+            false
+        })
+    }
+
+    /// The latest modification time of the WAL's segments, in Unix microseconds.
+    pub(super) fn written_us(&self) -> Result<u64, RecoverError> {
+        let mut newest = UNIX_EPOCH;
+        for (_, path) in self.segments()? {
+            let modified = fs::metadata(path).and_then(|it| it.modified());
+            newest = newest.max(modified.map_err(|why| self.failed(why))?);
+        }
+        let since = newest.duration_since(UNIX_EPOCH).unwrap_or_default();
+        Ok(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
+    }
+
+    fn segments(&self) -> Result<Vec<(u32, PathBuf)>, RecoverError> {
+        match segments::list(&self.path) {
+            Err(why) if why.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+            listed => listed.map_err(|why| self.failed(why)),
+        }
+    }
+
+    fn failed(&self, why: io::Error) -> RecoverError {
+        RecoverError::Io { what: format!("reading {:?}", self.path), why }
+    }
+}
+
+fn disk_of<'a>(segments: &'a [(u32, &'a [u8])], snapshot: &'a mut ReadSnapshot<'a>) -> Disk<'a> {
+    let high_water_mark = [None; 2];
+    Disk { segments, sparse: &[], pages: &[], page_files: None, high_water_mark, snapshot }
+}
