@@ -175,6 +175,7 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
         "shards": view.groups.iter().skip(1).map(shard).collect::<Vec<_>>(),
         "split": table::split(&growth),
         "critical_zones": growth.critical_zones(view),
+        "reverts": table::reverts(view, &growth),
         "groups": view.groups.iter().map(|it| table::group(it, &growth)).collect::<Vec<_>>(),
     })
 }
@@ -204,6 +205,24 @@ fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
         );
     }
     Some(text)
+}
+
+/// Describes the last check of a node's files, once there is one to report.
+fn scrub(node: u32, status: &Value, output: &Output) -> Option<String> {
+    let scrub = &status["scrub"];
+    let pass = scrub["last_pass_ms"].as_u64().map(|ms| format!("verified {} s ago", ms / 1000));
+    let line = match scrub["damaged_files"].as_u64()? {
+        0 => format!("files of node {node}: {}", pass?),
+        damaged => {
+            let pass = pass.unwrap_or_else(|| String::from("being verified"));
+            let repair = if scrub["repairing"] == true { "being replaced" } else { "replaced" };
+            let text = format!(
+                "files of node {node}: {pass}; {damaged} found damaged since its start, and {repair}. Check its disk"
+            );
+            output.paint(&text, 33)
+        }
+    };
+    Some(line + "\n")
 }
 
 fn table(
@@ -239,6 +258,14 @@ fn table(
     for (node, status) in nodes.iter().zip(&statuses) {
         let Some(status) = status else { continue };
         out.extend(resources(node.id, status, output));
+        out.extend(scrub(node.id, status, output));
+        if let Some(count @ 1..) = status["notes"]["replicas_diverged"].as_u64() {
+            let text = format!(
+                "warning: node {}: {count} replicas have diverged since its start. Check its hardware",
+                node.id
+            );
+            let _ = writeln!(out, "{}", output.paint(&text, 33));
+        }
         // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the backend of every node.
         if status["io"] == "epoll" {
             let why = status["io_why"].as_str().unwrap_or_default().readable();

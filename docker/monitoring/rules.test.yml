@@ -102,6 +102,18 @@ tests:
     alert_rule_test: [{ eval_time: 9m, alertname: TercetReplicaDiverged, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count by (replica) (ALERTS{alertname="TercetReplicaDiverged", alertstate="firing"})', exp_samples: [{ labels: '{replica="3"}', value: 1 }] }]
   - interval: 15s
+    input_series: [{ series: 'tercet_node_events_total{event="replica_diverged"}', values: '0x40 1x40' }]
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetReplicaRebuilt, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetReplicaRebuilt", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series: [{ series: 'tercet_raft_conflict{group="1"}', values: '0x40 1x40' }]
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetNodesReverted, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetNodesReverted", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series: [{ series: 'tercet_damaged_files', values: '0x40 1x40' }]
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetFileDamaged, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetFileDamaged", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
     input_series:
       - { series: 'tercet_disk_size_bytes', values: '1000x80' }
       - { series: 'tercet_disk_free_bytes', values: '150x40 50x40' }

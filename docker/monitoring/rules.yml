@@ -51,7 +51,29 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "The replica of Raft group {{ $labels.group }} on node {{ $labels.replica }} has a different state than the others."
-          description: Take a backup, then replace that node. See "A replica has diverged" in the troubleshooting guide.
+          description: The replica is rebuilt if the others agree. See "A replica has diverged" in the troubleshooting guide.
+
+      - alert: TercetReplicaRebuilt
+        expr: increase(tercet_node_events_total{event="replica_diverged"}[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "A replica on {{ $labels.instance }} has diverged within the last hour."
+          description: Check that node's hardware. See "A replica has diverged" in the troubleshooting guide.
+
+      - alert: TercetNodesReverted
+        expr: tercet_raft_conflict == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has committed writes of Raft group {{ $labels.group }} that its leader lacks."
+          description: Do not replace this node. Run tercet status, and see "Reverted nodes" in the manual.
+
+      - alert: TercetFileDamaged
+        expr: delta(tercet_damaged_files[1h]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has found a damaged file in its data directory."
+          description: The node replaces the file from memory. Check its disk.
 
       - alert: TercetPeerSuspected
         expr: max by (instance, peer) (tercet_peer_suspicion_phi) > 8

@@ -9,7 +9,7 @@ use crate::level::Level;
 use crate::raft::{self, ChangeError, MemberChange};
 use crate::time::Duration;
 use crate::timing::Timing;
-use crate::wal::Write;
+use crate::wal::{SyncedSegment, Write};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::fmt;
@@ -42,6 +42,8 @@ pub struct Effects {
     pub drops: Vec<(GroupId, Index)>,
     /// The reads of snapshot files. They must be performed in order with `saves` and `drops`.
     pub reads: Vec<SnapshotRead>,
+    /// The rare operations on other files.
+    pub files: Vec<FileJob>,
     /// Operations on the page files that store message bodies. Writes and removals must be done in order.
     pub pages: Vec<PageJob>,
     /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]), store it in the manifest, and use those nodes
@@ -128,6 +130,43 @@ pub struct SnapshotPart {
     pub last: bool,
 }
 
+/// An operation that concerns damage.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileJob {
+    /// Verify what the disk has of a file, slowly. Then report `Input::Checked`.
+    Check(FileCheck),
+    /// Keep the snapshot of a removed replica under another name, for an operator.
+    SetAside {
+        /// The snapshot's group.
+        group: GroupId,
+        /// The last index included in the snapshot.
+        index: Index,
+    },
+    /// Store which leader lacks committed entries of a replica. Pass it in `Input::Conflict` after each start.
+    SaveConflict {
+        /// The replica's group.
+        group: GroupId,
+        /// The leader, or `None` to remove the record.
+        leader: Option<NodeId>,
+    },
+}
+
+/// A file to verify.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum FileCheck {
+    /// Both copies of the WAL's high-water mark. A missing copy is no damage.
+    HighWaterMark,
+    /// A segment of the WAL.
+    Segment(SyncedSegment),
+    /// A snapshot.
+    Snapshot {
+        /// The snapshot's group.
+        group: GroupId,
+        /// The last index included in the snapshot.
+        index: Index,
+    },
+}
+
 /// An operation on a page file, which stores message bodies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PageJob {
@@ -147,7 +186,7 @@ pub enum PageJob {
         /// The page's number.
         page: u64,
     },
-    /// Rename a damaged page file so that an operator can inspect it. The page's messages were already removed.
+    /// Rename a page file that is damaged, or whose replica has diverged, so that an operator can inspect it.
     SetAside {
         /// The Raft group that owns the page.
         group: GroupId,
@@ -251,6 +290,27 @@ pub enum Note {
         kept: Index,
         /// True if its replica is replaced, and false if it only gets the entries again.
         is_replaced: bool,
+    },
+    /// A replica has committed entries that a leader lacks, or that conflict has ended.
+    Conflict {
+        /// The Raft group.
+        group: GroupId,
+        /// The leader, or `None` once the conflict has ended.
+        leader: Option<NodeId>,
+    },
+    /// A node claims to lead a group that has another leader.
+    SecondLeader {
+        /// The Raft group.
+        group: GroupId,
+        /// The node, which is ignored.
+        node: NodeId,
+        /// The local replica's term.
+        term: Term,
+    },
+    /// Scrubbing has found a damaged file, which is now replaced from memory.
+    FileDamaged {
+        /// The file.
+        file: FileCheck,
     },
     /// A follower is so far behind that the leader sends it a snapshot.
     SnapshotSent {
@@ -363,6 +423,8 @@ impl Note {
             raft::Event::Reverted { node, acknowledged, kept, is_replaced } => {
                 Note::FollowerReverted { group, node, acknowledged, kept, is_replaced }
             }
+            raft::Event::Conflict { leader } => Note::Conflict { group, leader },
+            raft::Event::SecondLeader { node, term } => Note::SecondLeader { group, node, term },
         }
     }
 }

@@ -19,6 +19,7 @@ mod policy;
 mod notifications;
 mod replicas;
 mod salvage;
+mod scrub;
 mod settings;
 mod shards;
 mod splits;
@@ -58,6 +59,7 @@ use notifications::Notifications;
 pub use notifications::POLL_EVERY;
 pub use open::{OpenError, machine_config};
 use replicas::Removal;
+use scrub::Scrub;
 use settings::{Liveness, Survey};
 use shards::Shards;
 use wire::Header;
@@ -105,7 +107,8 @@ pub struct EngineConfig {
     /// It also sets a timeout for moving a replica: if the destination node has been down for twice this time, another
     /// node is chosen.
     pub balance_after: Duration,
-    /// The time between two checks in which the replicas of a shard compare their state.
+    /// The time between two checks in which the replicas of a shard compare their state, and between two passes of
+    /// scrubbing.
     pub check_every: Duration,
     /// The highest feature level that this node accepts. It cannot exceed the highest level that the binary supports.
     pub level_max: Level,
@@ -227,6 +230,7 @@ pub struct Engine {
     liveness: Liveness,
     wake_at: Time,
     pacing: Pacing,
+    scrub: Scrub,
     /// Replicas that are being removed.
     removals: Vec<Removal>,
     /// Replicas that could not be opened.
@@ -291,6 +295,7 @@ impl Engine {
         shared.check_every = config.check_every;
         shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
         let mut engine = Engine {
+            scrub: Scrub::new(now + config.check_every),
             shared,
             config,
             shards: Shards::new(opened.shards),
@@ -401,6 +406,8 @@ impl Engine {
             }
             Input::Measured { host, used } => self.on_measured(now, *host, *used, effects),
             Input::Footprint { used } => self.on_footprint(now, *used, effects),
+            Input::Checked { file, is_intact } => self.on_checked(now, *file, is_intact, effects),
+            Input::Conflict { group, leader } => self.restore_conflict(group, leader, effects),
             Input::Calendar { unix_ms } => self.on_calendar(now, unix_ms, effects),
             Input::Started { boot, stamp } => self.on_started(now, boot, stamp),
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
@@ -547,6 +554,7 @@ impl Engine {
             groups: self.shards.status(now),
             lacking: self.lacking(),
             wal: self.shared.wal.status(),
+            scrub: self.scrub_status(now),
             room: self.shared.rooms.own.into(),
             connections: self.shared.conns.open_count(),
             should_offload_clients: self.should_offload_clients(now),

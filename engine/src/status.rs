@@ -19,6 +19,8 @@ pub struct EngineStatus {
     pub lacking: usize,
     /// The state of the WAL.
     pub wal: WalStatus,
+    /// The progress of verifying the engine's files.
+    pub scrub: ScrubStatus,
     /// The whole node's use of memory and disk space.
     pub room: alloc::boxed::Box<crate::budget::node::Room>,
     /// The number of open client connections.
@@ -37,6 +39,17 @@ pub struct EngineStatus {
     pub layout: wire::layout::Layout,
     /// The connected clients that assume a fixed shard count, and so cannot adapt to a shard split.
     pub fixed_clients: Vec<FixedClient>,
+}
+
+/// The progress of verifying an engine's WAL and snapshots in the background.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ScrubStatus {
+    /// The time since the last pass ended, or `None` if none has ended since the start.
+    pub last_pass: Option<Duration>,
+    /// The number of damaged files that were found since the start.
+    pub damaged: u64,
+    /// True until all of those files are replaced.
+    pub is_repairing: bool,
 }
 
 /// A set of connections with the same client name and host, whose clients assume a fixed shard count and so cannot
@@ -172,6 +185,8 @@ pub struct GroupStatus {
     pub checked: Index,
     /// The nodes whose replica's state hash differed from the majority's at its last state check.
     pub diverged: Vec<NodeId>,
+    /// The leader that lacks committed entries of this replica, if there is one.
+    pub conflict: Option<NodeId>,
     /// The leader's view of the other replicas. Empty unless this replica is the leader.
     pub peers: Vec<PeerStatus>,
     /// The counters of cross-shard deadlock detection.

@@ -6,7 +6,7 @@
 
 use crate::net::Socket;
 use crossbeam::queue::ArrayQueue;
-use engine::effects::{EngineUpdate, Note, PageJob, SnapshotPart};
+use engine::effects::{EngineUpdate, FileCheck, FileJob, Note, PageJob, SnapshotPart};
 use engine::ids::{GroupId, Index};
 use engine::status::EngineStatus;
 use std::io;
@@ -152,6 +152,13 @@ pub enum ToControl {
         /// The last log index that the snapshot covers.
         index: Index,
     },
+    /// Run an operation that concerns damage.
+    File {
+        /// The engine that owns the file.
+        engine: u32,
+        /// The operation.
+        job: FileJob,
+    },
     /// Run an operation on a page file.
     Page {
         /// The engine that owns the page.
@@ -212,7 +219,7 @@ pub enum ToControl {
         /// The id from the `ToCore::Status` request.
         ticket: u64,
         /// The status of one engine.
-        status: EngineStatus,
+        status: Box<EngineStatus>,
     },
 }
 
@@ -245,6 +252,15 @@ pub enum ToCore {
         read: Box<engine::effects::PieceRead>,
         /// The bytes, or `None` if the file is gone or unreadable.
         bytes: Option<Vec<u8>>,
+    },
+    /// A file has been verified.
+    Checked {
+        /// The engine that owns the file.
+        engine: u32,
+        /// The file.
+        file: Box<FileCheck>,
+        /// False if the file is damaged.
+        is_intact: bool,
     },
     /// A WAL segment is ready for writing.
     SegmentReady {

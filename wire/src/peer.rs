@@ -480,6 +480,13 @@ messages! { PEERS:
         incarnation: id = id(0x80),
     }
 
+    /// Asks a group's leader to replace the sender's replica, whose state differs from that of a majority of the voters.
+    /// It is repeated every 1 s. Older versions ignore it.
+    0x16a Rebuild {
+        /// The replica's incarnation.
+        incarnation: id = id(0x80),
+    }
+
     /// The largest holder of one of a shard's resources. These messages precede [`ShardUsage`].
     0x169 ShardHolder<'a> {
         /// The `survey` field of the `UsageAsk`.

@@ -1,7 +1,7 @@
 //! The output of `tercet cluster status`, and the parts of it that `tercet status` shares.
 
 use crate::output::Output;
-use client::survey::{Group, Growth, MemberKind, Node, Split, State, View, sorted};
+use client::survey::{Group, Growth, MemberKind, Node, Revert, Split, State, View, sorted};
 use client::text::format_ranges;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
@@ -35,6 +35,7 @@ pub fn document(view: &View, growth: &Growth) -> Value {
         "shards": view.groups.len() - 1,
         "split": split(growth),
         "critical_zones": growth.critical_zones(view),
+        "reverts": reverts(view, growth),
         "nodes": view.nodes.iter().map(node).collect::<Vec<_>>(),
         "groups": view.groups.iter().map(|it| group(it, growth)).collect::<Vec<_>>(),
     })
@@ -88,8 +89,8 @@ pub fn problems(view: &View, output: &Output) -> String {
     out
 }
 
-/// Returns one line each for a split in progress, a zone whose loss would cost a shard its majority, and a shard with a
-/// diverged replica.
+/// Returns one line each for a split in progress, a zone whose loss would cost a shard its majority, a shard with a
+/// diverged replica, and reverted nodes.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     let split = growth.split.iter().map(|split| progress(view, split));
     let zones = growth.critical_zones(view).into_iter().map(|(zone, groups)| {
@@ -99,13 +100,35 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
         )
     });
     let diverged = growth.diverged.iter().map(|(group, nodes)| {
-        let (nodes, shard) = (format_ranges(nodes), group.saturating_sub(1));
+        let nodes = format_ranges(nodes);
+        let shard = names(&[*group]);
         let text = format!(
-            "shard {shard}: the state on nodes {nodes} differs from that of the other replicas. See \"A replica has diverged\" in the troubleshooting guide"
+            "{shard}: the state on nodes {nodes} differs from that of the other replicas. See \"A replica has diverged\" in the troubleshooting guide"
         );
         output.paint(&text, 31)
     });
-    split.chain(zones).chain(diverged).map(|line| line + "\n").collect()
+    let reverts =
+        growth.reverts(view).into_iter().map(|it| output.paint(&describe_revert(&it), 31));
+    split.chain(zones).chain(diverged).chain(reverts).map(|line| line + "\n").collect()
+}
+
+fn describe_revert(Revert { reverted, intact, groups, .. }: &Revert) -> String {
+    let intact = format_ranges(intact);
+    let lacking = match reverted.is_empty() {
+        true => String::from("a leader was reverted: it lacks"),
+        false => format!("nodes {} were reverted: they lack", format_ranges(reverted)),
+    };
+    format!(
+        "{lacking} acknowledged writes that nodes {intact} have, in {}. Do not replace nodes {intact}. See \"Reverted nodes\" in the manual",
+        names(groups)
+    )
+}
+
+/// Converts the cases of reverted nodes to JSON.
+pub fn reverts(view: &View, growth: &Growth) -> Value {
+    let row =
+        |it: &Revert| json!({ "reverted": it.reverted, "intact": it.intact, "groups": it.groups });
+    growth.reverts(view).iter().map(row).collect()
 }
 
 /// Describes a split in progress.

@@ -145,6 +145,9 @@ impl Identity {
             let text = format!("node {node} speaks peer protocol {}, not {VERSION}", hello.version);
             return Admission::Refused(Code::WrongVersion, text);
         }
+        if node == self.node && hello.cluster == self.cluster.0 {
+            return Admission::Twin;
+        }
         let known = self.nodes.node(node).filter(|_| node != self.node);
         let Some(incarnation) = known.map(|known| known.incarnation) else {
             let text = format!(
@@ -188,6 +191,8 @@ pub enum Admission {
     Welcome(NodeId),
     /// The node is a member, but has not received the cluster's announcement yet.
     Uninformed(NodeId),
+    /// The node has this node's own id. It is answered but not linked, so that it can tell whether it is a copy.
+    Twin,
     /// The node is refused, with this code and explanation.
     Refused(Code, String),
 }

@@ -21,7 +21,7 @@
 //! Initial members adopt the count of the member with the lowest id.
 //!
 //! **Restarting** (`restart`). A member queries its peers once. It stops if their answers show that it was removed, or
-//! that they belong to another cluster.
+//! that they belong to another cluster. At a new address, it first checks that it is no copy (`moved`).
 //!
 //! # Invariants
 //!
@@ -37,6 +37,7 @@
 
 mod announcement;
 mod discovery;
+mod moved;
 mod restart;
 
 pub use announcement::write_announcement;
@@ -82,6 +83,13 @@ pub enum BootstrapAction {
     SaveHalt(Option<Halt>),
     /// Send the question to a peer. Report the result to [`Bootstrap::on_answer`], even if the peer does not answer.
     Ask(PeerQuestion),
+    /// Find out which process listens at `address`. Report the result to [`Bootstrap::on_identified`] within seconds.
+    Identify {
+        /// This node's old address.
+        address: String,
+        /// This node's greeting.
+        hello: PeerHello,
+    },
     /// Send `hello` and then `frames` to the node at `address`. A failure is harmless.
     Announce {
         /// The node's address.
@@ -175,6 +183,8 @@ pub struct Bootstrap {
     engines_own: u32,
     origin: Origin,
     discovery: Discovery,
+    /// The address that the cluster has stored for this node, until it is known that no original runs there.
+    old_address: Option<String>,
     /// The answers of the current round of questions. Empty between rounds.
     answers: Answers,
     actions: VecDeque<BootstrapAction>,
@@ -191,6 +201,7 @@ impl Bootstrap {
             record,
             origin,
             discovery: Discovery::default(),
+            old_address: None,
             answers: Answers::new(),
             actions: VecDeque::new(),
             is_finished: false,
@@ -206,7 +217,7 @@ impl Bootstrap {
             bootstrap.act(BootstrapAction::SaveHalt(None));
         }
         match bootstrap.record.has_cluster() {
-            true => bootstrap.start_restart(),
+            true => bootstrap.check_move(),
             false => bootstrap.start_discovery(now),
         }
         bootstrap

@@ -132,6 +132,8 @@ pub enum Halt {
         /// The member at whose address the restored cluster answers.
         member: NodeId,
     },
+    /// The data directory is a copy: the original was found running at the node's stored address.
+    Copied,
 }
 
 /// The durable state that [`bootstrap`] starts from.

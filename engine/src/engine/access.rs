@@ -145,6 +145,7 @@ impl Engine {
         self.shared.conns.trail.flush(now);
         let expired = self.shared.conns.access.expired(unix_ms);
         self.close_lapsed(expired, effects);
+        self.scrub(now, effects);
     }
 
     /// Authenticates every connection again, because the policy has changed.

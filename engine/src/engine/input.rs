@@ -154,6 +154,20 @@ pub enum Input<'a> {
         /// The file's contents, or `None` if it could not be read.
         file: Option<&'a [u8]>,
     },
+    /// The result of a `FileJob::Check`.
+    Checked {
+        /// The file.
+        file: &'a crate::effects::FileCheck,
+        /// False if the file is missing, unreadable or corrupt.
+        is_intact: bool,
+    },
+    /// A conflict that `FileJob::SaveConflict` stored in an earlier run. It precedes all input from peers.
+    Conflict {
+        /// The replica's group.
+        group: GroupId,
+        /// The leader that lacks committed entries of the replica.
+        leader: NodeId,
+    },
     /// The engine has just been opened. This input follows the first [`Input::Calendar`], and precedes all other
     /// inputs.
     Started {
@@ -175,8 +189,8 @@ pub enum Input<'a> {
         /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
         used: &'a Footprint,
     },
-    /// A wall clock reading. It is used for schedules, for the expiry of credentials, and to measure an outage across a
-    /// reboot.
+    /// A wall clock reading, about once a second. It is used for schedules, for the expiry of credentials, and to
+    /// measure an outage across a reboot. It also paces scrubbing.
     Calendar {
         /// Milliseconds since 1970.
         unix_ms: u64,

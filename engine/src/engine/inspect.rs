@@ -7,9 +7,11 @@ use crate::ids::{ConnId, GroupId, NodeId};
 use crate::machine::AcceptedMessage;
 use crate::machine::meta::Meta;
 use crate::raft::{ChangeError, MemberChange};
+use crate::shard::state::State;
 use crate::time::Time;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::message::SessionOpen;
 
 impl Engine {
     /// The end of a group's read lease, if this engine leads the group and has a lease.
@@ -65,6 +67,23 @@ impl Engine {
             None => Err(ChangeError::NotLeader),
         };
         effects.notes.push(Note::ChangeAnswered { group, change, answer });
+    }
+
+    /// Starts a snapshot of a group, unless one is in progress.
+    pub fn make_snapshot(&mut self, group: GroupId) {
+        let at = self.position_of(group).expect("the engine has a replica");
+        self.shards.touch(at).replica.make_snapshot();
+    }
+
+    /// Changes a shard's state without a log entry, as faulty memory would.
+    pub fn corrupt_state(&mut self, group: GroupId) {
+        let at = self.position_of(group).expect("the engine has a replica");
+        let State::Data(machine) = self.shards.touch(at).state_mut() else {
+            panic!("the meta shard has no sessions")
+        };
+        let mut body = Vec::new();
+        SessionOpen { session: [0xc0; 16], ttl_ms: 300_000 }.encode(&mut body);
+        machine.apply(machine.clock(), SessionOpen::KIND, &body, &mut Vec::new());
     }
 
     /// Proposes a cross-shard message in group `from`, which this engine must lead. Returns false if the message was

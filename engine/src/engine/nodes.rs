@@ -16,6 +16,7 @@ use crate::level::Level;
 use crate::limits::{MEMBERS_MAX, META_REPEATED_BYTES_PER_SECOND};
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
+use crate::shard::Step;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
@@ -25,7 +26,7 @@ use wire::peer::{
 use wire::peer::{
     ClientsFull, ExpiryClocks, OutageAsk, OutageReply, Probe, Pulse, Snapshot, Stray,
 };
-use wire::peer::{PageCensus, PageMissing, StateHash};
+use wire::peer::{PageCensus, PageMissing, Rebuild, StateHash};
 use wire::{Header, Kind, WireError};
 
 /// The interval at which an engine tells its peers which groups it leads.
@@ -71,11 +72,8 @@ impl Engine {
                 let query = Stray::view(body)?;
                 self.with_shard(now, group, effects, |it, step| it.on_orphan(step, peer, &query));
             }
-            StateHash::KIND => {
-                let hash = StateHash::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_state_hash(step, peer, &hash)
-                });
+            StateHash::KIND | Rebuild::KIND => {
+                self.on_check_message(now, peer, header, body, effects)?;
             }
             PageAsk::KIND | PageGive::KIND | PageCensus::KIND | PageMissing::KIND => {
                 self.on_page_message(now, peer, header, body, effects)?;
@@ -100,6 +98,28 @@ impl Engine {
                 self.on_settings_message(now, peer, header, body, effects)?;
             }
             _ => {}
+        }
+        Ok(())
+    }
+
+    /// Handles a replica's hash of its state, or its request to be rebuilt.
+    fn on_check_message(
+        &mut self,
+        now: Time,
+        peer: NodeId,
+        header: &Header,
+        body: &[u8],
+        effects: &mut Effects,
+    ) -> Result<(), WireError> {
+        let group = GroupId(header.shard);
+        if header.kind == StateHash::KIND {
+            let hash = StateHash::view(body)?;
+            self.with_shard(now, group, effects, |it, step| {
+                it.replica.on_state_hash(step, peer, &hash)
+            });
+        } else {
+            let request = Rebuild::view(body)?;
+            self.with_shard(now, group, effects, |it, step| it.on_rebuild(step, peer, &request));
         }
         Ok(())
     }
@@ -174,6 +194,7 @@ impl Engine {
         let Some(at) = self.position_of(GroupId::META) else { return };
         if let Some(meta) = self.shards[at].state().meta()
             && meta.epoch() > self.nodes.epoch()
+            && !self.shards[at].replica.has_diverged()
         {
             let nodes = meta.clone();
             self.adopt(nodes, effects);
@@ -310,7 +331,7 @@ impl Engine {
     /// - The member list, if this engine leads the meta group.
     /// - The highest feature level that this node supports, while the cluster's level is lower.
     /// - This node's budgets and shortage.
-    /// - The question whether this engine's damaged replicas are still members.
+    /// - The question whether this engine's damaged replicas are still members, and the request to rebuild diverged ones.
     ///
     /// It then proposes any pending feature level or settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
@@ -360,6 +381,12 @@ impl Engine {
         }
         if self.shared.wal.has_lost_files() {
             self.shards.touch_all().for_each(|shard| shard.replica.resign_again());
+        }
+        for at in 0..self.shards.len() {
+            if self.shards[at].replica.has_diverged() {
+                let step = &mut Step { now, shared: &mut self.shared, effects };
+                self.shards.touch(at).replica.ask_for_rebuild(step);
+            }
         }
         self.broadcast_at = now + LEADS_EVERY;
         self.raise_levels(now, effects);
@@ -434,7 +461,10 @@ impl Engine {
         let Some(at) = self.position_of(group) else { return self.dismiss_damaged(group, leave) };
         let raft = self.shards[at].raft();
         let incarnation = raft.incarnation();
-        if incarnation == Incarnation(leave.incarnation) && Term(leave.term) >= raft.term() {
+        let is_dismissed =
+            incarnation == Incarnation(leave.incarnation) && Term(leave.term) >= raft.term();
+        // A replica in conflict with its leader may have the only copy of acknowledged writes.
+        if is_dismissed && raft.conflict().is_none() {
             self.remove_replica(group, incarnation, effects);
         }
     }

@@ -168,7 +168,7 @@ impl Engine {
         });
     }
 
-    fn may_start_snapshot(&self) -> bool {
+    pub(super) fn may_start_snapshot(&self) -> bool {
         self.snapshots_running() < if self.is_disk_tight() { 1 } else { SNAPSHOTS_MAX }
     }
 

@@ -12,8 +12,8 @@
 
 use super::{DamagedReplica, Engine, open};
 use crate::budget::log::LogBudget;
-use crate::effects::{Effects, Note, PageJob};
-use crate::ids::{GroupId, Incarnation, Index, Position};
+use crate::effects::{Effects, FileJob, Note, PageJob};
+use crate::ids::{GroupId, Incarnation, Index, NodeId, Position};
 use crate::limits::LOG_KEPT_BYTES_MAX;
 use crate::shard::{Shard, Step};
 use crate::time::Time;
@@ -29,6 +29,8 @@ pub(super) struct Removal {
     gone: Option<(Position, Option<Index>)>,
     /// The page files to delete.
     pages: Vec<u64>,
+    /// True if the replica has diverged, so that its files are set aside instead of deleted.
+    keeps_files: bool,
 }
 
 impl Engine {
@@ -76,7 +78,9 @@ impl Engine {
         match self.position_of(group) {
             None => effects.notes.push(Note::ReplicaRemoved { group }),
             Some(at) if self.shards[at].raft().incarnation() == incarnation => {
-                self.removals.push(Removal { group, incarnation, gone: None, pages: Vec::new() });
+                let keeps_files = self.shards[at].replica.has_diverged();
+                let pages = Vec::new();
+                self.removals.push(Removal { group, incarnation, gone: None, pages, keeps_files });
             }
             Some(_) => {}
         }
@@ -87,7 +91,23 @@ impl Engine {
         let DamagedReplica { group, incarnation, snapshot, pages, .. } = replica;
         let position = self.shared.wal.append(Record::Replica { group, replica: None });
         let gone = Some((position, Some(snapshot)));
-        self.removals.push(Removal { group, incarnation, gone, pages });
+        self.removals.push(Removal { group, incarnation, gone, pages, keeps_files: false });
+    }
+
+    /// Restores a conflict between a replica and a leader that an earlier run has stored.
+    pub(super) fn restore_conflict(
+        &mut self,
+        group: GroupId,
+        leader: NodeId,
+        effects: &mut Effects,
+    ) {
+        match self.position_of(group) {
+            Some(at) => {
+                self.shards.touch(at).replica.restore_conflict(leader);
+                effects.notes.push(Note::Conflict { group, leader: Some(leader) });
+            }
+            None => effects.files.push(FileJob::SaveConflict { group, leader: None }),
+        }
     }
 
     pub(super) fn update_wal_limits(&mut self) {
@@ -156,8 +176,14 @@ impl Engine {
                 return true;
             };
             let group = removal.group;
-            effects.pages.extend(removal.pages.iter().map(|&page| PageJob::Remove { group, page }));
-            effects.drops.extend(snapshot.map(|index| (group, index)));
+            let pages = removal.pages.iter().copied();
+            if removal.keeps_files {
+                effects.pages.extend(pages.map(|page| PageJob::SetAside { group, page }));
+                effects.files.extend(snapshot.map(|index| FileJob::SetAside { group, index }));
+            } else {
+                effects.pages.extend(pages.map(|page| PageJob::Remove { group, page }));
+                effects.drops.extend(snapshot.map(|index| (group, index)));
+            }
             effects.notes.push(Note::ReplicaRemoved { group });
             false
         });

@@ -4,6 +4,7 @@ mod access;
 mod answers;
 mod backup;
 mod checks;
+mod copies;
 mod deadlocks;
 mod evictions;
 mod full_peers;

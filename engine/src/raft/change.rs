@@ -327,19 +327,10 @@ impl Raft {
         self.has_committed_in_term(leader) && self.change_in_flight().is_none()
     }
 
-    /// Steps down if the committed configuration has removed this leader or lists it as a learner. The most up-to-date voter is asked to
-    /// campaign immediately, which is safe because stepping down ends the lease.
+    /// Steps down if the committed configuration has removed this leader or lists it as a learner.
     pub(super) fn leave_if_removed(&mut self, out: &mut Output) {
-        let Role::Leader(leader) = &self.role else { return };
-        if self.is_voter() || self.change_in_flight().is_some() {
-            return;
-        }
-        let voters = leader.followers.iter().filter(|f| f.counts());
-        let successor = voters.max_by_key(|f| f.matched).map(|f| f.node);
-        self.become_follower(self.term, None);
-        if let Some(to) = successor {
-            let body = Body::TimeoutNow(peer::TimeoutNow { term: self.term.0 });
-            out.send(to, Hold::Now, body);
+        if !self.is_voter() && self.change_in_flight().is_none() {
+            self.hand_over(out);
         }
     }
 }

@@ -164,7 +164,8 @@ impl Configuration {
         self.voters().any(|m| m.node == node && m.incarnation == incarnation)
     }
 
-    pub(super) fn has_replica(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    /// True if this incarnation of the node's replica is a member.
+    pub fn has_replica(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.member(node).is_some_and(|m| m.incarnation == incarnation)
     }
 

@@ -150,7 +150,7 @@ impl Raft {
     /// does not count itself. A voter needs no knowledge of this rule.
     fn must_campaign_as_learner(&self, m: &peer::Vote) -> bool {
         let idle = matches!(self.role, Role::Follower(_)) && self.installing.is_none();
-        idle && self.is_learner() && self.is_admission_committed(m)
+        idle && !self.is_barred && self.is_learner() && self.is_admission_committed(m)
     }
 
     /// True if the entry that added this learner is known to be committed. Until then, the learner must not campaign.
@@ -182,7 +182,7 @@ impl Raft {
 
     /// Returns true while this node must ignore vote requests (leader stickiness), because a leader's lease may depend
     /// on it not voting.
-    fn is_sticky(&self) -> bool {
+    pub(super) fn is_sticky(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => self.heard_majority_at(leader) + self.stickiness() > self.now,
             _ => self.now < self.sticky_until,
@@ -319,7 +319,8 @@ impl Raft {
     pub(super) fn may_campaign(&self) -> bool {
         let open = self.log.configuration_index() > self.commit;
         let (node, incarnation) = (self.node, self.incarnation);
-        self.is_voter() || open && self.log.configuration_before().is_voter(node, incarnation)
+        let was_voter = open && self.log.configuration_before().is_voter(node, incarnation);
+        (self.is_voter() || was_voter) && !self.is_barred
     }
 }
 

@@ -17,13 +17,19 @@ impl Raft {
         if !self.validate(m) {
             return;
         }
-        self.follow_leader(from, Term(m.term), m.sent_at, out);
+        let prev = Index(m.prev_index);
+        let continues = prev == self.log.last_index() && Term(m.prev_term) == self.log.last_term();
+        if (!continues || self.conflict.is_some()) && self.ignores_append(from, m, out) {
+            return;
+        }
+        if !self.follow_leader(from, Term(m.term), m.sent_at, out) {
+            return;
+        }
         if self.installing.is_some() {
             // A snapshot is about to replace the log, so treat the message as a heartbeat.
             self.follower().due.acknowledge = true;
             return;
         }
-        let prev = Index(m.prev_index);
         if let Some(hint) = self.conflict_hint(prev, Term(m.prev_term)) {
             self.follower().due.reject = Some(hint);
             return;
@@ -62,25 +68,32 @@ impl Raft {
         index == last && term <= Term(m.term)
     }
 
-    /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a higher one.
-    pub(super) fn follow_leader(&mut self, from: NodeId, term: Term, stamp: u64, out: &mut Output) {
+    /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a higher one. Returns
+    /// false if the term has another leader, which takes a node that has forgotten its vote.
+    pub(super) fn follow_leader(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        stamp: u64,
+        out: &mut Output,
+    ) -> bool {
         assert!(term >= self.term, "a deposed leader is not followed");
         if term > self.term {
             self.become_follower(term, Some(from));
             self.set_vote(term, None, out);
         }
         match &mut self.role {
-            Role::Leader(_) => panic!("{from} and {} both lead term {}", self.node, term),
             Role::PreCandidate(_) | Role::Candidate(_) => self.become_follower(term, Some(from)),
-            Role::Follower(f) => {
-                let known = f.leader.is_none_or(|l| l == from);
-                assert!(known, "two nodes lead term {term}, {from} is one of them");
-                f.leader = Some(from);
+            Role::Follower(f) if f.leader.is_none_or(|l| l == from) => f.leader = Some(from),
+            Role::Follower(_) | Role::Leader(_) => {
+                self.report_second_leader(from, out);
+                return false;
             }
         }
         self.renew_stickiness();
         let follower = self.follower();
         follower.echo = follower.echo.max(stamp);
+        true
     }
 
     /// Restarts the election timer and the stickiness period, during which this replica ignores vote requests. Called
@@ -105,8 +118,8 @@ impl Raft {
     }
 
     /// Raft's consistency check: returns true if the entry at `prev` matches the leader's entry. Committed entries
-    /// always match.
-    fn matches_at(&self, prev: Index, prev_term: Term) -> bool {
+    /// match, because `conflict.rs` has found no contradiction.
+    pub(super) fn matches_at(&self, prev: Index, prev_term: Term) -> bool {
         prev <= self.commit || self.log.term_at(prev) == Some(prev_term)
     }
 

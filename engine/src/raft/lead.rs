@@ -1,6 +1,6 @@
 //! The leader's logic: proposals, append replies, commit and leadership transfer.
 
-use super::output::Output;
+use super::output::{Body, Hold, Output};
 use super::progress::{Due, Progress, ProgressState, Sending};
 use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
@@ -255,11 +255,13 @@ impl Raft {
             }
             follower.promised = follower.matched;
             match self.log.last_with_term_at_most(index, term) {
-                Some(agreed) => follower.probe(agreed.next(), Due::Now),
-                None if follower.matched >= self.log.first_index().prev() => {
+                Some(agreed) if agreed >= follower.matched => {
+                    follower.probe(agreed.next(), Due::NowWithEntry);
+                }
+                _ if follower.matched >= self.log.first_index().prev() => {
                     follower.probe(follower.matched.next(), Due::Now);
                 }
-                None => follower.state = ProgressState::Snapshot(Sending::Wanted),
+                _ => follower.state = ProgressState::Snapshot(Sending::Wanted),
             }
         }
         self.confirm();
@@ -272,6 +274,9 @@ impl Raft {
         if index > self.commit && self.is_of_own_term(leader, index) {
             assert!(index <= self.log.last_index(), "the quorum's index is in the log");
             self.commit = index;
+            if self.conflict.is_some() {
+                self.end_conflict(out);
+            }
             self.leave_if_removed(out);
         }
     }
@@ -385,6 +390,45 @@ impl Raft {
         self.report_leader(out);
     }
 
+    /// Bars this replica from leading, or lifts the bar. A barred leader steps down. The replica still stores entries and
+    /// votes.
+    pub fn set_barred(&mut self, is_barred: bool, out: &mut Output) {
+        self.is_barred = is_barred;
+        match self.role {
+            _ if !is_barred => {}
+            Role::Follower(_) => {}
+            Role::PreCandidate(_) | Role::Candidate(_) => self.become_follower(self.term, None),
+            Role::Leader(_) => self.hand_over(out),
+        }
+        self.report_leader(out);
+    }
+
+    /// True if this replica is barred from leading.
+    pub fn is_barred(&self) -> bool {
+        self.is_barred
+    }
+
+    /// Reports that a follower is barred from leading, so that it is not offered the leadership.
+    pub fn on_follower_barred(&mut self, node: NodeId) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(follower) = leader.followers.iter_mut().find(|it| it.node == node)
+        {
+            follower.is_barred = true;
+        }
+    }
+
+    /// Steps down, and asks the most up-to-date voter to campaign immediately. That is safe, because stepping down ends
+    /// the lease.
+    pub(super) fn hand_over(&mut self, out: &mut Output) {
+        let voters = self.progress().iter().filter(|f| f.counts());
+        let successor = voters.max_by_key(|f| f.matched).map(|f| f.node);
+        self.become_follower(self.term, None);
+        if let Some(to) = successor {
+            let body = Body::TimeoutNow(peer::TimeoutNow { term: self.term.0 });
+            out.send(to, Hold::Now, body);
+        }
+    }
+
     /// Whether a leadership transfer is in progress.
     pub fn is_transferring(&self) -> bool {
         matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
@@ -395,6 +439,7 @@ impl Raft {
     pub fn successors(&self, now: Time, lag_max: u64) -> impl Iterator<Item = &Progress> {
         self.progress().iter().filter(move |follower| {
             follower.counts()
+                && !follower.is_barred
                 && follower.state == ProgressState::Replicate
                 && follower.is_heard(now, self.election_timeout_max)
                 && self.log.bytes_after(follower.matched) <= lag_max

@@ -67,6 +67,7 @@
 
 pub mod change;
 mod clock;
+mod conflict;
 pub mod configuration;
 mod durability;
 mod election;
@@ -240,6 +241,12 @@ pub struct Raft {
     pinned: Option<Index>,
     /// True if the log may have lost its last entries, and no entry records that yet. See [`Raft::suspect_loss`].
     may_have_lost: bool,
+    /// The leader that lacks committed entries of this replica. See `conflict.rs`.
+    conflict: Option<NodeId>,
+    /// The last term in which a second leader was reported.
+    second_leader_term: Term,
+    /// True if this replica must not lead. See [`Raft::set_barred`].
+    is_barred: bool,
     /// The connected peers.
     links: Vec<NodeId>,
     /// The term and leader last reported in an `Event::Leader`.
@@ -382,6 +389,9 @@ impl Raft {
             installing: None,
             pinned: None,
             may_have_lost: false,
+            conflict: None,
+            second_leader_term: Term::ZERO,
+            is_barred: false,
             links: Vec::new(),
             reported: (Term::ZERO, None),
             now,

@@ -82,6 +82,18 @@ pub enum Event {
         /// True if its replica is replaced, and false if it only gets the entries again.
         is_replaced: bool,
     },
+    /// A conflict with a leader's log has begun or ended. The caller must store that.
+    Conflict {
+        /// The leader that lacks committed entries of this replica, or `None` once the conflict has ended.
+        leader: Option<NodeId>,
+    },
+    /// Another node claims to lead beside this replica's leader, and is ignored.
+    SecondLeader {
+        /// The node.
+        node: NodeId,
+        /// This replica's term.
+        term: Term,
+    },
 }
 
 /// A record for the WAL.

@@ -54,12 +54,14 @@ pub struct Progress {
     pub(super) promised: Index,
     /// True if the follower has lost entries that it acknowledged, and is to be replaced.
     pub(super) is_reverted: bool,
+    /// True if the follower has said that it must not lead.
+    pub(super) is_barred: bool,
 }
 
 /// A follower's replication state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProgressState {
-    /// The last matching index is unknown. The leader searches for it with one empty append at a time.
+    /// The last matching index is unknown. The leader searches for it with one append at a time.
     Probe(Due),
     /// New entries are pipelined, without waiting for replies.
     Replicate,
@@ -72,6 +74,9 @@ pub enum ProgressState {
 pub enum Due {
     /// The message is sent at the next flush.
     Now,
+    /// The message is sent at the next flush. It repeats the entry at which the logs seem to match, so that the follower can
+    /// compare it (`conflict.rs`).
+    NowWithEntry,
     /// The message is sent with the next heartbeat.
     Later,
 }
@@ -111,6 +116,7 @@ impl Progress {
             absences: 0,
             promised: Index::ZERO,
             is_reverted: false,
+            is_barred: false,
         }
     }
 

@@ -189,7 +189,8 @@ impl Raft {
         let log =
             End { group: self.group, term: self.term, index, index_term: self.log.last_term() };
         let at_rest = [self.commit, self.applied, self.durability.durable()] == [index; 3];
-        if !at_rest || self.durability.awaits_sync() || self.installing.is_some() {
+        let is_busy = self.durability.awaits_sync() || self.installing.is_some();
+        if !at_rest || is_busy || self.conflict.is_some() {
             return None;
         }
         match &self.role {

@@ -32,7 +32,7 @@ impl Raft {
             follower.is_reverted = false;
             follower.promised = Index::ZERO;
             follower.matched = Index::ZERO;
-            follower.probe(kept.next(), Due::Now);
+            follower.probe(kept.next(), Due::NowWithEntry);
         }
     }
 

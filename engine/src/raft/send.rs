@@ -89,8 +89,14 @@ impl Round<'_> {
             return;
         }
         match follower.state {
+            ProgressState::Probe(Due::NowWithEntry) if follower.next > self.log.first_index() => {
+                follower.state = ProgressState::Probe(Due::Later);
+                let last = follower.next.prev();
+                let prev_term = self.log.term_at(last.prev()).expect("the entry is in memory");
+                self.range(follower, last.prev(), prev_term, last, out);
+            }
             ProgressState::Probe(due) => {
-                if self.beat || due == Due::Now {
+                if self.beat || due != Due::Later {
                     follower.state = ProgressState::Probe(Due::Later);
                     self.append(follower, follower.next.prev(), out);
                 }

@@ -141,7 +141,11 @@ impl Raft {
             self.send_term(from, out);
             return;
         }
-        self.follow_leader(from, Term(m.term), m.sent_at, out);
+        if self.ignores_snapshot(from, m, out)
+            || !self.follow_leader(from, Term(m.term), m.sent_at, out)
+        {
+            return;
+        }
         let (index, term) = (Index(m.index), Term(m.index_term));
         if let Some(installing) = self.installing {
             let follower = self.follower();

@@ -14,7 +14,6 @@ use wire::bytes::Put;
 
 impl Shard {
     /// Returns the replicated state mutably, so that a test can corrupt it.
-    #[cfg(test)]
     pub(crate) fn state_mut(&mut self) -> &mut super::state::State {
         &mut self.replica.state
     }

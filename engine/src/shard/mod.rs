@@ -54,7 +54,7 @@ use replica::state::State;
 use replica::status::Counters;
 use wire::layout::Range;
 use wire::message::CacheRequest;
-use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Stray};
+use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Rebuild, Stray};
 use wire::{Code, Request};
 
 /// One shard on this node.
@@ -238,6 +238,13 @@ impl Shard {
     pub fn on_orphan(&mut self, step: &mut Step<'_>, from: NodeId, orphan: &Stray) {
         self.replica.raft.on_membership_query(step.now, from, orphan, &mut step.shared.out);
         self.process_output(step);
+    }
+
+    /// Handles a diverged follower's request to be replaced.
+    pub fn on_rebuild(&mut self, step: &mut Step<'_>, from: NodeId, request: &Rebuild) {
+        if !self.holds_members() {
+            self.replica.on_rebuild(step, from, request);
+        }
     }
 
     /// Handles a new connection to a peer.
@@ -448,6 +455,10 @@ impl Shard {
         replica.on_recorded(step, step.shared.wal.synced());
         if replica.snapshots.is_in_transit() {
             replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
+        }
+        if replica.has_diverged() != replica.raft.is_barred() {
+            replica.raft.set_barred(replica.has_diverged(), &mut step.shared.out);
+            self.process_output(step);
         }
     }
 

@@ -210,6 +210,33 @@ pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     Ok(Batch { header, offset, body: &bytes[BATCH_HEADER_BYTES..length] })
 }
 
+/// The checksum of a batch that is read page by page.
+pub(super) struct Checksum {
+    expected: u32,
+    /// The checksum of the pages so far, or `None` before the first.
+    sum: Option<u32>,
+    pages_left: usize,
+}
+
+impl Checksum {
+    /// Prepares for the batch that begins with `page`.
+    pub fn expected_by(page: &[u8]) -> Checksum {
+        let pages_left = pages(u32_at(page, AT_LENGTH) as usize).max(1);
+        Checksum { expected: u32_at(page, AT_CHECKSUM), sum: None, pages_left }
+    }
+
+    /// Adds the batch's next page. After the last one, returns whether the checksum matches.
+    pub fn add(&mut self, page: &[u8]) -> Option<bool> {
+        let sum = match self.sum {
+            Some(sum) => wire::crc::append(sum, page),
+            None => wire::crc::sum(&page[AT_MAGIC..]),
+        };
+        self.sum = Some(sum);
+        self.pages_left -= 1;
+        (self.pages_left == 0).then_some(sum == self.expected)
+    }
+}
+
 /// Whether a batch with a valid checksum starts at `offset`, even if it is misplaced or has a newer version.
 pub fn is_whole(segment: &[u8], offset: usize) -> bool {
     !matches!(read(segment, offset), Err(BatchError::Absent | BatchError::Torn))

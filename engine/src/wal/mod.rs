@@ -126,7 +126,8 @@
 //! - Two batches in flight. A batch waits for the previous sync. The format allows more (`durable_below` need not be the batch's own
 //!   number), but recovery would have to skip an intact batch after a torn one.
 //! - Zeroing a slot before reuse. Stale pages remain, and recovery has to inspect each one. Their seed identifies them.
-//! - Repair from peers. A damaged WAL is replaced as a whole.
+//! - Repair from peers. A running WAL replaces a damaged segment from memory (`scrub.rs`). One that is found damaged at
+//!   startup is replaced as a whole.
 //!
 //! # Sources
 //!
@@ -143,6 +144,7 @@ mod recover;
 mod replay;
 mod room;
 mod salvage;
+mod scrub;
 mod segments;
 mod size;
 mod spans;
@@ -164,6 +166,7 @@ use rkyv::util::AlignedVec;
 use room::Room;
 pub use room::{SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENTS_MIN, SEGMENTS_RESERVED};
 pub use salvage::Beside;
+pub use scrub::{SegmentVerifier, SyncedSegment};
 pub use segments::start_bytes;
 use segments::{Segments, count};
 pub use size::Sizing;
@@ -431,6 +434,8 @@ pub struct Wal {
     first_live: u64,
     /// The value of `first_live` before the pending batch.
     base_first_live: u64,
+    /// The number of the newest segment that was found damaged, or zero.
+    retired: u64,
     /// True if the oldest segment may no longer be needed, and so may be ready to free.
     freeing: bool,
     /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older entries. Once the WAL is
@@ -706,14 +711,16 @@ impl Wal {
         row.commit = row.commit.max(commit);
     }
 
-    /// If the WAL is full enough to need reclaiming, calls `each` with the ranges of entries that keep the oldest
+    /// If the WAL is full enough or has a retired segment, calls `each` with the ranges of entries that keep the oldest
     /// segment from being freed. A group may have several such ranges. The caller should snapshot each reported group,
     /// or use `Record::Carry` to rewrite the entries that a snapshot cannot replace.
     pub fn reclaim(&self, each: &mut dyn FnMut(Pin)) {
         let Some(current) = self.segments.live.back() else {
             return;
         };
-        if current.number - self.first_live < u64::from(self.reclaim_above) {
+        let full = current.number - self.first_live;
+        let is_retired = full > 0 && self.first_live <= self.retired;
+        if full < u64::from(self.reclaim_above) && !is_retired {
             return;
         }
         for (group, spans) in self.groups.ids.iter().zip(&self.groups.spans) {

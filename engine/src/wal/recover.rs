@@ -77,6 +77,7 @@ pub(super) fn recover(
         segments: slots,
         first_live,
         base_first_live: first_live,
+        retired: 0,
         freeing: true,
         reclaims: false,
         pending: AlignedVec::new(),
@@ -259,13 +260,15 @@ fn place_slots(
 ) -> Segments {
     let mut slots = Segments::new(config.segment_bytes, config.segments_max);
     let whole_pages = |bytes: &[u8]| (bytes.len() / PAGE_BYTES * PAGE_BYTES) as u64;
-    for head in live {
+    for (head, end) in live.iter().zip(&replayed.ends) {
         slots.live.push_back(Live {
             number: head.number(),
             slot: head.slot,
             bytes: whole_pages(head.bytes),
             seed: head.batch.header.seed,
+            end: *end as u64,
             is_sparse: false,
+            is_damaged: false,
         });
     }
     slots.end = replayed.ends.last().map_or(0, |end| *end as u64);

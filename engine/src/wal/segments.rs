@@ -38,8 +38,12 @@ pub(super) struct Live {
     pub bytes: u64,
     /// The random seed that distinguishes this segment's batches from stale ones in the same file.
     pub seed: u64,
+    /// The end of the segment's last batch, in bytes, once a later segment is open.
+    pub end: u64,
     /// True if the segment's file is sparse.
     pub is_sparse: bool,
+    /// True if the segment's file was found damaged.
+    pub is_damaged: bool,
 }
 
 /// All segment slots of the WAL. Each slot is in exactly one of the five lists.
@@ -56,7 +60,7 @@ pub(super) struct Segments {
     pub sparse: VecDeque<u32>,
     /// Slots that the caller has been asked to prepare.
     preparing: Vec<u32>,
-    /// Free slots whose files have the wrong size, and must be recreated.
+    /// Free slots whose files are damaged or have the wrong size, and must be recreated.
     pub idle: Vec<u32>,
     /// The offset of the next batch in the last live segment, in bytes.
     pub end: u64,
@@ -113,10 +117,12 @@ impl Segments {
     }
 
     /// True if the WAL should leave its current segment early, because that segment is sparse and a zero-filled one is
-    /// ready. False if the switch would use one of the reserved segments.
+    /// ready, or because it is damaged. False if the switch would use one of the reserved segments.
     pub fn should_leave(&self) -> bool {
-        self.live.back().is_some_and(|last| last.is_sparse)
-            && !self.ready.is_empty()
+        let has_better = |last: &Live| {
+            last.is_sparse && !self.ready.is_empty() || last.is_damaged && self.free() > 0
+        };
+        self.live.back().is_some_and(has_better)
             && count(self.live.len()) < self.max - SEGMENTS_RESERVED
     }
 
@@ -129,7 +135,19 @@ impl Segments {
         };
         let number = self.live.back().map_or(1, |last| last.number + 1);
         assert!(self.live.iter().all(|live| live.slot != slot), "a slot has one use at a time");
-        self.live.push_back(Live { number, slot, bytes: self.bytes, seed, is_sparse });
+        if let Some(last) = self.live.back_mut() {
+            last.end = self.end;
+        }
+        let bytes = self.bytes;
+        self.live.push_back(Live {
+            number,
+            slot,
+            bytes,
+            seed,
+            end: 0,
+            is_sparse,
+            is_damaged: false,
+        });
         self.end = 0;
         true
     }
@@ -140,7 +158,7 @@ impl Segments {
         while let Some(segment) = self.live.front().copied().filter(|s| s.number < first_live) {
             assert!(self.live.len() > 1, "the last segment stays in use");
             self.live.pop_front();
-            if segment.bytes != self.bytes {
+            if segment.bytes != self.bytes || segment.is_damaged {
                 self.idle.push(segment.slot);
             } else if segment.is_sparse {
                 self.sparse.push_back(segment.slot);

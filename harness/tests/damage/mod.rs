@@ -1,5 +1,7 @@
 //! Damaged, reverted and deleted files. A node recovers its replicas from the other nodes, or says what to do.
 
+mod copies;
+mod running;
 mod table;
 
 use crate::common::written::WrittenKeys;

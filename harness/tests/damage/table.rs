@@ -96,7 +96,8 @@ impl Table {
         // The WAL wraps around, so that every shard has a snapshot.
         write_filler(&client, 75);
         let backup = cluster.data_dir().join("backup");
-        let taken = cluster.tool().args(["cluster", "backup"]).arg(backup).output().unwrap();
+        let taken =
+            cluster.tool().args(["cluster", "backup"]).arg(backup).output().expect("the tool runs");
         assert!(taken.status.success(), "{taken:?}");
 
         // With a larger limit, the segment before the newest stays in use.
@@ -272,7 +273,9 @@ fn damage(dir: &Path, file: File, fault: Fault) {
     let segments = segments_of(&dir.join("engine-00"));
     let snapshots = files_in(dir, "snapshots");
     let pages = files_in(dir, "pages");
-    let older = |path: &Path| dir.with_extension("older").join(path.strip_prefix(dir).unwrap());
+    let older = |path: &Path| {
+        dir.with_extension("older").join(path.strip_prefix(dir).expect("a file of the node"))
+    };
     let with_older = |path: PathBuf| (older(&path), path);
 
     // The files that never change are reverted to another file of their kind.

@@ -121,13 +121,11 @@ fn await_healthy(cluster: &Nodes) -> Value {
 fn assert_replicas_agree(cluster: &Nodes) {
     let is_checked = |group: &Value| group["group"] == 0 || group["checked_index"] != 0;
     for node in cluster.nodes() {
-        let own = cluster.await_status(node.node, "each replica is checked", |it| {
+        cluster.await_status(node.node, "each replica is checked", |it| {
             rows(it, "groups").iter().all(is_checked)
         });
-        for group in rows(&own, "groups") {
-            assert_eq!(group["diverged"], json!([]), "group {}", group["group"]);
-        }
     }
+    assert_eq!(cluster.diverged(), [].into());
 }
 
 fn rows<'a>(document: &'a Value, list: &str) -> &'a [Value] {

@@ -33,6 +33,16 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The maximum number of frames in one exchange.
 const FRAMES_MAX: usize = 8;
 
+/// A hello without a node id or a cluster id.
+pub const NOBODY: PeerHello = PeerHello {
+    cluster: [0; 16],
+    incarnation: [0; 16],
+    node: 0,
+    engine: 0,
+    engines: 0,
+    version: VERSION,
+};
+
 /// The reason why an exchange with a node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
@@ -139,23 +149,22 @@ pub fn ask_within(
     Exchange::open(security, address, time)?.hello(hello)
 }
 
-/// Asks the node at `address` for its identity. The hello that is sent has no node id or cluster id.
+/// Greets the node at `address` with `hello`, and returns its identity. The incarnation is zero if it refuses the greeting.
 pub fn identify(
     security: Option<&Security>,
     address: &str,
+    hello: &PeerHello,
     time: Duration,
 ) -> Result<PeerHello, ExchangeError> {
-    let (zero, version) = ([0; 16], VERSION);
-    let nobody =
-        PeerHello { cluster: zero, incarnation: zero, node: 0, engine: 0, engines: 0, version };
-    match ask_within(security, address, &nobody, time) {
-        // A node that already belongs to a cluster refuses `nobody`, which lacks its cluster id. Connect as a client
-        // instead, because the `Welcome` reply also identifies the node.
+    match ask_within(security, address, hello, time) {
+        // A member refuses a stranger. Connect as a client instead, because the `Welcome` reply also identifies the node.
         Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
-    let (_, Welcome { cluster, node, engines, .. }) = ask_as_client(security, address, time)?;
-    Ok(PeerHello { cluster, node, engines, ..nobody })
+    let (exchange, welcome) = ask_as_client(security, address, time)?;
+    let Welcome { cluster, node, engines, .. } = welcome;
+    gate::check_node(gate::admit_peer(None, exchange.channel.remote())?, node)?;
+    Ok(PeerHello { cluster, node, engines, ..NOBODY })
 }
 
 /// Connects to `address` as a client, and returns the connection and its `Welcome`.
@@ -302,7 +311,7 @@ impl Exchange {
         match kind {
             PeerHello::KIND => {
                 self.engines = PeerHello::view(body).map_or(0, |it| it.engines);
-                driver.feed(|it, _| it.hello())
+                driver.feed(|it, _| it.may_answer().then(|| it.hello()))?
             }
             Nodes::KIND => {
                 self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());

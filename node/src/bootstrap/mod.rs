@@ -31,7 +31,7 @@ use engine::cluster::bootstrap::{Bootstrap, BootstrapAction, BootstrapConfig, Bo
 use engine::cluster::{NodeDisk, PeerAddresses};
 use engine::effects::Outdated;
 use engine::level::Level;
-use engine::time::Time;
+use engine::time::{Duration, Time};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::net::TcpListener;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -39,11 +39,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{Builder, JoinHandle};
 use tls::Security;
 use tracing::{info, warn};
+use wire::peer::PeerHello;
 
 /// The listener's poll timeout. The bootstrap state machine ticks at least this often.
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 /// The maximum number of incoming connections that are served concurrently during bootstrap.
 const EXCHANGES_MAX: usize = 64;
+/// The time for which a node at a new address waits for an answer from its old one.
+const IDENTIFY_WITHIN: Duration = Duration::from_secs(2);
 
 /// The reason why a node failed to join a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -226,6 +229,12 @@ impl Driver {
                     driver.feed(|it, now| it.on_answer(now, question.node, answer, reply));
                 })?;
             }
+            BootstrapAction::Identify { address, hello } => {
+                self.spawn(move |driver| {
+                    let found = driver.identify(address, hello);
+                    driver.feed(|it, _| it.on_identified(found));
+                })?;
+            }
             BootstrapAction::Announce { address, hello, frames } => {
                 state.announcers.push(self.spawn(move |driver| {
                     let security = driver.security.as_deref();
@@ -248,6 +257,17 @@ impl Driver {
             }
         }
         Ok(())
+    }
+
+    /// Asks which process listens at `address`. This needs a thread of its own, because a name lookup has no timeout.
+    fn identify(self: &Arc<Self>, address: String, hello: PeerHello) -> Option<PeerHello> {
+        let (answer, answered) = crossbeam::channel::bounded(1);
+        let ask = move |driver: &Arc<Driver>| {
+            let security = driver.security.as_deref();
+            let _ = answer.send(exchange::identify(security, &address, &hello, IDENTIFY_WITHIN));
+        };
+        self.spawn(ask).ok()?;
+        answered.recv_timeout(IDENTIFY_WITHIN).ok()?.ok()
     }
 
     fn spawn(

@@ -5,7 +5,7 @@
 //! Otherwise the probed node would take the connection for a new peer link, and replace its established link to this
 //! node.
 
-use super::exchange::{self, Exchange};
+use super::exchange::{self, Exchange, NOBODY};
 use crate::mailbox::Question;
 use crate::net::Socket;
 use std::sync::Arc;
@@ -42,7 +42,8 @@ impl Prober {
         }
         let (running, security) = (Arc::clone(&self.running), self.security.clone());
         let probe = move || {
-            let identified = exchange::identify(security.as_deref(), &address, PROBE_TIMEOUT);
+            let identified =
+                exchange::identify(security.as_deref(), &address, &NOBODY, PROBE_TIMEOUT);
             drop(running);
             let _ = match identified {
                 Ok(hello) => asker.answer_hello(request, &hello),

@@ -4,9 +4,11 @@
 //! The `engine` crate defines the WAL format and the contents of snapshots and pages. This module decides where the
 //! bytes go and how they become durable.
 
+pub mod conflicts;
 pub mod data_dir;
 pub mod files;
 pub mod pages;
+pub mod scrub;
 pub mod snapshots;
 pub(crate) mod stamps;
 pub mod wal;

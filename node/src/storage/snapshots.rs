@@ -5,6 +5,7 @@
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
 //!                          g7-120034.snap.new  a snapshot that is being written or deleted; removed at the next start
 //!                          g7-120034.log       the log entries after a damaged snapshot, one after the other
+//!                          g7.diverged         the snapshot of the group's last diverged replica; never read again
 //!
 //!  at  size  field
 //!   0     8  magic      "TCTSNAP1"
@@ -100,7 +101,7 @@ pub fn dir(engine_dir: &Path) -> PathBuf {
     engine_dir.join("snapshots")
 }
 
-fn path(engine_dir: &Path, group: GroupId, index: Index) -> PathBuf {
+pub(super) fn path(engine_dir: &Path, group: GroupId, index: Index) -> PathBuf {
     dir(engine_dir).join(format!("g{group}-{index}{SUFFIX}"))
 }
 
@@ -175,7 +176,7 @@ pub fn load_logs(engine_dir: &Path) -> io::Result<Vec<Vec<u8>>> {
 }
 
 /// Lists the files that have this suffix. A missing directory has none.
-fn list(engine_dir: &Path, suffix: &str) -> io::Result<BTreeSet<(GroupId, Index)>> {
+pub(super) fn list(engine_dir: &Path, suffix: &str) -> io::Result<BTreeSet<(GroupId, Index)>> {
     let rows = match fs::read_dir(dir(engine_dir)) {
         Err(why) if why.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
         rows => rows?.collect::<io::Result<Vec<_>>>()?,
@@ -239,10 +240,10 @@ pub fn load(
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(false),
         Err(why) => return Err(failed(why)),
     };
-    let mut piece = vec![0; PIECE_BYTES];
+    let length = file.metadata().map_err(failed)?.len();
     for each in [&mut |_: &[u8]| (), each] as [&mut dyn FnMut(&[u8]); 2] {
         file.rewind().map_err(failed)?;
-        match read_through(&mut file, &mut piece, group, index, each).map_err(failed)? {
+        match read_through(&mut file, length, group, index, each).map_err(failed)? {
             Ok(VERSION) => {}
             Ok(got) => return Err(LoadError::OtherVersion { path, got }),
             Err(why) => return Err(LoadError::Damaged { path, why }),
@@ -267,11 +268,21 @@ pub fn read_range(
     Ok(bytes)
 }
 
-/// Reads a snapshot file once. The inner result is the file's format version, or a description of how the file is
+/// Verifies a snapshot file of `length` bytes.
+pub(super) fn is_intact(
+    file: &mut impl Read,
+    length: u64,
+    group: GroupId,
+    index: Index,
+) -> io::Result<bool> {
+    Ok(read_through(file, length, group, index, &mut |_| {})?.is_ok())
+}
+
+/// Reads a snapshot file of `file_length` bytes once. The inner result is the file's format version, or a description of how the file is
 /// damaged. The state is verified and passed to `each` only if the version is [`VERSION`].
 fn read_through(
-    file: &mut fs::File,
-    piece: &mut [u8],
+    file: &mut impl Read,
+    file_length: u64,
     group: GroupId,
     index: Index,
     each: &mut dyn FnMut(&[u8]),
@@ -292,9 +303,10 @@ fn read_through(
     if u32_at(&head, 16) != group.0 || u64_at(&head, 24) != index.0 {
         return Ok(Err("it is a snapshot of something else"));
     }
-    if file.metadata()?.len() - HEADER_BYTES as u64 != u64_at(&head, 40) {
+    if file_length.checked_sub(HEADER_BYTES as u64) != Some(u64_at(&head, 40)) {
         return Ok(Err("its length does not match its header"));
     }
+    let piece = &mut vec![0; PIECE_BYTES];
     let (mut sum, mut length) = (0, 0);
     loop {
         let read = fill(file, piece)?;
@@ -312,7 +324,7 @@ fn read_through(
 }
 
 /// Reads until the buffer is full or the file ends. Returns the number of bytes read.
-fn fill(file: &mut fs::File, into: &mut [u8]) -> io::Result<usize> {
+fn fill(file: &mut impl Read, into: &mut [u8]) -> io::Result<usize> {
     let mut at = 0;
     while at < into.len() {
         match file.read(&mut into[at..]) {
@@ -482,6 +494,17 @@ impl File {
     }
 }
 
+/// Keeps the snapshot of a diverged replica for an operator, in place of the group's previous one.
+///
+/// # Errors
+/// Any error from the operating system.
+pub fn set_aside(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<PathBuf> {
+    let kept = dir(engine_dir).join(format!("g{group}.diverged"));
+    fs::rename(path(engine_dir, group, index), &kept)?;
+    files::sync_dir(&dir(engine_dir))?;
+    Ok(kept)
+}
+
 /// Removes a snapshot and its saved log, if they exist.
 ///
 /// A large file is freed in steps. Freeing 1 GiB at once can stall every sync on the file system, the WAL's too, for 300 ms.
@@ -520,7 +543,7 @@ fn remove_in_steps(path: &Path) -> io::Result<()> {
     fs::remove_file(path)
 }
 
-fn no_direct_io(e: &io::Error) -> bool {
+pub(super) fn no_direct_io(e: &io::Error) -> bool {
     [Errno::INVAL, Errno::NOTTY, Errno::OPNOTSUPP]
         .iter()
         .any(|errno| e.raw_os_error() == Some(errno.raw_os_error()))

@@ -216,6 +216,9 @@ pub struct RecoverArguments {
     /// Merge a file recovered from another survivor, taking the more recent copy of each shard. May be repeated.
     #[arg(long, value_name = "FILE")]
     pub with: Vec<PathBuf>,
+    /// Where two sources have conflicting histories, keep this one: the data directory, one of its directories, or a --with file.
+    #[arg(long, value_name = "PATH")]
+    pub prefer: Option<PathBuf>,
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
@@ -441,7 +444,7 @@ settings! {
     /// The interval between an idle leader's heartbeats [default: 50]
     #[arg(long, env = "TERCET_HEARTBEAT_MS", value_name = "MS", help_heading = "Consensus")]
     heartbeat_ms: u32 = values::millis,
-    /// The interval at which the replicas of each shard that this node leads compare a hash of their state [default: 600000]
+    /// The interval at which the replicas of each shard that this node leads compare a hash of their state, and the pause between two checks of this node's files [default: 600000]
     #[arg(long, env = "TERCET_STATE_CHECK_MS", value_name = "MS", help_heading = "Consensus")]
     state_check_ms: u32 = values::millis,
     /// The highest feature level that the cluster may reach while this node is a member. Set it to the current level

@@ -224,6 +224,14 @@ impl Health {
             let (nodes, shard) = (format_ranges(nodes), groups(&[*group]));
             troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
         }
+        for revert in growth.reverts(view) {
+            let intact = format_ranges(&revert.intact);
+            troubles.push(format!(
+                "Nodes {} were reverted, and lack acknowledged writes of {}. Nodes {intact} have them, and must not be replaced.",
+                format_ranges(&revert.reverted),
+                groups(&revert.groups)
+            ));
+        }
         for (node, details) in nodes {
             troubles.extend(details.shortage.iter().map(|it| format!("Node {node}: {it}.")));
         }

@@ -5,7 +5,7 @@
 //! The thread runs an async [`executor`], and is not pinned to a CPU. Its main task drains the mailbox that the engines
 //! fill, and then waits on the mailbox's wake-up descriptor. Other tasks answer probes and
 //! the console from the start of the process. Blocking work has its own threads: [`workers`] handle snapshots, WAL
-//! segments and pages of messages, one thread writes the manifest, and one exports spans. A
+//! segments and pages of messages, one thread writes the manifest, one verifies files, and one exports spans. A
 //! graceful shutdown first transfers the leadership of every shard.
 //!
 //! # Invariants
@@ -20,6 +20,7 @@ mod headroom;
 mod notes;
 mod pages;
 mod queries;
+mod scrubber;
 mod snapshots;
 mod systemd;
 mod timings;
@@ -128,6 +129,8 @@ pub struct Setup {
     pub on_members: Box<dyn Fn() + Send>,
     /// The time for which a shutdown waits for leadership transfers.
     pub resign_within: Duration,
+    /// The interval between two checks of the manifest.
+    pub check_every: Duration,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
     /// The maximum number of principals (authenticated identities) for which one thread keeps a gateway, the internal
@@ -204,7 +207,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         .start_segments(&cores, Arc::clone(&state.segments_made))
         .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
     let (manifests, manifest_writer) =
-        writers::start_manifest(Arc::clone(&dir), manifest, cores.clone())
+        writers::start_manifest(Arc::clone(&dir), manifest, setup.check_every, cores.clone())
             .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
     let pagers = Pagers::start(dir.path(), &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
@@ -233,6 +236,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                     snapshots.send(engine, Job::Drop(group, index));
                 }
                 ToControl::ReadSnapshot { engine, read } => snapshots.send(engine, Job::Read(read)),
+                ToControl::File { engine, job } => snapshots.send_file_job(engine, job),
                 ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => {
                     state.count_note(&note);
@@ -252,7 +256,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 }
                 ToControl::Linked(peers) => roll.on_links(peers),
                 ToControl::Report { engine } => report(&state, engine),
-                ToControl::Status { ticket, status } => state.queries.answer(ticket, status),
+                ToControl::Status { ticket, status } => state.queries.answer(ticket, *status),
             }
         }
         log_leaders(node, &mut leaders);

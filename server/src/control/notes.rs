@@ -2,7 +2,7 @@
 
 use super::State;
 use super::headroom::{log_shortage, log_split_waits};
-use engine::effects::Note;
+use engine::effects::{FileCheck, Note};
 use engine::ids::{GroupId, Index, NodeId, Term};
 use engine::raft::{ChangeError, MemberChange};
 use std::collections::BTreeMap;
@@ -18,6 +18,8 @@ const QUEUES_FULL: &str = "the shard's queues are near their memory limit, and t
 const QUEUES_FILL_DISK: &str = "the shard's queues are near their disk limit, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
 const WAL_FULL: &str = "the WAL has no free segment, so no write is acknowledged until one is available. If this persists, use a faster disk or raise --segments-max";
 const DIVERGED: &str = "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide";
+const CONFLICT: &str = "this replica has committed writes that its leader lacks, so other nodes run on older copies of their data. It keeps its data, and ignores that leader. Do not replace this node; see \"Reverted nodes\" in the manual";
+const SECOND_LEADER: &str = "a second node claims to lead, and is ignored. A copy of a node is running, or nodes were reverted; see \"Copies of a cluster\" in the manual";
 const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
 fn reverted(is_replaced: bool) -> String {
@@ -28,6 +30,49 @@ fn reverted(is_replaced: bool) -> String {
     format!(
         "a follower lacks writes that it acknowledged, so its data directory is an older copy or its disk loses synced writes. {action}"
     )
+}
+
+fn describe_file(file: FileCheck) -> String {
+    match file {
+        FileCheck::HighWaterMark => String::from("the WAL's high-water mark"),
+        FileCheck::Segment(segment) => format!("WAL segment {}", segment.slot),
+        FileCheck::Snapshot { group, .. } => format!("the snapshot of {}", group.shard_name()),
+    }
+}
+
+/// Logs a note about damaged, diverged or reverted data.
+fn log_damage(engine: u32, note: Note) {
+    match note {
+        Note::StateDiffers { group, node, index } => {
+            error!(%group, shard = %group.label(), %node, %index, "{DIVERGED}");
+        }
+        Note::FollowerReverted { group, node, acknowledged, kept, is_replaced } => {
+            error!(%group, shard = %group.label(), %node, %acknowledged, %kept, "{}", reverted(is_replaced));
+        }
+        Note::Conflict { group, leader: Some(leader) } => {
+            error!(%group, shard = %group.label(), %leader, "{CONFLICT}");
+        }
+        Note::Conflict { group, leader: None } => {
+            info!(%group, shard = %group.label(), "the leader now has this replica's committed writes");
+        }
+        Note::SecondLeader { group, node, term } => {
+            error!(%group, shard = %group.label(), %node, %term, "{SECOND_LEADER}");
+        }
+        Note::FileDamaged { file } => {
+            error!(
+                engine,
+                "{} is damaged, and is being replaced from memory. Check the disk",
+                describe_file(file)
+            );
+        }
+        Note::PageDamaged { group, page } => {
+            error!(%group, shard = %group.label(), page, engine, "{PAGE_DAMAGED}")
+        }
+        Note::MessagesLost { group, page, messages } => {
+            error!(%group, shard = %group.label(), page, engine, "{messages} {MESSAGES_LOST}");
+        }
+        other => unreachable!("{other:?} is not about damage"),
+    }
 }
 
 /// Maps each new leader (`None` for no leader) to the shards that changed to it, with their terms.
@@ -79,12 +124,6 @@ impl State {
             Note::SnapshotInstalled { group, index, bytes } => {
                 info!(%group, shard = %group.label(), %index, bytes, engine, "installed the leader's snapshot");
             }
-            Note::StateDiffers { group, node, index } => {
-                error!(%group, shard = %group.label(), %node, %index, "{DIVERGED}");
-            }
-            Note::FollowerReverted { group, node, acknowledged, kept, is_replaced } => {
-                error!(%group, shard = %group.label(), %node, %acknowledged, %kept, "{}", reverted(is_replaced));
-            }
             Note::SnapshotSent { group, to } => {
                 info!(%group, shard = %group.label(), %to, engine, "sending a snapshot to a lagging follower");
             }
@@ -115,12 +154,6 @@ impl State {
             Note::ReplicaRemoved { group } => {
                 info!(%group, shard = %group.label(), engine, "removed a replica from this node")
             }
-            Note::PageDamaged { group, page } => {
-                error!(%group, shard = %group.label(), page, engine, "{PAGE_DAMAGED}")
-            }
-            Note::MessagesLost { group, page, messages } => {
-                error!(%group, shard = %group.label(), page, engine, "{messages} {MESSAGES_LOST}");
-            }
             Note::QueuesFull { group, bytes } => {
                 warn!(%group, shard = %group.label(), bytes, "{QUEUES_FULL}")
             }
@@ -130,6 +163,13 @@ impl State {
             Note::QueuesHalted { group, partitions } => {
                 warn!(%group, shard = %group.label(), partitions, "{HALTED}")
             }
+            Note::StateDiffers { .. }
+            | Note::FollowerReverted { .. }
+            | Note::Conflict { .. }
+            | Note::SecondLeader { .. }
+            | Note::FileDamaged { .. }
+            | Note::PageDamaged { .. }
+            | Note::MessagesLost { .. } => log_damage(engine, note),
             Note::Shortage { shortage, disk_lacking } => log_shortage(shortage, disk_lacking),
             Note::SplitWaits { group, lacking } => log_split_waits(group, lacking),
             Note::WalFull { segments } => warn!(segments, engine, "{WAL_FULL}"),
@@ -146,6 +186,9 @@ impl State {
             Note::SnapshotSent { .. } => counts.snapshots_sent += 1,
             Note::BackupMade { .. } => counts.snapshots_backed_up += 1,
             Note::SessionsExpired { sessions, .. } => counts.sessions_expired += sessions,
+            Note::StateDiffers { node, .. } if *node == self.facts.node => {
+                counts.replicas_diverged += 1;
+            }
             Note::WalFull { .. } => counts.journal_full += 1,
             _ => {}
         }

@@ -1,14 +1,15 @@
-//! The threads that write, read and remove snapshot files.
+//! The threads that write, read and remove snapshot files, and the files beside them.
 
+use super::scrubber::Scrubber;
 use super::workers::Workers;
 use super::{Cores, FULL_RETRY};
-use engine::effects::{SnapshotPart, SnapshotRead};
-use engine::ids::{GroupId, Index};
+use engine::effects::{FileJob, PieceRead, SnapshotPart, SnapshotRead};
+use engine::ids::{GroupId, Index, NodeId};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
-use node::storage::files;
 use node::storage::snapshots::{self, Writing};
 use node::storage::wal::segments;
+use node::storage::{conflicts, files};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,32 +24,49 @@ pub enum Job {
     Read(SnapshotRead),
     /// Remove a snapshot, which may be incomplete.
     Drop(GroupId, Index),
+    /// Keep a diverged replica's snapshot under another name.
+    SetAside(GroupId, Index),
+    /// Store or remove a replica's conflict with a leader.
+    SaveConflict(GroupId, Option<NodeId>),
 }
 
 /// The handle of the writer threads.
 pub struct SnapshotWriters {
     workers: Workers<Job>,
+    scrubber: Scrubber,
     is_stopping: Arc<AtomicBool>,
 }
 
 impl SnapshotWriters {
     pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<SnapshotWriters> {
+        let scrubber = Scrubber::start(data_dir, cores)?;
         let (data_dir, flag) = (data_dir.to_owned(), Arc::default());
         let is_stopping = Arc::clone(&flag);
         let workers = Workers::start("tercet-snapshot", cores, move |jobs, cores| {
             Writer { data_dir, cores: cores.clone(), is_stopping, unfinished: BTreeMap::new() }
                 .run(jobs)
         })?;
-        Ok(SnapshotWriters { workers, is_stopping: flag })
+        Ok(SnapshotWriters { workers, scrubber, is_stopping: flag })
     }
 
     pub fn send(&self, engine: u32, job: Job) {
         self.workers.send(engine, job);
     }
 
-    /// Waits for the jobs in progress, and drops the others. The next start removes the files that this leaves.
+    pub fn send_file_job(&self, engine: u32, job: FileJob) {
+        match job {
+            FileJob::Check(file) => self.scrubber.send(engine, file),
+            FileJob::SetAside { group, index } => self.send(engine, Job::SetAside(group, index)),
+            FileJob::SaveConflict { group, leader } => {
+                self.send(engine, Job::SaveConflict(group, leader));
+            }
+        }
+    }
+
+    /// Waits for the jobs in progress, and drops the waiting reads, writes and removals. The next start removes the files that this leaves.
     pub fn join(self) {
         self.is_stopping.store(true, Relaxed);
+        self.scrubber.join();
         self.workers.join();
     }
 }
@@ -66,7 +84,13 @@ impl Writer {
         for (engine, job) in jobs {
             let dir = segments::engine_dir(&self.data_dir, engine);
             match job {
-                _ if self.is_stopping.load(Relaxed) => return,
+                Job::SetAside(group, index) => set_aside(&dir, group, index),
+                Job::SaveConflict(group, leader) => {
+                    if let Err(e) = conflicts::save(&dir, group, leader) {
+                        tracing::error!(%group, shard = %group.label(), "cannot store the state of a conflict with a leader: {e}");
+                    }
+                }
+                _ if self.is_stopping.load(Relaxed) => {}
                 Job::Save(part) => {
                     let written = self.write(&dir, &part);
                     if let Err(e) = self.cores.unless_files_lost(written) {
@@ -74,24 +98,7 @@ impl Writer {
                     }
                     self.report(engine, &part);
                 }
-                Job::Read(SnapshotRead::Piece(read)) => {
-                    let bytes = snapshots::read_range(
-                        &dir,
-                        read.group,
-                        read.piece.index,
-                        read.piece.range(),
-                    );
-                    if let Some(e) =
-                        bytes.as_ref().err().filter(|e| e.kind() != io::ErrorKind::NotFound)
-                    {
-                        tracing::warn!(group = %read.group, shard = %read.group.label(), engine, "cannot read a snapshot, so another will be made: {e}");
-                    }
-                    self.send(engine, || ToCore::PieceRead {
-                        engine,
-                        read: Box::new(read),
-                        bytes: bytes.as_ref().ok().cloned(),
-                    });
-                }
+                Job::Read(SnapshotRead::Piece(read)) => self.read_piece(engine, &dir, read),
                 Job::Read(SnapshotRead::Whole(group, index)) => {
                     let mut send = |piece: &[u8]| {
                         self.send(engine, || ToCore::SnapshotRead {
@@ -127,6 +134,19 @@ impl Writer {
         }
     }
 
+    fn read_piece(&self, engine: u32, engine_dir: &Path, read: PieceRead) {
+        let PieceRead { group, piece, .. } = read;
+        let bytes = snapshots::read_range(engine_dir, group, piece.index, piece.range());
+        if let Some(e) = bytes.as_ref().err().filter(|e| e.kind() != io::ErrorKind::NotFound) {
+            tracing::warn!(%group, shard = %group.label(), engine, "cannot read a snapshot, so another will be made: {e}");
+        }
+        self.send(engine, || ToCore::PieceRead {
+            engine,
+            read: Box::new(read),
+            bytes: bytes.as_ref().ok().cloned(),
+        });
+    }
+
     /// Writes one part of a snapshot. The first part creates the file, and the last one finishes it.
     fn write(&mut self, engine_dir: &Path, part: &SnapshotPart) -> io::Result<()> {
         let name = (part.group, part.index);
@@ -158,6 +178,18 @@ impl Writer {
     fn send(&self, engine: u32, message: impl Fn() -> ToCore) {
         while self.cores.try_send(engine, message()).is_err() && !self.is_stopping.load(Relaxed) {
             std::thread::sleep(FULL_RETRY);
+        }
+    }
+}
+
+fn set_aside(engine_dir: &Path, group: GroupId, index: Index) {
+    let shard = group.label();
+    match snapshots::set_aside(engine_dir, group, index) {
+        Ok(kept) => {
+            tracing::warn!(%group, %shard, "kept the state of the diverged replica as {kept:?}")
+        }
+        Err(e) => {
+            tracing::error!(%group, %shard, "cannot keep the state of the diverged replica: {e}")
         }
     }
 }

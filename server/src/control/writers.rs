@@ -2,7 +2,7 @@
 
 use super::workers::{Jobs, Workers};
 use super::{Cores, FULL_RETRY};
-use crossbeam::channel::{Select, Sender};
+use crossbeam::channel::{RecvTimeoutError, Select, Sender};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
 use node::storage::data_dir::{DataDir, Manifest};
@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// The capacity of the queue of membership updates for the manifest.
 const NODES_WAITING_MAX: usize = 64;
@@ -93,17 +94,25 @@ impl Writers {
     }
 }
 
-/// Starts the thread that writes membership updates to the manifest. The thread ends when the returned sender is
-/// dropped.
+/// Starts the thread that writes membership updates to the manifest. It also checks the file every `check_every`, and
+/// replaces it if it is damaged. The thread ends when the returned sender is dropped.
 pub fn start_manifest(
     dir: Arc<DataDir>,
     mut manifest: Manifest,
+    check_every: Duration,
     cores: Cores,
 ) -> io::Result<(Sender<Nodes>, JoinHandle<()>)> {
     let (sender, receiver) = crossbeam::channel::bounded::<Nodes>(NODES_WAITING_MAX);
     let keep = move || {
-        for nodes in receiver {
-            manifest.nodes = nodes.to_vec();
+        loop {
+            match receiver.recv_timeout(check_every) {
+                Ok(nodes) => manifest.nodes = nodes.to_vec(),
+                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Timeout) => {
+                    repair_manifest(&dir, &manifest, &cores);
+                    continue;
+                }
+            }
             let written = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest));
             if let Err(e) = cores.unless_files_lost(written) {
                 cores.fail(0, manifest_error(dir.path(), &e));
@@ -113,6 +122,17 @@ pub fn start_manifest(
     };
     let thread = std::thread::Builder::new().name("tercet-manifest".into()).spawn(keep)?;
     Ok((sender, thread))
+}
+
+/// Writes the manifest again if its file is unreadable. A failure does not stop the node, and the next check tries again.
+fn repair_manifest(dir: &DataDir, manifest: &Manifest, cores: &Cores) {
+    if matches!(dir.read_any(), Ok(Some(_))) || cores.has_lost_files() {
+        return;
+    }
+    match dir.replace(manifest) {
+        Ok(()) => tracing::error!("the MANIFEST was damaged, and is written again. Check the disk"),
+        Err(e) => tracing::error!("the MANIFEST is unreadable, and cannot be written again: {e}"),
+    }
 }
 
 fn manifest_error(data_dir: &Path, e: &io::Error) -> Fatal {

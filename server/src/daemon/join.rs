@@ -82,7 +82,6 @@ pub(super) fn join(
     watch_signals(&stop)?;
     let bound = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
     let advertised = config.advertised(bound);
-    warn_if_moved(&manifest, &advertised);
     let plan = JoinPlan {
         listener: &listener,
         dir: Arc::clone(&dir),
@@ -160,18 +159,6 @@ fn start_control(
             .map_err(|e| Failure::System(format!("cannot serve the Redis port: {e}")))?;
     }
     Ok((control::start(port).map_err(Failure::System)?, state))
-}
-
-/// Warns if the cluster has stored another address for this node than the advertised one.
-fn warn_if_moved(manifest: &Manifest, advertised: &str) {
-    let (node, nodes) = (manifest.node, manifest.known_nodes());
-    let known = nodes.as_ref().and_then(|nodes| nodes.node(node)).map(|known| &known.address);
-    if let Some(known) = known.filter(|known| *known != advertised) {
-        warn!(
-            target: LOG_TARGET,
-            "this node is at {advertised}, but the cluster directs clients and peers to {known}. If the node has moved, run `tercet cluster move-node {node} {advertised}`. Otherwise start it with --advertise {known}"
-        );
-    }
 }
 
 /// Binds an address, retrying for `BIND_WITHIN` while it is in use. A quick restart needs the retries: a killed

@@ -38,9 +38,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     let segment_limits = wal_size::fit(&node.config, &node.manifest);
     node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
     let threads = node.config.threads(node.manifest.engines);
-    if threads < node.config.cores {
-        info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {}", node.config.cores);
-    }
+    log_unused_cores(threads, node.config.cores);
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
     let (named, data_dir) = (Named::default(), node.dir.path().to_owned());
@@ -91,6 +89,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         gateway_threads,
         principals_max,
         on_members: Box::new(move || node.redis.on_members()),
+        check_every: node.config.check_every,
         // A shutdown waits one election timeout for the leadership transfer, and another for an election in case the
         // transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
@@ -101,6 +100,12 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     }
     info!(target: LOG_TARGET, "stopped");
     Ok(())
+}
+
+fn log_unused_cores(threads: u32, cores: u32) {
+    if threads < cores {
+        info!(target: LOG_TARGET, "using {threads} threads, one per engine, though --cores is {cores}");
+    }
 }
 
 /// Returns the engines' directories, each with a directory for snapshots.

@@ -1,6 +1,6 @@
 //! The parts of the nodes' statuses that describe splits, zones, non-voting replicas and state checks.
 
-use super::{MemberKind, View, as_number, epoch, groups, number, text};
+use super::{MemberKind, View, as_number, epoch, groups, number, sorted, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::redis::KeyLayout;
@@ -23,6 +23,20 @@ pub struct Growth {
     /// The layout of the Redis databases, or `None` if the nodes are too old to report it.
     pub resp_layout: Option<RespLayout>,
     observers: BTreeMap<u32, Vec<u32>>,
+    /// Maps a group to the nodes whose replica has committed writes that a leader lacks.
+    ahead: BTreeMap<u32, Vec<u32>>,
+}
+
+/// Acknowledged writes that some nodes have, and that the other voters have lost.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Revert {
+    /// The running voters that lack the writes.
+    pub reverted: Vec<u32>,
+    /// The nodes that have the writes.
+    pub intact: Vec<u32>,
+    /// The groups in which that is so.
+    pub groups: Vec<u32>,
 }
 
 /// The layout of the Redis databases, and the progress of a conversion.
@@ -110,6 +124,7 @@ impl Growth {
             }
         }
         growth.observers = leaders.iter().map(|(group, row)| (*group, observers(row))).collect();
+        growth.ahead = ahead(statuses);
         let split = &newest["split"];
         growth.split =
             number(split, "target").zip(number(split, "shard")).map(|(target, shard)| {
@@ -135,6 +150,20 @@ impl Growth {
     pub fn observed_by(&self, node: u32) -> Vec<u32> {
         let observed = self.observers.iter().filter(|(_, nodes)| nodes.contains(&node));
         observed.map(|(group, _)| *group).collect()
+    }
+
+    /// Returns the cases in which replicas have committed writes that their leader lacks.
+    pub fn reverts(&self, view: &View) -> Vec<Revert> {
+        let is_up = |node: &u32| view.node(*node).is_some_and(|it| it.error.is_none());
+        let mut cases = BTreeMap::<_, Vec<u32>>::new();
+        for group in &view.groups {
+            let Some(intact) = self.ahead.get(&group.group) else { continue };
+            let mut reverted = sorted(group.member_ids(MemberKind::Voters));
+            reverted.retain(|node| is_up(node) && !intact.contains(node));
+            cases.entry((reverted, sorted(intact.clone()))).or_default().push(group.group);
+        }
+        let cases = cases.into_iter();
+        cases.map(|((reverted, intact), groups)| Revert { reverted, intact, groups }).collect()
     }
 
     /// Returns, for each zone, the groups that would lose their majority if the zone failed. Zones with no such group
@@ -166,6 +195,17 @@ pub(super) fn observers(row: &Value) -> Vec<u32> {
 
 pub(super) fn ids(list: &Value) -> Vec<u32> {
     list.as_array().into_iter().flatten().filter_map(as_number).collect()
+}
+
+fn ahead(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
+    let mut ahead = BTreeMap::<u32, Vec<u32>>::new();
+    for status in statuses.iter().flatten() {
+        let rows = groups(status).filter(|row| row["conflicts_with"].is_u64());
+        for group in rows.filter_map(|row| number(row, "group")) {
+            ahead.entry(group).or_default().extend(number(status, "node"));
+        }
+    }
+    ahead
 }
 
 fn old_clients(statuses: &[Option<Value>]) -> Vec<OldClient> {

@@ -7,7 +7,7 @@
 
 mod growth;
 
-pub use growth::{Growth, OldClient, RespLayout, Split};
+pub use growth::{Growth, OldClient, RespLayout, Revert, Split};
 
 use super::{Probe, Topology};
 use crate::runtime::net::transport::Transport;

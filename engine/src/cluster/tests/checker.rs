@@ -12,7 +12,7 @@ use wire::peer::{RollCall, RollCallReply};
 const HEARD_WITHIN: Duration = Duration::from_millis(480);
 
 /// The situations that the seeds must cover. Without them, the checks would pass vacuously.
-pub const ALL_CASES: [&str; 7] = [
+pub const ALL_CASES: [&str; 9] = [
     "founded by several",
     "founded implicitly",
     "joined",
@@ -20,16 +20,20 @@ pub const ALL_CASES: [&str; 7] = [
     "halted after founding",
     "halted beside a successor",
     "started beside a successor",
+    "halted as a copy",
+    "started after a move",
 ];
 
 pub type Coverage = BTreeSet<&'static str>;
 
 /// The checker's record of the history of one data directory.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct DiskFacts {
     cluster: Option<ClusterId>,
     founded_implicitly: bool,
     is_halted: bool,
+    /// True if the directory was copied from another host.
+    is_copy: bool,
     restored_from: Option<ClusterId>,
 }
 
@@ -45,6 +49,8 @@ struct RunFacts {
     serving_since: Option<Time>,
     met_successor: bool,
     met_live_member: bool,
+    /// Whether a process with the same data directory ran at the old address, once that was asked.
+    met_original: Option<bool>,
 }
 
 #[derive(Default)]
@@ -74,6 +80,15 @@ impl Checker {
         self.shapes.insert(record.cluster, (incarnations(&record.initial_members), record.engines));
         self.disks[host].cluster = Some(record.cluster);
         self.disks[host].restored_from = Some(from);
+    }
+
+    pub fn on_copied(&mut self, from: usize, to: usize) {
+        self.disks[to] = self.disks[from].clone();
+        self.disks[to].is_copy = true;
+    }
+
+    pub fn on_identify(&mut self, host: usize, met_original: bool) {
+        self.runs[host].met_original = Some(met_original);
     }
 
     pub fn on_admitted(&mut self, cluster: ClusterId, incarnation: Incarnation) {
@@ -161,6 +176,10 @@ impl Checker {
                 assert!(!run.met_live_member, "a restore halts a member of a live cluster");
                 "halted beside a successor"
             }
+            Halt::Copied => {
+                assert_eq!(run.met_original, Some(true), "a node that has moved halts as a copy");
+                "halted as a copy"
+            }
         };
         self.coverage.insert(case);
     }
@@ -168,6 +187,10 @@ impl Checker {
     pub fn on_serving(&mut self, host: usize) {
         let run = &self.runs[host];
         assert!(!self.disks[host].is_halted, "a halted node serves");
+        if self.disks[host].is_copy {
+            assert_eq!(run.met_original, Some(false), "a copy serves beside its original");
+            self.coverage.insert("started after a move");
+        }
         if run.met_successor {
             assert!(run.met_live_member, "an old node revives a cluster that was restored");
             self.coverage.insert("started beside a successor");

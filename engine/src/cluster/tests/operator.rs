@@ -42,6 +42,7 @@ pub fn simulate(seed: u64) -> Coverage {
         }
     }
     heal(&mut world);
+    start_copy(&mut world);
     world.checker.coverage
 }
 
@@ -132,6 +133,22 @@ fn restore(world: &mut World, host: usize, from: ClusterId) {
     world.checker.on_restored(host, &record, from);
     world.hosts[host].disk =
         Some(NodeDisk { record, origin: Origin::Restored { from }, halt: None });
+}
+
+/// Starts a copy of host 0's data directory on host 1. The original may be running, starting or down.
+fn start_copy(world: &mut World) {
+    world.wipe(1);
+    world.hosts[1].disk = world.hosts[0].disk.clone();
+    world.hosts[1].flags = Some(Flags { node: node_of(0), peers: [].into(), engines: 1 });
+    world.checker.on_copied(0, 1);
+    if world.random.bool() {
+        world.kill(0);
+    }
+
+    run_until(world, "the copy neither serves nor halts", |world| {
+        let is_halted = world.hosts[1].disk.as_ref()?.halt.is_some();
+        (is_halted || world.member(1).is_some()).then_some(())
+    });
 }
 
 /// Ends the faults, picks one running node, and makes every other host join that node's cluster.

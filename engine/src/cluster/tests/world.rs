@@ -57,6 +57,8 @@ pub struct Host {
 enum Packet {
     Question { asker: usize, starts: u64, question: PeerQuestion },
     Answer { starts: u64, node: NodeId, response: Response },
+    Identify { asker: usize, starts: u64, hello: PeerHello },
+    Identified { starts: u64, found: Option<PeerHello> },
     Announcement { frames: Vec<u8>, engines: u32 },
     Call(RollCall),
 }
@@ -236,6 +238,10 @@ impl World {
                 let (to, starts) = (host_at(&question.address), self.hosts[host].starts);
                 self.send(to, Packet::Question { asker: host, starts, question });
             }
+            BootstrapAction::Identify { address, hello } => {
+                let starts = self.hosts[host].starts;
+                self.send(host_at(&address), Packet::Identify { asker: host, starts, hello });
+            }
             BootstrapAction::Announce { address, hello, frames } => {
                 self.assert_durable(host, &hello);
                 if self.reaches(host, host_at(&address)) {
@@ -392,10 +398,31 @@ impl World {
                 }
                 self.feed(to, |it, now| it.on_answer(now, node, answer, reply));
             }
-            Packet::Answer { .. } => {}
+            Packet::Identify { asker, starts, hello } => {
+                let answer = self.reaches(asker, to).then(|| self.greet(to, &hello)).flatten();
+                let found = match answer {
+                    Some((PeerAnswer::Hello(found), _)) => Some(found),
+                    _ => None,
+                };
+                if starts == self.hosts[asker].starts {
+                    let is_running = !matches!(self.hosts[to].process, Process::Down);
+                    let is_original =
+                        is_running && self.incarnation_on(to) == Some(hello.incarnation);
+                    self.checker.on_identify(asker, is_original && self.reaches(asker, to));
+                }
+                self.send(asker, Packet::Identified { starts, found });
+            }
+            Packet::Identified { starts, found } if starts == self.hosts[to].starts => {
+                self.feed(to, |it, _| it.on_identified(found));
+            }
+            Packet::Answer { .. } | Packet::Identified { .. } => {}
             Packet::Announcement { frames, engines } => self.announce(to, &frames, engines),
             Packet::Call(call) => _ = self.call(to, &call),
         }
+    }
+
+    fn incarnation_on(&self, host: usize) -> Option<[u8; 16]> {
+        Some(self.hosts[host].disk.as_ref()?.record.incarnation.0)
     }
 
     /// Delivers a peer's hello to `host`. Returns the host's answer and any announcement frames that follow it, or
@@ -404,10 +431,10 @@ impl World {
         let mut frames = Vec::new();
         let own = match &self.hosts[host].process {
             Process::Down => return None,
-            Process::Starting(bootstrap) => bootstrap.hello(),
+            Process::Starting(bootstrap) => bootstrap.may_answer().then(|| bootstrap.hello())?,
             Process::Serving(member) => {
                 match member.identity.check_hello(hello) {
-                    Admission::Welcome(_) => {}
+                    Admission::Welcome(_) | Admission::Twin => {}
                     Admission::Uninformed(_) => member.identity.write_announcement(&mut frames),
                     Admission::Refused(code, text) => {
                         let (code, engines) = (code.number(), Some(member.identity.engines));

@@ -3,7 +3,6 @@
 use super::trio::{G, Trio};
 use super::*;
 use crate::machine::Slice;
-use crate::shard::state::State;
 
 /// Runs two state checks. Returns each replica's last compared index, and the nodes that it reports as differing.
 fn checked(trio: &mut Trio) -> Vec<(Index, Vec<NodeId>)> {
@@ -25,13 +24,8 @@ fn every_replica_names_the_one_whose_state_differs() {
         assert!(index > Index::ZERO && diverged.is_empty(), "{index} {diverged:?}");
     }
 
-    // Make one follower diverge, by applying a write directly to its state machine.
     let [follower, _] = trio.others(trio.leader());
-    let (engine, mut body) = (&mut trio.engines[follower], Vec::new());
-    put_of(SESSION, 1, b"key", b"stray").encode(&mut body);
-    let at = engine.position_of(G).unwrap();
-    let State::Data(machine) = engine.shards.touch(at).state_mut() else { unreachable!() };
-    machine.apply(machine.clock(), CachePut::KIND, &body, &mut Vec::new());
+    trio.engines[follower].corrupt_state(G);
 
     for (_, diverged) in checked(&mut trio) {
         assert_eq!(diverged, [NodeId(follower as u32 + 1)]);

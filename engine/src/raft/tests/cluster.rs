@@ -398,6 +398,8 @@ impl Cluster {
             }
         }
         for event in out.events.drain(..) {
+            use crate::raft::Event::{Conflict, SecondLeader};
+            assert!(!matches!(event, Conflict { .. } | SecondLeader { .. }), "{id}: {event:?}");
             self.log_event(Topic::Note, || describe_event(id, &event));
         }
         if out.snapshot_wanted.take().is_some() {

@@ -99,6 +99,7 @@ pub fn describe_event(id: NodeId, event: &Event) -> String {
         Event::Campaign { term } => format!("{id} campaigns in term {term}"),
         Event::SnapshotSent { to } => format!("{id} sends {to} a snapshot"),
         Event::Reverted { node, .. } => format!("{id} finds that {node} has lost entries"),
+        Event::Conflict { .. } | Event::SecondLeader { .. } => format!("{id} reports {event:?}"),
     }
 }
 

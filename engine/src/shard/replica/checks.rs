@@ -4,22 +4,29 @@
 //! state as of that entry, and sends the hash to the other members. A replica that is making a snapshot skips the
 //! check, and a lost hash is not sent again. In both cases, a divergence is found by the next check.
 //!
-//! A mismatch is only reported. The replica that differs may be the one that is right, so an operator decides whether
-//! to replace it.
+//! A replica has *diverged* if a majority of the voters agrees on another hash. It is then rebuilt:
+//!
+//! 1. It stops leading and serving. Its log is still valid, so it goes on storing entries and voting.
+//! 2. It saves its state in a snapshot, and asks its leader for a [`Rebuild`].
+//! 3. The leader removes it once no other replica is missing or moving, and [adds a new one](super::moves).
+//! 4. Its files are set aside.
+//!
+//! Any other mismatch is only reported. A replica with another log than its leader's is in
+//! [conflict](crate::raft::Raft::conflict) instead, and is never rebuilt.
 
 use super::Replica;
 use super::state::State;
 use crate::effects::Note;
 use crate::ids::{Incarnation, Index, NodeId};
 use crate::machine::{Digest, Slice};
-use crate::raft::Member;
+use crate::raft::{Member, MemberChange, Suffrage};
 use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Header;
-use wire::peer::StateHash;
+use wire::peer::{Rebuild, StateHash};
 use xxhash_rust::xxh64::xxh64;
 
 #[cfg(doc)]
@@ -41,6 +48,8 @@ pub struct Checks {
     reports: BTreeMap<NodeId, Report>,
     /// The last log index at which the state hashes of at least two replicas were compared.
     compared: Index,
+    /// The log index at which this replica was found to have diverged, until its state agrees again.
+    diverged_at: Option<Index>,
 }
 
 struct Report {
@@ -84,7 +93,7 @@ impl Checks {
     /// Records a member's hash, and compares all hashes reported for the same log index. Returns the members that are
     /// newly found to differ.
     ///
-    /// If no hash has a majority, nothing is decided until all members have reported. All of them then count as
+    /// If no hash has a majority of the voters, nothing is decided until all members have reported. All of them then count as
     /// differing.
     fn record(&mut self, members: &[Member], node: NodeId, index: Index, hash: u64) -> Vec<NodeId> {
         self.reports.retain(|node, report| {
@@ -94,11 +103,9 @@ impl Checks {
         let differs = self.reports.get(&node).is_some_and(|it| it.differs);
         self.reports.insert(node, Report { incarnation: member.incarnation, index, hash, differs });
         assert!(self.reports.len() <= members.len(), "only the hashes of members are kept");
-        let at_index = self.reports.values().filter(|it| it.index == index);
-        let hashes: Vec<u64> = at_index.map(|it| it.hash).collect();
-        let count = |hash| hashes.iter().filter(|it| **it == hash).count();
-        let majority = hashes.iter().copied().find(|hash| 2 * count(*hash) > members.len());
-        if hashes.len() < 2 || majority.is_none() && hashes.len() < members.len() {
+        let reported = self.reports.values().filter(|it| it.index == index).count();
+        let majority = self.majority(members, index);
+        if reported < 2 || majority.is_none() && reported < members.len() {
             return Vec::new();
         }
         self.compared = self.compared.max(index);
@@ -107,8 +114,26 @@ impl Checks {
             let differed = core::mem::replace(&mut report.differs, Some(report.hash) != majority);
             found.extend((report.differs && !differed).then_some(*node));
         }
-        assert!(majority.is_none() || 2 * found.len() < members.len(), "only a minority differs");
         found
+    }
+
+    /// The hash that a majority of the voters has reported for a log index.
+    fn majority(&self, members: &[Member], index: Index) -> Option<u64> {
+        let voters = members.iter().filter(|it| it.suffrage == Suffrage::Voter);
+        let reports = voters.clone().filter_map(|it| self.reports.get(&it.node));
+        let hashes = Vec::from_iter(reports.filter(|it| it.index == index).map(|it| it.hash));
+        let count = |hash| hashes.iter().filter(|it| **it == hash).count();
+        hashes.iter().copied().find(|hash| 2 * count(*hash) > voters.clone().count())
+    }
+
+    /// Compares the latest hash of `own`, this replica's node, with the majority's.
+    fn judge_own(&mut self, members: &[Member], own: NodeId) {
+        let Some(report) = self.reports.get(&own) else { return };
+        match self.majority(members, report.index) {
+            Some(hash) if hash == report.hash => self.diverged_at = None,
+            Some(_) => self.diverged_at = self.diverged_at.or(Some(report.index)),
+            None => {}
+        }
     }
 }
 
@@ -182,6 +207,49 @@ impl Replica {
         for node in self.checks.record(members, from, index, report.hash) {
             step.effects.notes.push(Note::StateDiffers { group: self.group, node, index });
         }
+        self.checks.judge_own(members, self.node);
+    }
+
+    /// True if a majority of the voters has reached another state than this replica.
+    #[inline]
+    pub fn has_diverged(&self) -> bool {
+        self.checks.diverged_at.is_some()
+    }
+
+    /// Takes a diverged replica's next step towards its rebuild.
+    #[cold]
+    pub fn ask_for_rebuild(&mut self, step: &mut Step<'_>) {
+        if Some(self.snapshots.durable()) < self.checks.diverged_at {
+            self.make_snapshot();
+        } else if let Some(leader) = self.raft.leader().filter(|it| *it != self.node)
+            && self.raft.conflict().is_none()
+        {
+            let request = Rebuild { incarnation: self.raft.incarnation().0 };
+            let header = Header { shard: self.group.0, ..Header::new(Rebuild::KIND, 0) };
+            wire::frame(step.effects.peers.to(leader.0), &header, |b| request.encode(b));
+        }
+    }
+
+    /// Handles a diverged follower's request to be replaced. The follower repeats it until it is removed.
+    pub(in crate::shard) fn on_rebuild(
+        &mut self,
+        step: &mut Step<'_>,
+        node: NodeId,
+        request: &Rebuild,
+    ) {
+        let incarnation = Incarnation(request.incarnation);
+        if !self.raft.configuration().has_replica(node, incarnation) {
+            return;
+        }
+        self.raft.on_follower_barred(node);
+
+        let change = MemberChange::Remove { node, incarnation };
+        if self.moves.is_done(&self.raft)
+            && let Ok(index) = self.on_change(step, change)
+        {
+            let group = self.group;
+            step.effects.notes.push(Note::ChangeAnswered { group, change, answer: Ok(index) });
+        }
     }
 
     fn is_member(&self, node: NodeId, report: &StateHash) -> bool {
@@ -193,7 +261,6 @@ impl Replica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::Suffrage;
 
     fn members(count: u8) -> Vec<Member> {
         let member = |n: u8| Member {

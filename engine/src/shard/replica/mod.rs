@@ -198,6 +198,11 @@ impl Replica {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
 
+    /// See [`Raft::restore_conflict`].
+    pub fn restore_conflict(&mut self, leader: NodeId) {
+        self.raft.restore_conflict(leader);
+    }
+
     /// See [`Raft::set_log_limit`].
     pub fn set_log_limit(&mut self, bytes: u64, tail: Option<usize>) {
         self.raft.set_log_limit(bytes, tail);

@@ -1,9 +1,9 @@
 //! Carries out Raft's output: appends WAL records, sends messages to peers, and reports events as `Note`s.
 
 use super::Replica;
-use crate::effects::{Note, PieceRead, SnapshotRead};
+use crate::effects::{FileJob, Note, PieceRead, SnapshotRead};
 use crate::ids::Position;
-use crate::raft::{Body, Hold, Outgoing, Persist};
+use crate::raft::{Body, Event, Hold, Outgoing, Persist};
 use crate::shard::step::Step;
 use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
@@ -34,6 +34,9 @@ impl Replica {
         self.send(step, &out.messages);
         out.messages.clear();
         for event in out.events.drain(..) {
+            if let Event::Conflict { leader } = event {
+                step.effects.files.push(FileJob::SaveConflict { group: self.group, leader });
+            }
             let note = Note::of_raft(self.group, event);
             // During a split, do not report "no leader" for a replica of the new (child) shard that is still copying
             // its parent. The child may already have a leader on another node, which this engine learns of from its

@@ -54,6 +54,7 @@ impl Replica {
     ///
     /// - The client asked for a linearizable read (`at_least` is 0).
     /// - The state has not reached version `at_least`, or is still being copied from the parent shard in a split.
+    /// - The state differs from the majority's.
     /// - Keys may have expired while the shard was down, and the state's expiry clock does not include that time yet.
     /// - The cache entries cannot be read or sent now.
     #[inline(never)]
@@ -66,6 +67,7 @@ impl Replica {
     ) -> bool {
         if read.at_least == 0
             || self.is_forming()
+            || self.has_diverged()
             || self.state.machine().mark() < read.at_least
             || self.state.machine().has_expiring_keys() && self.lacks_an_outage(step)
         {

@@ -23,6 +23,8 @@ pub struct Salvaged {
     pub index_term: Term,
     /// The highest index known to be committed.
     pub commit: Index,
+    /// The index and term of each term's first entry, as far back as the log was in memory.
+    pub terms: Vec<(Index, Term)>,
     /// The Raft group's members according to this replica. If the node has no replica, both this list and the salvaged
     /// state are empty.
     pub members: Vec<Member>,
@@ -31,6 +33,31 @@ pub struct Salvaged {
     /// The pages of message bodies that filled up while the log was applied, as a map from page number to file
     /// contents. The other pages that `snapshot` refers to are already on disk.
     pub sealed: BTreeMap<u64, Vec<u8>>,
+}
+
+/// What is known about the log that led to a state.
+#[derive(Clone, Copy, Debug)]
+pub struct History<'a> {
+    /// The term and the index of the last entry.
+    pub last: (Term, Index),
+    /// The index up to which the entries may have been acknowledged, and so must not be dropped unasked.
+    pub commit: Index,
+    /// As [`Salvaged::terms`]; empty if unknown.
+    pub terms: &'a [(Index, Term)],
+}
+
+impl History<'_> {
+    /// True if the two logs have forked, and choosing the newer one would drop committed entries of the other.
+    pub fn conflicts_with(&self, other: &History<'_>) -> bool {
+        let (older, newer) = if self.last <= other.last { (self, other) } else { (other, self) };
+        let terms = older.term_at(older.commit).zip(newer.term_at(older.commit));
+        older.commit > newer.last.1 || terms.is_some_and(|(older, newer)| older != newer)
+    }
+
+    fn term_at(&self, index: Index) -> Option<Term> {
+        let known = self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term);
+        if index == self.last.1 { Some(self.last.0) } else { known }
+    }
 }
 
 impl Salvaged {
@@ -46,8 +73,14 @@ impl Salvaged {
         state(&mut snapshot);
         // Report index 1 and term 1, so that a replica from any other node counts as newer.
         let (index, term, commit) = (Index(1), Term(1), Index::ZERO);
-        let (members, sealed) = Default::default();
-        Salvaged { group, term, index, index_term: term, commit, members, snapshot, sealed }
+        let (terms, members, sealed) = Default::default();
+        Salvaged { group, term, index, index_term: term, commit, terms, members, snapshot, sealed }
+    }
+
+    /// This replica's history.
+    pub fn history(&self) -> History<'_> {
+        let last = (self.index_term, self.index);
+        History { last, commit: self.commit, terms: &self.terms }
     }
 }
 
@@ -87,9 +120,18 @@ impl Replica {
             index,
             index_term: self.raft.log().last_term(),
             commit: self.raft.commit(),
+            terms: self.term_starts(),
             members: members.members().to_vec(),
             snapshot,
             sealed,
         })
+    }
+
+    fn term_starts(&self) -> Vec<(Index, Term)> {
+        let log = self.raft.log();
+        let indexes = (log.first_index().prev().0..=log.last_index().0).map(Index);
+        let mut terms = Vec::from_iter(indexes.filter_map(|it| Some((it, log.term_at(it)?))));
+        terms.dedup_by_key(|(_, term)| *term);
+        terms
     }
 }

@@ -48,6 +48,8 @@ pub type Point = (Index, Term);
 pub struct Snapshots {
     /// The newest snapshot whose WAL record is durable.
     durable: Point,
+    /// True if the file of that snapshot is damaged.
+    pub(super) is_damaged: bool,
     /// The snapshot that is being made.
     making: Option<Making>,
     /// True if a snapshot for followers must be started after the snapshot in progress is finished.
@@ -135,6 +137,7 @@ impl Snapshots {
     pub fn new(durable: Point) -> Snapshots {
         Snapshots {
             durable,
+            is_damaged: false,
             making: None,
             wanted: false,
             saving: None,
@@ -299,10 +302,11 @@ impl OutgoingSnapshot {
 }
 
 impl Replica {
-    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if nothing was applied
-    /// since the last snapshot, or if one is in progress.
+    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if the last snapshot
+    /// has that state and is intact, or if one is in progress.
     pub fn make_snapshot(&mut self) -> bool {
-        let nothing = self.applied <= self.snapshots.durable();
+        let is_needed = self.applied > self.snapshots.durable() || self.snapshots.is_damaged;
+        let nothing = !is_needed || self.is_unloaded;
         if nothing || self.snapshots.is_busy() || self.snapshots.making.is_some() {
             return false;
         }
@@ -580,7 +584,9 @@ impl Replica {
     fn on_record_durable(&mut self, step: &mut Step<'_>, point: Point) {
         let replaced = core::mem::replace(&mut self.snapshots.durable, point);
         assert!(replaced.0 <= point.0, "a newer snapshot replaces an older one");
-        if replaced.0 > Index::ZERO {
+        self.snapshots.is_damaged = false;
+        // A damaged snapshot may have been written again, under the same name.
+        if replaced.0 > Index::ZERO && replaced.0 < point.0 {
             step.effects.drops.push((self.group, replaced.0));
         }
         self.raft.snapshot_made(point.0, point.1);

@@ -48,6 +48,7 @@ impl Replica {
             observers: self.moves.observers().to_vec(),
             checked: self.checks.compared(),
             diverged: self.checks.diverged(self.raft.configuration().members()),
+            conflict: self.raft.conflict(),
             peers: peers.collect(),
             deadlocks: counters.deadlocks,
             near_cache: counters.near_caches,

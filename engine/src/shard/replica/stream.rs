@@ -56,6 +56,21 @@ impl Replica {
         self.stream.is_awaited
     }
 
+    /// Reports that the file of the durable snapshot is damaged. It is no longer sent, and the next snapshot replaces it.
+    pub fn on_snapshot_damaged(&mut self) {
+        self.snapshots.is_damaged = true;
+        let durable = self.snapshots.durable();
+        self.stream.file.take_if(|(point, _)| point.0 == durable);
+        if !self.snapshots.is_in_memory() {
+            self.raft.withdraw_offer();
+        }
+    }
+
+    /// True from [`Replica::on_snapshot_damaged`] until another snapshot is durable.
+    pub fn has_damaged_snapshot(&self) -> bool {
+        self.snapshots.is_damaged
+    }
+
     /// True if a follower waits for this replica to write a snapshot.
     pub fn is_snapshot_awaited(&self) -> bool {
         self.stream.is_awaited && self.raft.is_leader()

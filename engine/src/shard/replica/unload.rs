@@ -69,6 +69,7 @@ impl Replica {
         let is_in_use = self.feeder.is_some()
             || self.is_forming()
             || self.has_backup()
+            || self.raft.conflict().is_some()
             || machine.phase() != Phase::Serving;
         if !is_outdated
             || is_in_use
@@ -94,7 +95,8 @@ impl Replica {
     }
 
     fn save_or_unload(&mut self) {
-        if self.snapshots.durable() == self.applied && !self.snapshots.is_busy() {
+        let is_saved = self.snapshots.durable() == self.applied && !self.has_damaged_snapshot();
+        if is_saved && !self.snapshots.is_busy() {
             self.unloaded = self.state.machine().footprint();
             self.replace(State::Data(Box::new(Machine::new(self.machine))));
             self.is_unloaded = true;

@@ -460,17 +460,17 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns a message for each replica that `/status` reports as diverged, meaning that its state differed from that
-    /// of the other replicas in its Raft group.
+    /// Returns the log lines in which a node reports that replicas have different states or logs. A status would not do,
+    /// because a diverged replica is rebuilt.
     pub fn diverged(&self) -> BTreeSet<String> {
+        const REPORTS: [&str; 3] =
+            ["a replica's state differs", "that its leader lacks", "a second node claims to lead"];
+        let logs = self.nodes.iter().filter_map(|node| std::fs::read(&node.log).ok());
         let mut found = BTreeSet::new();
-        for status in self.nodes.iter().filter_map(|node| self.status(node.node)) {
-            for group in status["groups"].as_array().into_iter().flatten() {
-                let nodes = group["diverged"].as_array().into_iter().flatten();
-                let group = &group["group"];
-                found
-                    .extend(nodes.map(|node| format!("group {group} has diverged on node {node}")));
-            }
+        for log in logs {
+            let log = String::from_utf8_lossy(&log);
+            let reports = log.lines().filter(|line| REPORTS.iter().any(|it| line.contains(it)));
+            found.extend(reports.map(String::from));
         }
         found
     }

@@ -36,6 +36,7 @@ impl World {
             && self.engines().all(|(_, engine)| engine.damaged().is_empty())
             && self.outdated_engine().is_none()
             && self.newest_nodes().is_none_or(|meta| meta.rebalanced().is_none())
+            && self.unrepaired_rot().is_none()
     }
 
     /// Describes an engine with an outdated member list, layout or leader, if any. An engine learns about groups that
@@ -140,6 +141,7 @@ impl World {
         text.push_str(&self.invariants.outbox.undelivered());
 
         text.extend(self.page_left());
+        text.extend(self.unrepaired_rot());
 
         for group in self.groups() {
             text.push_str(&format!("\n  group {group}: {:?}", self.invariants.members(group)));

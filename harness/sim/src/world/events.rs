@@ -4,7 +4,7 @@ use super::slow_readers::Backpressure;
 use crate::checkers::outbox::Outgoing;
 use crate::layout::EngineId;
 use engine::budget::node::{Footprint, Measurement};
-use engine::effects::{EngineUpdate, PieceRead, SnapshotRead};
+use engine::effects::{EngineUpdate, FileCheck, PieceRead, SnapshotRead};
 use engine::ids::{ConnId, GroupId, Incarnation, Index, Position};
 use engine::raft::MemberChange;
 use engine::time::{Duration, Time};
@@ -75,6 +75,8 @@ pub(super) enum Event {
     PollHosts,
     /// A snapshot's file was read.
     SnapshotRead { engine_id: EngineId, incarnation: u64, read: SnapshotRead },
+    /// A file was verified.
+    Checked { engine_id: EngineId, incarnation: u64, file: Box<FileCheck> },
     /// The operator asks for splits and changes settings.
     Grow,
     /// A page's file is saved or removed.
@@ -111,5 +113,6 @@ pub(super) enum Incoming {
     Measured(Box<(Measurement, Footprint)>),
     Footprint(Box<Footprint>),
     SnapshotRead(GroupId, Vec<u8>),
+    Checked(Box<FileCheck>, bool),
     PieceRead(Box<PieceRead>, Option<Vec<u8>>),
 }

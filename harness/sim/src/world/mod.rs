@@ -12,13 +12,13 @@ mod connections;
 mod convergence;
 mod hosts;
 mod disk;
+mod drills;
 mod engines;
 mod events;
 mod faults;
 
 mod nodes;
 mod outages;
-mod page_damage;
 mod pages;
 mod regroup;
 mod run;

@@ -222,6 +222,7 @@ impl World {
             self.schedule(takes, Event::SnapshotRead { engine_id: at, incarnation, read });
         }
         effects.pages.drain(..).for_each(|job| self.begin_page_job(at, job));
+        effects.files.drain(..).for_each(|job| self.begin_file_job(at, job));
         self.perform_local(at, &mut effects);
         let outdated = effects.outdated.take();
         self.slot_mut(at).effects = Some(effects);
@@ -325,6 +326,10 @@ impl World {
                 Note::FollowerReverted { group, node, .. } => {
                     let is_true = self.damage.reverted.contains(&node);
                     assert!(is_true, "group {group}: node {node} is wrongly reported as reverted");
+                }
+                Note::FileDamaged { file } => self.on_file_damaged(at, file),
+                Note::SecondLeader { group, node, term } => {
+                    panic!("group {group}: node {node} is the second leader of term {term}")
                 }
                 Note::StateDiffers { group, node, index } => {
                     panic!("the state of group {group} on node {node} differs at index {index}")
@@ -664,6 +669,7 @@ fn input_of(incoming: &Incoming) -> Input<'_> {
         Incoming::Synced(position) => Input::Synced { position },
         Incoming::Segment(slot) => Input::SegmentReady { slot },
         Incoming::Saved(group, index) => Input::SnapshotSaved { group, index },
+        Incoming::Checked(ref file, is_intact) => Input::Checked { file, is_intact },
         Incoming::PageSaved(group, page) => Input::PageSaved { group, page },
         Incoming::PageLoaded(group, page, ref file) => {
             Input::PageLoaded { group, page, file: file.as_deref() }

@@ -48,7 +48,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     if options.features.are_modelled() && !options.has(Feature::Splits) && world.layout.is_small() {
         world.check_memory()?;
         world.check_outage()?;
-        world.drill_pages(&mut report.cells)?;
+        world.drill(&mut report.cells)?;
     }
     Ok(world.complete(report))
 }

@@ -81,10 +81,7 @@ impl World {
                 self.on_written(engine_id, incarnation, position)
             }
             Event::Segment { engine_id, incarnation, slot } => {
-                if self.finishes_write(engine_id.node, incarnation) {
-                    self.slot_mut(engine_id).disk.finish_segment(slot);
-                    self.deliver(engine_id, Incoming::Segment(slot));
-                }
+                self.on_segment_made(engine_id, incarnation, slot)
             }
             Event::Saved { engine_id, incarnation, group, index } => {
                 if self.finishes_write(engine_id.node, incarnation) {
@@ -128,6 +125,9 @@ impl World {
             Event::SnapshotRead { engine_id, incarnation, read } => {
                 self.read_snapshot(engine_id, incarnation, read)
             }
+            Event::Checked { engine_id, incarnation, file } => {
+                self.check_file(engine_id, incarnation, *file)
+            }
             Event::Grow => self.grow(),
             Event::PageWritten { engine_id, incarnation } => {
                 self.on_page_written(engine_id, incarnation)
@@ -137,6 +137,13 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    fn on_segment_made(&mut self, at: EngineId, incarnation: u64, slot: u32) {
+        if self.finishes_write(at.node, incarnation) {
+            self.slot_mut(at).disk.finish_segment(slot);
+            self.deliver(at, Incoming::Segment(slot));
+        }
     }
 
     fn on_reply(&mut self, from: EngineId, conn: ConnId, bytes: &[u8]) -> Result<(), Failure> {

@@ -58,6 +58,7 @@ impl Event {
             Event::ShardMessages => (20, 0, 0),
             Event::PollHosts => (26, 0, 0),
             Event::SnapshotRead { engine_id, .. } => (29, number_of(*engine_id), 0),
+            Event::Checked { engine_id, .. } => (33, number_of(*engine_id), 0),
             Event::Grow => (30, 0, 0),
             Event::PageWritten { engine_id, .. } => (27, number_of(*engine_id), 0),
             Event::PageRead { engine_id, page, .. } => (28, number_of(*engine_id), *page),

@@ -79,8 +79,14 @@ fn a_waiting_node_that_requires_tls_answers_only_the_node_that_a_certificate_nam
 fn only_an_optional_node_falls_back_to_plain_text() {
     let (cluster, (m, peers)) = (Cluster::generate(), hosts());
     let waiting = m[0].start(1, &peers);
-    let ask =
-        |required| exchange::identify(Some(&cluster.node(2, required)), &m[0].address(), TIMEOUT);
+    let ask = |required| {
+        exchange::identify(
+            Some(&cluster.node(2, required)),
+            &m[0].address(),
+            &exchange::NOBODY,
+            TIMEOUT,
+        )
+    };
     assert_eq!(ask(false).unwrap().node, 1);
     assert!(refusal(ask(true)).1.contains("does not use TLS"));
     assert!(matches!(m[0].stop(waiting), Err(JoinError::Stopped)));

@@ -186,6 +186,11 @@ impl Hosted {
         for read in self.effects.reads.drain(..) {
             control.send(ToControl::ReadSnapshot { engine, read });
         }
+        if !self.effects.files.is_empty() {
+            for job in self.effects.files.drain(..) {
+                control.send(ToControl::File { engine, job });
+            }
+        }
         for job in self.effects.pages.drain(..) {
             control.send(ToControl::Page { engine, job });
         }

@@ -266,6 +266,9 @@ impl Worker {
                 ToCore::PieceRead { engine, read, bytes } => self
                     .hosted(engine)
                     .on(now, Input::PieceRead { read: &read, bytes: bytes.as_deref() }),
+                ToCore::Checked { engine, file, is_intact } => {
+                    self.hosted(engine).on(now, Input::Checked { file: &file, is_intact })
+                }
                 ToCore::PageSaved { engine, group, page } => {
                     self.hosted(engine).on(now, Input::PageSaved { group, page })
                 }
@@ -290,7 +293,7 @@ impl Worker {
                 ToCore::Resign { engine } => self.hosted(engine).on(now, Input::Resign),
                 ToCore::Status { ticket } => {
                     for hosted in &self.engines {
-                        let status = hosted.engine.status(now);
+                        let status = Box::new(hosted.engine.status(now));
                         self.control.send(ToControl::Status { ticket, status });
                     }
                 }

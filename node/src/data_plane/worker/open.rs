@@ -6,7 +6,7 @@ use crate::host::clock;
 use crate::storage::snapshots::{self, LoadError};
 use crate::storage::wal::segments::{self, ReadError};
 use crate::storage::wal::{Wal, high_water};
-use crate::storage::{pages, stamps};
+use crate::storage::{conflicts, pages, stamps};
 use engine::cluster::repair::Peers;
 use engine::effects::Effects;
 use engine::engine::{DamagedReplica, Disk, Engine, Input, OpenError};
@@ -77,6 +77,9 @@ impl Opening<'_> {
         let mut engine = self.recover(&maps, &marks, &mut effects)?;
         pages::sync(dir).map_err(self.failed("saving pages"))?;
         feed_start(&mut engine, dir, &mut effects);
+        for (group, leader) in conflicts::load(dir).map_err(self.failed("listing snapshots"))? {
+            engine.on(clock::now(), Input::Conflict { group, leader }, &mut effects);
+        }
         self.log_losses(&engine, &maps);
         for replica in engine.damaged() {
             self.save_log(replica, &maps).map_err(self.failed("saving a damaged replica's log"))?;

@@ -117,6 +117,18 @@ impl Worker {
                 self.net.close_gracefully(now, index);
                 Ok(())
             }
+            (Verdict::Twin, Some(link)) => {
+                self.note_refusal(
+                    link,
+                    "this node, or a copy of it, answered at the peer's address",
+                );
+                self.close_now(now, index)
+            }
+            (Verdict::Twin, None) => {
+                self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
+                self.net.close_gracefully(now, index);
+                Ok(())
+            }
             (Verdict::Refused(code, text), _) => {
                 if let Some(link) = link {
                     self.note_refusal(link, &text);

@@ -84,7 +84,7 @@ fn a_hello_with_a_wrong_identity_is_refused() {
     assert_eq!(code, Code::WrongCluster);
     assert!(text.contains("another one"), "{text}");
     assert_eq!(refused(&|hello| hello.cluster = [8; 16]).0, Code::WrongCluster);
-    assert_eq!(refused(&|hello| hello.node = 1).0, Code::WrongCluster);
+    assert_eq!(one.check_hello(&hello_of(&one, 1)), Verdict::Twin);
     assert_eq!(refused(&|hello| hello.node = 4).0, Code::WrongCluster);
     assert_eq!(refused(&|hello| hello.engine = 2).0, Code::BadMessage);
     assert_eq!(refused(&|hello| hello.engines = 257).0, Code::BadMessage);

@@ -7,7 +7,7 @@
 //! ```text
 //! ORIGIN    implicit | restored-from CLUSTER
 //! SECURITY  open | optional | required
-//! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER
+//! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER | copied
 //! ```
 //!
 //! `CLUSTER` is a cluster id, and `CALLER` and `MEMBER` are node ids. The enums `Origin` and `Halt` explain the values
@@ -79,6 +79,9 @@ impl DataDir {
     /// [`DirError::Io`] or [`DirError::Permission`] if the file exists and cannot be read.
     pub fn halt(&self) -> Result<Option<Halt>, DirError> {
         let parse = |words: &[&str]| {
+            if words == ["copied"] {
+                return Some(Halt::Copied);
+            }
             let [reason, cluster, node] = words else { return None };
             let (cluster, node) = (ClusterId(unhex(cluster)?), NodeId(node.parse().ok()?));
             match *reason {
@@ -99,6 +102,7 @@ impl DataDir {
         let line = halt.map(|halt| match halt {
             Halt::IdTaken { cluster, caller } => format!("id-taken {cluster} {caller}"),
             Halt::Superseded { cluster, member } => format!("superseded {cluster} {member}"),
+            Halt::Copied => String::from("copied"),
         });
         self.write_marker(STOPPED, line)
     }
@@ -120,6 +124,10 @@ impl DataDir {
             Halt::Superseded { cluster, member } => format!(
                 "E137 this node's cluster, {}, was restored as cluster {cluster}, which answers at the address of node {member}. The two clusters must not run at the same time. To join the new cluster, move {path:?} away, start this node with --peers listing that cluster's nodes and itself, then run `tercet cluster add-node ADDRESS`. To return to the old cluster, stop the restored one and remove {marker:?}",
                 manifest.cluster
+            ),
+            Halt::Copied => format!(
+                "E138 the data directory {path:?} is a copy: node {node} was found running at {}, so this one joins nothing. To make it a cluster of its own, with a new id, run `tercetd recover copy.backup --data-dir {path:?} --others-are-gone --accept-loss`, and then `tercetd restore copy.backup` with an empty --data-dir. To move node {node} here instead, stop it, and copy its directory again",
+                manifest.record().members().node(node).map_or("its old address", |it| &it.address)
             ),
         })
     }

@@ -9,7 +9,7 @@
 //! DIR/RESTORING             exists while a restore creates the directory
 //! DIR/engine-KK/            the WAL, snapshots and pages of engine K
 //! DIR/engine-KK.witness     the high-water mark of that WAL (`wal::high_water`)
-//! DIR/engine-KK.damaged-N/  the data of engine K before it was rebuilt; never read again (`data_plane::repair`)
+//! DIR/engine-KK.damaged-N/  the data of engine K before it was rebuilt; only `recover` reads it (`data_plane::repair`)
 //! DIR/regroup-N/            N new engines, while the node changes its number of engines (`regroup`)
 //! ```
 //!
@@ -301,7 +301,7 @@ pub enum DirError {
         /// The cluster's number of shards.
         shards: u32,
     },
-    /// The node must stay stopped. The string is the E136 or E137 message from [`DataDir::explain_halt`].
+    /// The node must stay stopped. The string is the E136, E137 or E138 message from [`DataDir::explain_halt`].
     #[error("{0}")]
     Halted(String),
     /// Any other I/O error.
@@ -319,8 +319,8 @@ pub enum DirError {
 pub struct DataDir {
     path: PathBuf,
     codec: Codec,
-    /// The lock is held while this file is open.
-    _lock: File,
+    /// The lock is held while this file is open. A directory that is only read may have none.
+    _lock: Option<File>,
 }
 
 impl DataDir {
@@ -353,18 +353,24 @@ impl DataDir {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut lock = options.open(path.join(LOCK)).map_err(|e| refused(e, "opening LOCK"))?;
-        if let Err(e) = flock(&lock, FlockOperation::NonBlockingLockExclusive) {
-            if e != rustix::io::Errno::WOULDBLOCK {
-                return Err(refused(e.into(), "locking LOCK"));
-            }
-            let mut pid = String::new();
-            // The holder's process id only improves the error message, so a failure to read it is ignored.
-            let pid = lock.read_to_string(&mut pid).ok().and_then(|_| pid.trim().parse().ok());
-            return Err(DirError::InUse { path: path.to_owned(), pid });
-        }
+        acquire(path, &mut lock)?;
         let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         written.map_err(|e| refused(e, "writing LOCK"))?;
         let path = path.canonicalize().map_err(|e| refused(e, "resolving its path"))?;
+        Ok(DataDir { path, codec, _lock: Some(lock) })
+    }
+
+    /// Locks an existing directory without writing to it, so that it may be on a read-only volume.
+    ///
+    /// # Errors
+    /// [`DirError`] if the directory is in use, or is not accessible.
+    pub fn take_to_read(path: &Path, codec: Codec) -> Result<DataDir, DirError> {
+        let mut lock = match File::open(path.join(LOCK)) {
+            Err(e) if e.kind() == ErrorKind::NotFound => None,
+            opened => Some(opened.map_err(|e| refuse(path, &e, "opening LOCK"))?),
+        };
+        lock.as_mut().map_or(Ok(()), |lock| acquire(path, lock))?;
+        let path = path.canonicalize().map_err(|e| refuse(path, &e, "resolving its path"))?;
         Ok(DataDir { path, codec, _lock: lock })
     }
 
@@ -513,6 +519,20 @@ impl DataDir {
 
     fn damaged(&self, why: &str) -> DirError {
         DirError::Damaged { path: self.path.clone(), why: why.to_owned() }
+    }
+}
+
+/// Locks the file `LOCK` of the directory at `path`.
+fn acquire(path: &Path, lock: &mut File) -> Result<(), DirError> {
+    match flock(&*lock, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(()),
+        Err(rustix::io::Errno::WOULDBLOCK) => {
+            let mut pid = String::new();
+            // The holder's process id only improves the error message, so a failure to read it is ignored.
+            let pid = lock.read_to_string(&mut pid).ok().and_then(|_| pid.trim().parse().ok());
+            Err(DirError::InUse { path: path.to_owned(), pid })
+        }
+        Err(e) => Err(refuse(path, &e.into(), "locking LOCK")),
     }
 }
 

@@ -27,6 +27,11 @@ impl Found {
         self.0.each_ref().map(Option::as_deref)
     }
 
+    /// True unless a copy exists and is damaged.
+    pub fn are_intact(&self) -> bool {
+        self.copies().into_iter().all(|copy| read([copy, None]).is_ok())
+    }
+
     /// True if the engine may start with a new, empty WAL: no high-water mark is stored, or its position is zero.
     pub fn allow_new(&self) -> bool {
         let stored = read(self.copies());

@@ -77,6 +77,7 @@ fn group(group: u32, leader: Option<u32>) -> GroupStatus {
         observers: Vec::new(),
         checked: Index(8),
         diverged: Vec::new(),
+        conflict: None,
         peers: vec![PeerStatus {
             node: NodeId(1),
             match_index: Index(10),
@@ -98,6 +99,7 @@ fn node(id: u8) -> meta::Node {
 
 fn gathered(leader: Option<u32>) -> Gathered {
     let engine = |engine, groups| EngineStatus {
+        scrub: Default::default(),
         room: Box::default(),
         engine,
         groups,

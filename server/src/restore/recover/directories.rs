@@ -9,9 +9,9 @@ use engine::time::Time;
 use engine::wal::Beside;
 use node::data_plane::MakeConfig;
 use node::storage::data_dir::Manifest;
-use node::storage::snapshots;
 use node::storage::wal::high_water;
 use node::storage::wal::segments::{self, ReadError};
+use node::storage::{conflicts, snapshots};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use std::{fs, io};
@@ -139,6 +139,12 @@ impl Directory {
             tracing::error!("{error}");
             false
         })
+    }
+
+    /// The groups whose replica had committed entries that its leader lacked.
+    pub(super) fn groups_in_conflict(&self) -> Result<Vec<GroupId>, RecoverError> {
+        let markers = conflicts::load(&self.path).map_err(|why| self.failed(why))?;
+        Ok(markers.into_iter().map(|(group, _)| group).collect())
     }
 
     /// The latest modification time of the WAL's segments, in Unix microseconds.

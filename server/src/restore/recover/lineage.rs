@@ -102,7 +102,10 @@ impl Survivor {
             .iter()
             .enumerate()
             .filter_map(move |(at, it)| Some((Some(at), it.last(group)?)));
-        own.into_iter().chain(others).map(move |(other, last)| Candidate { other, group, last })
+        let all = own.into_iter().chain(others);
+        let usable =
+            all.filter(move |(other, _)| !self.conflicts.rejected.contains(&(*other, group)));
+        usable.map(move |(other, last)| Candidate { other, group, last })
     }
 
     fn head(&self, group: GroupId, snapshot: &[u8]) -> Result<Machine, RecoverError> {

@@ -10,7 +10,8 @@
 //!    directories that a repair has set aside.
 //! 2. The other known nodes are contacted. If those that respond form a majority of any group with this node, the cluster is
 //!    not lost, and recovery is refused.
-//! 3. The data found for each group is reported. Nothing is written without `--accept-loss`.
+//! 3. The data found for each group is reported. Nothing is written without `--accept-loss`, or while two sources
+//!    have [`conflicts`].
 //! 4. All log entries are applied, including those not known to be committed ([`salvage`](engine::shard::salvage)), and
 //!    the resulting states are written as a backup. If another survivor's file (`--with`) has a more recent state of a
 //!    group, that state is used. Message bodies are taken from any survivor that has them
@@ -18,9 +19,10 @@
 //!
 //! # Invariants
 //!
-//! - No data directory is changed.
+//! - No data directory is changed, except that an interrupted change of the engine count is finished first.
 //! - The backup is written under a temporary name, and renamed only once it is complete and durable.
 
+mod conflicts;
 mod directories;
 mod lineage;
 mod survivor;
@@ -28,6 +30,7 @@ mod survivor;
 use super::RestoreError;
 use crate::config::RecoverArguments;
 use crate::manifest::CODEC;
+use conflicts::Conflicts;
 use directories::Directory;
 use engine::engine::OpenError;
 use engine::ids::{ClusterId, GroupId, NodeId};
@@ -83,6 +86,14 @@ pub enum RecoverError {
         "E152 no file was written, because recovery may lose data. Read the report, then run the command again with --accept-loss"
     )]
     Unconfirmed,
+    /// Two sources have different writes that may have been acknowledged.
+    #[error(
+        "E155 no file was written, because these sources have conflicting histories: {sources}. Each may have acknowledged writes that the other lacks. Pass the one to keep with --prefer"
+    )]
+    Conflict {
+        /// The pairs of sources, each with its groups.
+        sources: String,
+    },
     /// This version cannot use an engine's data.
     #[error("engine {engine}: {error}")]
     Open {
@@ -126,6 +137,7 @@ pub struct Survivor {
     damage: Vec<(PathBuf, String)>,
     /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and `others[i]` is `i + 1`.
     others: Vec<OtherSurvivor>,
+    conflicts: Conflicts,
     /// The timestamp of the backup that will be written, in Unix microseconds. It is the time of the last write to this
     /// node's WALs, or the timestamp of the oldest `--with` file if that is earlier.
     written_us: u64,
@@ -152,11 +164,11 @@ pub fn recover(
     }
     let target = target(&arguments.file)
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
-    let dir = DataDir::take(data_dir, CODEC)?;
+    let dir = DataDir::take_to_read(data_dir, CODEC)?;
     let manifest = dir.read_any()?.filter(Manifest::has_cluster).ok_or_else(nothing)?;
     dir.finish_regroup(&manifest)?;
     let config = make_config(&manifest);
-    let mut survivor = Survivor::open(dir.path(), manifest, &config)?;
+    let mut survivor = Survivor::open(dir.path(), manifest, &config, arguments.prefer.as_deref())?;
     if !arguments.others_are_gone {
         survivor.check_lost(&survivor.ask(security))?;
     }
@@ -165,6 +177,7 @@ pub fn recover(
     }
     let plan = survivor.plan()?;
     print(&survivor.table(&plan));
+    survivor.conflicts.check()?;
     if !arguments.accept_loss {
         return Err(RecoverError::Unconfirmed);
     }
@@ -177,7 +190,7 @@ pub fn recover(
 }
 
 impl Survivor {
-    /// Reads the state of every replica in a data directory.
+    /// Reads the state of every replica in a data directory. `preferred` is the source that wins a conflict.
     ///
     /// # Errors
     /// [`RecoverError::Open`] if this version cannot use an engine's data. [`RecoverError::Io`] if a file operation fails.
@@ -185,6 +198,7 @@ impl Survivor {
         data_dir: &Path,
         manifest: Manifest,
         config: &MakeConfig,
+        preferred: Option<&Path>,
     ) -> Result<Survivor, RecoverError> {
         let mut survivor = Survivor {
             data_dir: data_dir.to_owned(),
@@ -194,6 +208,7 @@ impl Survivor {
             sources: BTreeMap::new(),
             damage: Vec::new(),
             others: Vec::new(),
+            conflicts: Conflicts::new(preferred)?,
             written_us: 0,
         };
         for source in directories::list(data_dir, survivor.manifest.engines)? {
@@ -209,15 +224,28 @@ impl Survivor {
         self.written_us = self.written_us.max(source.written_us()?);
         self.layout = self.layout.max(engine.layout());
         self.damage.extend(damage.map(|damage| (source.path.clone(), damage)));
+        self.conflicts.ahead.extend(source.groups_in_conflict()?);
 
-        let rank = |it: &Salvaged| (!it.members.is_empty(), it.index_term, it.index);
         engine.salvage(&mut |kept| {
-            if self.groups.get(&kept.group).is_none_or(|best| rank(best) < rank(&kept)) {
+            if self.is_best(&kept, &source.path) {
                 self.sources.insert(kept.group, source.path.clone());
                 self.groups.insert(kept.group, kept);
             }
         });
         Ok(())
+    }
+
+    /// True if a state from `source` is to replace the one found so far.
+    fn is_best(&mut self, kept: &Salvaged, source: &Path) -> bool {
+        let Some(best) = self.groups.get(&kept.group) else { return true };
+        let sources = [self.sources[&kept.group].as_path(), source];
+        if best.history().conflicts_with(&kept.history())
+            && let Some(chosen) = self.conflicts.choose(kept.group, sources)
+        {
+            return chosen == 1;
+        }
+        let rank = |it: &Salvaged| (!it.members.is_empty(), it.index_term, it.index);
+        rank(best) < rank(kept)
     }
 
     /// Probes the other known nodes, and returns those that respond as members of this cluster.
@@ -279,6 +307,7 @@ impl Survivor {
         };
         self.written_us = self.written_us.min(head.taken_us);
         self.others.push(other);
+        self.compare_last_file();
         self.layout = self.layout.max(layout);
         self.follow_splits()
     }

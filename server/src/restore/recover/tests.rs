@@ -62,6 +62,7 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
             index: Index(*index),
             index_term: Term(*term),
             commit: Index(index / 2),
+            terms: vec![(Index(1), Term(*term))],
             members: voters.iter().map(voter).collect(),
             snapshot: snapshot(group, *index, Level::BACKLOG_BUDGETS),
         };
@@ -77,6 +78,7 @@ fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
         sources: BTreeMap::new(),
         damage: Vec::new(),
         others: Vec::new(),
+        conflicts: Conflicts::default(),
         written_us: 1_000,
     }
 }
@@ -106,7 +108,7 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
     let other = survivor(&[(2, 9, voters), (3, 5, voters), (2, 8, voters), (1, 4, voters)]);
     let bytes = write(&Survivor { written_us: 500, ..other }, &file);
     assert_eq!(std::fs::metadata(&file).unwrap().len(), bytes);
-    let mut ours = survivor(&[(2, 9, voters), (2, 50, voters), (2, 7, voters), (1, 1, &[])]);
+    let mut ours = survivor(&[(2, 9, voters), (2, 10, voters), (2, 7, voters), (1, 1, &[])]);
     let table = ours.table(&ours.plan().unwrap());
     assert!(table.contains("GONE: groups 3 "), "{table}");
     ours.add(&file).unwrap();
@@ -124,6 +126,29 @@ fn of_two_survivors_each_group_comes_from_the_one_with_the_newer_entry() {
     assert!(!table.contains("GONE") && table.matches("from ").count() == 3, "{table}");
     ours.manifest.cluster = ClusterId([8; 16]);
     assert!(ours.add(&file).unwrap_err().to_string().starts_with("E154 "));
+}
+
+#[test]
+fn a_state_that_lacks_committed_entries_of_another_wins_only_if_it_is_preferred() {
+    let temp = TempDir::new();
+    let file = temp.path().join("other");
+    let data_dir = temp.path().join("data");
+    std::fs::create_dir(&data_dir).unwrap();
+    let voters: &[u32] = &[1, 2, 3];
+    write(&survivor(&[(2, 9, voters), (3, 5, voters), (2, 30, voters)]), &file);
+    let merged = |preferred: Option<&Path>| {
+        let mut ours = survivor(&[(2, 9, voters), (2, 50, voters), (2, 20, voters)]);
+        ours.data_dir.clone_from(&data_dir);
+        ours.conflicts = Conflicts::new(preferred).unwrap();
+        ours.add(&file).unwrap();
+        let taken = ours.plan().unwrap().0.values().map(|it| it.1.last.1.0).collect::<Vec<_>>();
+        ours.conflicts.check().map(|()| taken).map_err(|error| error.to_string())
+    };
+
+    let refusal = merged(None).unwrap_err();
+    assert!(refusal.starts_with("E155 ") && refusal.contains("in groups 1."), "{refusal}");
+    assert_eq!(merged(Some(&data_dir)).unwrap(), [9, 50, 30]);
+    assert_eq!(merged(Some(&file)).unwrap(), [9, 5, 30]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The metrics of shard splits, and of the checks that compare the replicas' state hashes.
+//! The metrics of shard splits, and of the checks of the replicas' states, logs and files.
 
 use super::Families;
 use crate::telemetry::status::{Facts, Gathered};
@@ -30,5 +30,12 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
         })
     });
     let help = "1 if a replica's state differed from the majority's at its last check; reported by every replica";
-    out.gauge("raft_diverged", help, diverged)
+    out.gauge("raft_diverged", help, diverged)?;
+
+    let conflicts = groups().map(|it| ([label(it)], f64::from(u8::from(it.conflict.is_some()))));
+    let help = "1 if this replica has committed writes that its leader lacks";
+    out.gauge("raft_conflict", help, conflicts)?;
+    let damaged = gathered.engines.iter().map(|engine| engine.scrub.damaged as f64).sum();
+    let help = "Damaged WAL files and snapshots that were found while the node ran";
+    out.number("damaged_files", help, damaged)
 }

@@ -403,6 +403,7 @@ impl Scrape {
             ("session_expired", n.sessions_expired),
             ("journal_full", n.journal_full),
             ("segment_made", n.segments_made),
+            ("replica_diverged", n.replicas_diverged),
         ];
         let rows = notes.into_iter().map(|(what, n)| ([("event", what)], n as f64));
         out.counter(

@@ -38,6 +38,9 @@ fn brief(row: &GroupRow) -> Value {
     if !row.diverged.is_empty() {
         out["diverged"] = json!(row.diverged);
     }
+    if let Some(leader) = row.conflicts_with {
+        out["conflicts_with"] = json!(leader);
+    }
     if row.role == "follower" && row.leader.is_some() {
         return out;
     }

@@ -6,6 +6,7 @@
 mod brief;
 mod growth;
 mod resources;
+mod scrub;
 mod security;
 
 pub use security::{Certificate, GATEWAY_NAME, HttpCounts, SecurityStatus};
@@ -121,6 +122,8 @@ pub struct NoteCounts {
     pub sessions_expired: u64,
     /// The number of times that a WAL had no free segment.
     pub journal_full: u64,
+    /// The number of times that this node's replica of a shard differed from the others.
+    pub replicas_diverged: u64,
     /// The number of WAL segments that were created.
     pub segments_made: u64,
     /// The number of trace spans that the OpenTelemetry collector accepted.
@@ -226,6 +229,7 @@ pub struct Report<'a> {
     disk_free_bytes: Option<u64>,
     resident_anon_bytes: u64,
     resources: resources::ResourcesRow,
+    scrub: scrub::ScrubRow,
     /// User and system CPU time since the start.
     cpu_ms: u64,
     /// The cluster's nodes.
@@ -301,6 +305,9 @@ struct GroupRow {
     checked_index: u64,
     /// The nodes whose replica's state hash differed from the majority's.
     diverged: Vec<u32>,
+    /// The leader that lacks committed entries of this replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    conflicts_with: Option<u32>,
     peers: Vec<PeerRow>,
     copies: CopiesRow,
     pages: PagesRow,
@@ -479,6 +486,7 @@ impl<'a> Report<'a> {
             disk_free_bytes: facts.settings.data_dir.as_deref().and_then(disk_free_bytes),
             resident_anon_bytes: process.anon_bytes,
             resources: resources::ResourcesRow::of(gathered),
+            scrub: scrub::ScrubRow::of(gathered),
             cpu_ms: (process.cpu_seconds * 1e3).round() as u64,
             members: gathered.nodes.nodes().map(|it| member_row(it, &gathered.nodes)).collect(),
             nodes_epoch: gathered.topology_epoch(facts) - 1,
@@ -579,6 +587,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
         split_waits_for: ids(&g.split_waits_for),
         checked_index: g.checked.0,
         diverged: ids(&g.diverged),
+        conflicts_with: g.conflict.map(|leader| leader.0),
         peers: g.peers.iter().map(peer).collect(),
         copies: copies_row(&g.near_cache),
         pages: PagesRow {

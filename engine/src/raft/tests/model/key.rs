@@ -56,7 +56,12 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         level_max: _,
         pinned: _,
         may_have_lost: _,
+        conflict,
+        second_leader_term,
+        is_barred: _,
     } = &node.raft;
+    assert!(conflict.is_none(), "every leader has the committed entries");
+    assert!(second_leader_term.0 == 0, "a term has one leader");
     assert!(installing.is_none(), "logs are kept whole");
     let mut key = format!("{} {} {} ", renamed(*id, to), term.0, option(*vote, to));
     write!(key, "{} {} {durability:?} ", commit.0, applied.0).expect("a string takes it");

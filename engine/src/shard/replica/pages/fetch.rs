@@ -160,6 +160,9 @@ impl Replica {
 
     /// Handles another replica's request for a page. If `from` is this node, the requester is the child of a split.
     pub fn on_page_ask(&mut self, step: &mut Step<'_>, from: NodeId, page: u64) {
+        if self.has_diverged() && from != self.node {
+            return;
+        }
         if self.state.bodies().is_some_and(|bodies| bodies.is_spent(page)) {
             self.give(step, from, PageGive { page, file: &[] });
         } else if let Some(bodies) = self.pages.get(page) {

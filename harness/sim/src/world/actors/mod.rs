@@ -9,4 +9,5 @@ pub(super) mod membership;
 pub(super) mod misdirected;
 mod outbox;
 mod reverts;
+mod scrubbing;
 pub(super) mod subscriber;

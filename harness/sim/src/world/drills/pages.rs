@@ -1,5 +1,4 @@
-//! Tests of permanent damage to page files, which store the bodies of queued messages. They run on a separate small
-//! cluster, after the main run of some seeds.
+//! Drills with permanent damage to page files, which store the bodies of queued messages.
 //!
 //! - *Bit rot*: a page is damaged on every node, or the only node with an intact copy is down. Consumers must get all
 //!   messages of the other pages. A message may be lost only if no intact copy remains, and the loss must be logged and
@@ -8,76 +7,23 @@
 //!   two nodes, the *survivors*, whose pages are damaged. No recovered body may be wrong, every body that either
 //!   survivor has intact must be kept, and lost bodies must be reported.
 
-mod member;
-mod rig;
-
-use super::World;
-use crate::layout::EngineId;
+use super::rig::{GROUP, Rig};
 use crate::workload::coverage::Coverage;
-use crate::{Failure, Shape};
-use engine::engine::{EngineConfig, QueueBudget};
-use engine::ids::{Incarnation, NodeId};
-use engine::level::{Kinds, Level};
 use engine::machine::{BodyPage, MachineConfig};
 use engine::restore::merge::{Merged, SurvivorState, merge};
 use engine::shard::salvage::Salvaged;
 use engine::time::Duration;
-use rig::{GROUP, Rig};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::message::{Delivery, Done, QueueAck, QueuePop, QueuePush};
 use wire::random::Random;
 use wire::{Call, Code};
 
-/// Each of the two page damage tests runs for one of every `DRILL_ONE_IN` seeds.
-const DRILL_ONE_IN: u64 = 11;
 const QUEUES: [&[u8]; 2] = [b"first", b"second"];
 /// The maximum number of message bodies in a page in these tests.
 const PLACES_MAX: usize = 64;
 
 /// Payloads, by page and position within the page.
 type Payloads = BTreeMap<(u64, usize), Vec<u8>>;
-
-impl World {
-    /// Runs this seed's page damage test, if it has one.
-    pub(super) fn drill_pages(&mut self, cells: &mut Coverage) -> Result<(), Failure> {
-        let mut rng = Random::new(self.options.seed ^ 0x6472_696c_6c73_0000);
-        let done = match self.options.seed % DRILL_ONE_IN {
-            _ if self.options.shape == Shape::Steady => Ok(()),
-            1 => {
-                let nodes = [1, 2, 3, 3, 3][rng.usize(..5)];
-                Rig::start(self.drill_configs(nodes), rng).and_then(|rig| rot(rig, cells))
-            }
-            2 => {
-                let config = self.restore_plan(crate::layout::CLUSTER).machine();
-                Rig::start(self.drill_configs(3), rng).and_then(|rig| recover(rig, config, cells))
-            }
-            _ => Ok(()),
-        };
-        done.map_err(|why| Failure::Safety(format!("a drill with damaged pages: {why}")))
-    }
-
-    /// Builds the configurations of nodes that run the newest feature level and keep no sealed page in memory.
-    fn drill_configs(&mut self, nodes: u32) -> Vec<EngineConfig> {
-        let mut base = self.config(EngineId { node: 0, engine: 0 });
-        base.initial_members.truncate(nodes as usize);
-        let config = |node: u32| EngineConfig {
-            node: NodeId(node),
-            incarnation: Incarnation([node as u8; 16]),
-            seed: base.seed ^ u64::from(node),
-            engines: 1,
-            shards: 1,
-            nodes: Vec::new(),
-            election_timeout_min: Duration::from_millis(300),
-            election_timeout_max: Duration::from_millis(600),
-            level_max: Level::NEWEST,
-            kinds: Kinds::REAL,
-            queue_budget: QueueBudget { pages_bytes: 0, ..QueueBudget::AMPLE },
-            log_bytes: u64::MAX,
-            ..base.clone()
-        };
-        (1..=nodes).map(config).collect()
-    }
-}
 
 /// Builds a push with a unique payload. All payloads have the same size. If two nodes' logs diverge, their page files
 /// then have different bodies at the same offsets, which recovery must not mix up.
@@ -126,7 +72,7 @@ fn damage(file: &mut Vec<u8>, rng: &mut Random) {
     if rng.bool() { file[at] ^= 1 << rng.u32(..8) } else { file.truncate(at) }
 }
 
-fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
+pub(super) fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
     let (count, nodes) = (rig.rng.u32(20..70), rig.members.len());
     let pushed = fill(&mut rig, count)?;
     rig.pass(Duration::from_millis(500))?;
@@ -238,7 +184,11 @@ fn merged(config: MachineConfig, all: &[Survivor]) -> Result<(Merged, Payloads),
     Ok((merged.map_err(|why| why.to_string())?, payloads))
 }
 
-fn recover(mut rig: Rig, config: MachineConfig, cells: &mut Coverage) -> Result<(), String> {
+pub(super) fn recover(
+    mut rig: Rig,
+    config: MachineConfig,
+    cells: &mut Coverage,
+) -> Result<(), String> {
     let mut rng = rig.rng.fork();
     let mut all = survivors(rig)?;
     if rng.bool() {

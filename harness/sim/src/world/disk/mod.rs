@@ -6,6 +6,8 @@
 //! - A write to a copy of the *high-water mark* keeps a random prefix. The mark records, outside the WAL's segments,
 //!   how far the WAL has reached, so that recovery can detect a lost segment.
 
+mod rot;
+
 use super::pages::Pages;
 use engine::cluster::NodeRecord;
 use engine::cluster::regroup::{OldWal, RegroupError, WalShape, rewrite_wals};
@@ -17,6 +19,7 @@ use engine::wal::high_water_mark::{
     self, Copies, HIGH_WATER_MARK_BYTES, HIGH_WATER_MARK_COPIES, HighWaterMark,
 };
 use engine::wal::{Closing, Found, Replay, Torn, Wal, WalConfig, WalError, Write, batch, inspect};
+use rot::Rot;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::crc;
 use wire::random::Random;
@@ -105,6 +108,9 @@ pub struct Disk {
     /// Snapshots whose file was replaced by an older one. The engine detects this from the file's header, and treats
     /// the snapshot as missing.
     replaced: Vec<(GroupId, Index)>,
+    rot: Option<Rot>,
+    /// True if a bit has flipped since the engine started.
+    pub(super) has_rotted: bool,
     segment_bytes: usize,
     rng: Random,
 }
@@ -131,6 +137,8 @@ impl Disk {
             older: None,
             older_high_water: None,
             replaced: Vec::new(),
+            rot: None,
+            has_rotted: false,
             segment_bytes,
             rng: Random::new(seed),
         }
@@ -185,6 +193,8 @@ impl Disk {
         let kept = engine.high_water_mark().to_bytes().to_vec();
         self.high_water_copies = [Some(kept.clone()), Some(kept)];
         self.is_closed = false;
+        self.rot = None;
+        self.has_rotted = false;
         Ok(engine)
     }
 
@@ -333,6 +343,7 @@ impl Disk {
             let copy = &mut self.high_water_copies[high_water_write.copies];
             self.older_high_water.clone_from(copy);
             *copy = Some(high_water_write.high_water.to_bytes().to_vec());
+            self.rot.take_if(|rot| *rot == Rot::HighWaterMark(high_water_write.copies));
             high_water_write.copies += 1;
             if high_water_write.copies < HIGH_WATER_MARK_COPIES {
                 return Progress::HighWater;
@@ -347,6 +358,7 @@ impl Disk {
             self.older = Some((write.slot, segment.clone()));
         }
         segment[at..at + bytes.len()].copy_from_slice(bytes);
+        self.refresh(File::Segment(write.slot), at..at + bytes.len());
         self.last = Some(write);
         let Some(high_water) = write.high_water_mark else { return Progress::Done };
         self.high_water_write = Some(HighWaterWrite { high_water, copies: 0 });
@@ -356,6 +368,7 @@ impl Disk {
     /// Starts to zero-fill a segment. As on a real node, the slot has no file until the zero-filling ends.
     pub fn begin_segment(&mut self, slot: u32) {
         self.segments.remove(&slot);
+        self.refresh(File::Segment(slot), 0..usize::MAX);
         self.sparse.retain(|sparse| *sparse != slot);
         self.older.take_if(|(older, _)| *older == slot);
     }
@@ -379,6 +392,7 @@ impl Disk {
         let bytes = self.saving.remove(&(group, index)).expect("a snapshot was under way");
         self.sums.insert((group, index), crc::sum(&bytes));
         self.snapshots.insert((group, index), bytes);
+        self.refresh(File::Snapshot(group, index), 0..usize::MAX);
     }
 
     pub fn drop_snapshot(&mut self, group: GroupId, index: Index) {
@@ -436,6 +450,13 @@ impl Disk {
         let end = usize::try_from(last.offset).expect("an offset fits memory") + last.length;
         let start = end.saturating_sub(last.length + self.rng.usize(..4) * PAGE);
         self.overwrite(File::Segment(last.slot), start, vec![0; end - start]);
+    }
+
+    /// Zeroes the last batch for good. Returns false if recovery would notice that, because the batch opened a segment.
+    pub fn lose_last_batch(&mut self) -> bool {
+        let Some(last) = self.last.take().filter(|it| it.offset > 0) else { return false };
+        self.bytes(File::Segment(last.slot))[last.offset as usize..][..last.length].fill(0);
+        true
     }
 
     /// Makes a group's snapshots unreadable.

@@ -1,4 +1,4 @@
-//! The cluster for the page damage tests: one shard, real engines, instantaneous disks, a lossy network and one client.
+//! The cluster for the drills: one shard, real engines, instantaneous disks, a lossy network and one client.
 
 use super::member::Member;
 use engine::effects::Note;
@@ -10,14 +10,14 @@ use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 use std::mem::take;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
-use wire::message::{Error, SessionOpen};
+use wire::message::{CacheRead, Error, SessionOpen};
 use wire::random::Random;
 use wire::{Call, Code, Kind, Request};
 
 /// The Raft group of the test cluster's only shard.
 pub(super) const GROUP: GroupId = GroupId(1);
 const SESSION: [u8; 16] = [0xd1; 16];
-/// A session TTL that is longer than any page damage test, so that no heartbeats are needed.
+/// A session TTL that is longer than any drill, so that no heartbeats are needed.
 const SESSION_TTL_MS: u32 = 300_000;
 /// The length of one simulation step, which is also the network delay.
 const STEP: Duration = Duration::from_millis(10);
@@ -28,13 +28,15 @@ const ANSWER_STEPS_MAX: u32 = 300;
 /// The time by which a test must have finished.
 const END: Time = Time(120_000_000_000);
 
-/// The small cluster on which the page damage tests run.
+/// The small cluster on which the drills run.
 pub(super) struct Rig {
     pub(super) members: Vec<Member>,
     pub(super) now: Time,
     pub(super) rng: Random,
     /// The reports of lost messages that leaders logged.
     pub(super) logged: Vec<LostMessages>,
+    /// True if the network drops frames.
+    pub(super) is_lossy: bool,
     /// The frames in transit, as `(sender, receiver, bytes)`.
     frames: Vec<(usize, usize, Vec<u8>)>,
     /// The replies, by request id.
@@ -49,7 +51,17 @@ impl Rig {
         let members = configs.into_iter().map(|it| Member::new(it, rng.u64(..))).collect();
         let (logged, frames, answers) = Default::default();
         let now = Time::ZERO;
-        let mut rig = Rig { members, now, rng, logged, frames, answers, requests: 0, sequence: 0 };
+        let mut rig = Rig {
+            members,
+            now,
+            rng,
+            logged,
+            is_lossy: true,
+            frames,
+            answers,
+            requests: 0,
+            sequence: 0,
+        };
         while rig
             .leader()
             .is_none_or(|at| rig.shard(at).state().level() < rig.members[at].config.level_max)
@@ -63,14 +75,25 @@ impl Rig {
 
     /// Returns the replica on node `at`. The node must be running.
     pub(super) fn shard(&self, at: usize) -> &Shard {
+        self.replica(at).expect("the node is up")
+    }
+
+    /// Returns the replica on node `at`, unless the node is down or has none.
+    pub(super) fn replica(&self, at: usize) -> Option<&Shard> {
         let mut shards = self.members[at].engine.iter().flat_map(|engine| engine.shards());
-        shards.find(|shard| shard.group() == GROUP).expect("the node is up")
+        shards.find(|shard| shard.group() == GROUP)
+    }
+
+    /// True if node `at` answers a read from its own state, without asking the leader.
+    pub(super) fn serves_stale_read(&mut self, at: usize) -> bool {
+        self.send(at, &CacheRead { at_least: 1, key: b"key", more: &[] }.into());
+        self.gather(at);
+        self.answers.remove(&self.requests).is_some_and(|(kind, _)| kind != Error::KIND)
     }
 
     /// Returns the index of the shard's leader, ignoring nodes that are stopped or cut off from the network.
     pub(super) fn leader(&self) -> Option<usize> {
-        let is_there =
-            |at: &usize| self.members[*at].engine.is_some() && !self.members[*at].is_cut_off;
+        let is_there = |at: &usize| self.replica(*at).is_some() && !self.members[*at].is_cut_off;
         let leaders = (0..self.members.len()).filter(is_there);
         let leaders = leaders.filter(|at| self.shard(*at).raft().is_leader());
         leaders.max_by_key(|at| self.shard(*at).raft().term())
@@ -133,7 +156,7 @@ impl Rig {
         Ok(())
     }
 
-    fn step(&mut self) -> Result<(), String> {
+    pub(super) fn step(&mut self) -> Result<(), String> {
         self.now = self.now + STEP;
         if self.now >= END {
             return Err(String::from("it does not come to an end"));
@@ -176,7 +199,7 @@ impl Rig {
         effects.peers.drain(|to, bytes| {
             let mut rest = &bytes[..];
             while let Ok(Some(frame)) = wire::split(rest, PEER_FRAME_BYTES_MAX) {
-                if self.rng.u32(..LOST_ONE_IN) > 0 {
+                if !self.is_lossy || self.rng.u32(..LOST_ONE_IN) > 0 {
                     self.frames.push((at, to as usize - 1, rest[..frame.used].to_vec()));
                 }
                 rest = &rest[frame.used..];

@@ -1,11 +1,12 @@
-//! An engine on an instantaneous disk, with one client connection, for the tests of damaged pages.
+//! An engine on an instantaneous disk, with one client connection, for the drills.
 
 use crate::world::disk::{Disk, Progress};
 
-use engine::effects::{Effects, PageJob};
+use engine::effects::{Effects, FileJob, PageJob};
 use engine::engine::{Engine, EngineConfig, Input};
-use engine::ids::ConnId;
+use engine::ids::{ConnId, GroupId, NodeId};
 use engine::time::Time;
+use std::collections::BTreeMap;
 use std::mem::take;
 use wire::header::PROTOCOL_MAX;
 
@@ -19,7 +20,10 @@ pub(super) struct Member {
     pub(super) disk: Disk,
     pub(super) engine: Option<Engine>,
     pub(super) effects: Effects,
-
+    /// The stored conflicts, each with its leader.
+    conflicts: BTreeMap<GroupId, NodeId>,
+    /// The number of snapshots that were set aside.
+    pub(super) set_aside: u32,
     /// True if the node is partitioned from all others.
     pub(super) is_cut_off: bool,
     /// The time of the node's next crash.
@@ -34,7 +38,8 @@ impl Member {
             config,
             engine: None,
             effects: Effects::default(),
-
+            conflicts: BTreeMap::new(),
+            set_aside: 0,
             is_cut_off: false,
             crash_at: Time::MAX,
             start_at: Time::ZERO,
@@ -43,9 +48,13 @@ impl Member {
 
     /// Starts the engine from its disk, and connects the client. No write is torn, because none spans a step.
     pub(super) fn open(&mut self, now: Time) -> Result<(), String> {
+        self.config.seed += 1 << 8;
         (self.start_at, self.effects) = (Time::MAX, Effects::default());
         let opened = self.disk.open(self.config.clone(), now, &mut self.effects);
         self.disk.remove_unreferenced(self.engine.insert(opened.map_err(|why| why.to_string())?));
+        for (group, leader) in self.conflicts.clone() {
+            self.on(now, Input::Conflict { group, leader });
+        }
         self.on(now, Input::Opened { conn: CONN, request: 0, version: PROTOCOL_MAX });
         Ok(())
     }
@@ -61,6 +70,11 @@ impl Member {
         if let Some(engine) = &mut self.engine {
             engine.on(now, input, &mut self.effects);
         }
+    }
+
+    /// Starts a snapshot of a group.
+    pub(super) fn make_snapshot(&mut self, group: GroupId) {
+        self.engine.as_mut().expect("the node is up").make_snapshot(group);
     }
 
     /// Runs loop iterations until no disk operation is pending.
@@ -105,7 +119,22 @@ impl Member {
         }
 
         jobs.into_iter().for_each(|job| self.do_page_job(now, job));
+        take(&mut self.effects.files).into_iter().for_each(|job| self.do_file_job(job));
         is_busy
+    }
+
+    fn do_file_job(&mut self, job: FileJob) {
+        match job {
+            FileJob::SaveConflict { group, leader: Some(leader) } => {
+                self.conflicts.insert(group, leader);
+            }
+            FileJob::SaveConflict { group, leader: None } => _ = self.conflicts.remove(&group),
+            FileJob::SetAside { group, index } => {
+                self.disk.drop_snapshot(group, index);
+                self.set_aside += 1;
+            }
+            FileJob::Check(_) => unreachable!("without a wall clock, nothing is scrubbed"),
+        }
     }
 
     fn do_page_job(&mut self, now: Time, job: PageJob) {
