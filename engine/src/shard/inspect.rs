@@ -33,11 +33,6 @@ impl Shard {
         self.replica.snapshots.kept_bytes()
     }
 
-    /// Returns the log index of the last durable snapshot. WAL entries up to that index are no longer needed.
-    pub fn snapshot_index(&self) -> Index {
-        self.replica.snapshots.durable()
-    }
-
     /// Returns the staged calls, which the leader has not proposed yet. They are grouped by the condition that they
     /// wait for, and each group is in arrival order.
     pub fn staged(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {

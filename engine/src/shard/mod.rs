@@ -105,6 +105,11 @@ impl Shard {
         self.replica.group
     }
 
+    /// Returns the log index of the last durable snapshot. WAL entries up to that index are no longer needed.
+    pub fn snapshot_index(&self) -> Index {
+        self.replica.snapshots.durable()
+    }
+
     /// The shard's Raft instance.
     pub fn raft(&self) -> &Raft {
         &self.replica.raft

@@ -119,6 +119,19 @@ impl DataDir {
         Ok(())
     }
 
+    /// Returns the directory of each engine, without completing an interrupted change of the engine count.
+    ///
+    /// # Errors
+    /// An I/O error if the staging directory cannot be read.
+    pub fn find_engine_dirs(&self, manifest: &Manifest) -> io::Result<Vec<PathBuf>> {
+        let staging = self.staging(manifest.engines);
+        let find = |engine| {
+            let staged = engine_dir(&staging, engine);
+            Ok(if staged.try_exists()? { staged } else { engine_dir(&self.path, engine) })
+        };
+        (0..manifest.engines).map(find).collect()
+    }
+
     fn staging(&self, engines: u32) -> PathBuf {
         self.path.join(format!("{STAGING}{engines}"))
     }
@@ -284,9 +297,9 @@ fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 
     u64::max(staged, added * u64::from(segments_max))
 }
 
-/// Parses the Raft group number from the file name of a snapshot or page, such as `g7-1203.page`.
+/// Parses the Raft group number from the file name of a snapshot or page, such as `g7-1203.page` or `g7.diverged`.
 fn group_of_file(name: &str) -> Option<u32> {
-    name.strip_prefix('g')?.split_once('-')?.0.parse().ok()
+    name.strip_prefix('g')?.split_once(['-', '.'])?.0.parse().ok()
 }
 
 /// Removes a file or a directory tree, if it exists.

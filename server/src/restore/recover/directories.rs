@@ -8,7 +8,7 @@ use engine::ids::{GroupId, Incarnation, Index};
 use engine::time::Time;
 use engine::wal::Beside;
 use node::data_plane::MakeConfig;
-use node::storage::data_dir::Manifest;
+use node::storage::data_dir::{DataDir, Manifest};
 use node::storage::wal::high_water;
 use node::storage::wal::segments::{self, ReadError};
 use node::storage::{conflicts, snapshots};
@@ -24,18 +24,15 @@ pub(super) struct Directory {
     is_set_aside: bool,
 }
 
-/// Returns the directories of `engines` engines, and then those that were set aside.
-pub(super) fn list(data_dir: &Path, engines: u32) -> Result<Vec<Directory>, RecoverError> {
-    let current = |engine| Directory {
-        path: segments::engine_dir(data_dir, engine),
-        engine,
-        is_set_aside: false,
-    };
-    let mut all = Vec::from_iter((0..engines).map(current));
+/// Returns the directories of the engines, and then those that were set aside.
+pub(super) fn list(dir: &DataDir, manifest: &Manifest) -> Result<Vec<Directory>, RecoverError> {
+    let failed = |why| RecoverError::Io { what: format!("reading {:?}", dir.path()), why };
+    let current = |(engine, path)| Directory { path, engine, is_set_aside: false };
+    let paths = dir.find_engine_dirs(manifest).map_err(failed)?;
+    let mut all = Vec::from_iter((0..).zip(paths).map(current));
 
     // The node may have had more engines when it set a directory aside.
-    let failed = |why| RecoverError::Io { what: format!("reading {data_dir:?}"), why };
-    for row in fs::read_dir(data_dir).map_err(failed)? {
+    for row in fs::read_dir(dir.path()).map_err(failed)? {
         let path = row.map_err(failed)?.path();
         if let Some(engine) = set_aside_engine(&path) {
             all.push(Directory { path, engine, is_set_aside: true });
@@ -56,7 +53,6 @@ impl Directory {
     /// Opens the directory as a node does. If it is damaged, opens what is left, and also returns a description of the damage.
     pub(super) fn open(
         &self,
-        data_dir: &Path,
         manifest: &Manifest,
         make_config: &MakeConfig,
     ) -> Result<(Engine, Option<String>), RecoverError> {
@@ -88,7 +84,7 @@ impl Directory {
 
         let damage = match damage {
             Some(damage) => damage,
-            None => match self.open_intact(data_dir, config.clone(), &segments)? {
+            None => match self.open_intact(config.clone(), &segments)? {
                 Ok(engine) => return Ok((engine, None)),
                 Err(damage) => damage,
             },
@@ -99,11 +95,11 @@ impl Directory {
     /// The inner error describes the damage that was found.
     fn open_intact(
         &self,
-        data_dir: &Path,
         config: EngineConfig,
         segments: &[(u32, &[u8])],
     ) -> Result<Result<Engine, String>, RecoverError> {
-        let marks = high_water::load(data_dir, self.engine).map_err(|why| self.failed(why))?;
+        let parent = self.path.parent().expect("an engine's directory has a parent");
+        let marks = high_water::load(parent, self.engine).map_err(|why| self.failed(why))?;
         let mut snapshot = |group, at, each: &mut dyn FnMut(&[u8])| self.load(group, at, each);
         let disk = Disk { high_water_mark: marks.copies(), ..disk_of(segments, &mut snapshot) };
 

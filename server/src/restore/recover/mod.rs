@@ -166,9 +166,8 @@ pub fn recover(
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
     let dir = DataDir::take_to_read(data_dir, CODEC)?;
     let manifest = dir.read_any()?.filter(Manifest::has_cluster).ok_or_else(nothing)?;
-    dir.finish_regroup(&manifest)?;
     let config = make_config(&manifest);
-    let mut survivor = Survivor::open(dir.path(), manifest, &config, arguments.prefer.as_deref())?;
+    let mut survivor = Survivor::open(&dir, manifest, &config, arguments.prefer.as_deref())?;
     if !arguments.others_are_gone {
         survivor.check_lost(&survivor.ask(security))?;
     }
@@ -195,13 +194,13 @@ impl Survivor {
     /// # Errors
     /// [`RecoverError::Open`] if this version cannot use an engine's data. [`RecoverError::Io`] if a file operation fails.
     pub fn open(
-        data_dir: &Path,
+        dir: &DataDir,
         manifest: Manifest,
         config: &MakeConfig,
         preferred: Option<&Path>,
     ) -> Result<Survivor, RecoverError> {
         let mut survivor = Survivor {
-            data_dir: data_dir.to_owned(),
+            data_dir: dir.path().to_owned(),
             layout: Layout::even(manifest.shards),
             manifest,
             groups: BTreeMap::new(),
@@ -211,7 +210,7 @@ impl Survivor {
             conflicts: Conflicts::new(preferred)?,
             written_us: 0,
         };
-        for source in directories::list(data_dir, survivor.manifest.engines)? {
+        for source in directories::list(dir, &survivor.manifest)? {
             survivor.read(&source, config)?;
         }
         survivor.follow_splits()?;
@@ -220,7 +219,7 @@ impl Survivor {
 
     /// Reads one engine's directory, and keeps each state that is newer than those found so far.
     fn read(&mut self, source: &Directory, config: &MakeConfig) -> Result<(), RecoverError> {
-        let (mut engine, damage) = source.open(&self.data_dir, &self.manifest, config)?;
+        let (mut engine, damage) = source.open(&self.manifest, config)?;
         self.written_us = self.written_us.max(source.written_us()?);
         self.layout = self.layout.max(engine.layout());
         self.damage.extend(damage.map(|damage| (source.path.clone(), damage)));

@@ -98,7 +98,14 @@ fn a_crash_after_the_commit_leads_to_the_new_engines_whatever_was_moved() {
             remove(&dir.path().join(name)).unwrap();
             fs::rename(dir.staging(2).join(name), dir.path().join(name)).unwrap();
         }
-        dir.finish_regroup(&Manifest { engines: 2, ..manifest }).unwrap();
+        let manifest = Manifest { engines: 2, ..manifest };
+        let found = dir.find_engine_dirs(&manifest).unwrap();
+        for group in (0..GROUPS).map(GroupId) {
+            let at = &found[engine_of_group(group.0, 2) as usize];
+            assert_eq!(pages::load(at, group, 3).unwrap(), [group.0 as u8]);
+        }
+
+        dir.finish_regroup(&manifest).unwrap();
         assert_regrouped(&dir, 2);
     }
 }
