@@ -414,7 +414,7 @@ impl Engine {
             Input::Nodes { nodes } => self.on_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
             Input::Resign => self.shards.touch_all().for_each(|shard| shard.replica.resign()),
-            Input::FilesLost => self.shared.wal.on_files_lost(),
+            Input::FilesLost => self.on_files_lost(now),
             Input::Tick => self.on_tick(now, effects),
         }
     }
@@ -534,6 +534,7 @@ impl Engine {
         if let Some(position) = synced {
             self.shared.wal.on_synced(position);
         }
+        self.store_commits();
         let mut step = self.shared.wal.close();
         if let Closing::Done(mark) = &mut step {
             // The next start must still know that the run before this one may have lost entries.

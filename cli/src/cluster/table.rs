@@ -5,6 +5,9 @@ use client::survey::{Group, Growth, MemberKind, Node, Revert, Split, State, View
 use client::text::format_ranges;
 use serde_json::{Value, json};
 use std::fmt::Write as _;
+use wire::text::Readable;
+
+const LOST: &str = "all nodes answer, but too few have a replica. If their logs report damage, they cannot repair it: see `tercetd recover --help`";
 
 /// Converts the cluster's status to JSON.
 pub fn document(view: &View, growth: &Growth) -> Value {
@@ -90,7 +93,7 @@ pub fn problems(view: &View, output: &Output) -> String {
 }
 
 /// Returns one line each for a split in progress, a zone whose loss would cost a shard its majority, a shard with a
-/// diverged replica, and reverted nodes.
+/// diverged replica, reverted nodes, a node that has failed, and replicas that are lost.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     let split = growth.split.iter().map(|split| progress(view, split));
     let zones = growth.critical_zones(view).into_iter().map(|(zone, groups)| {
@@ -109,19 +112,28 @@ pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     });
     let reverts =
         growth.reverts(view).into_iter().map(|it| output.paint(&describe_revert(&it), 31));
-    split.chain(zones).chain(diverged).chain(reverts).map(|line| line + "\n").collect()
+    let failed = growth.failures.iter();
+    let failed =
+        failed.map(|(node, why)| output.paint(&format!("node {node}: {}", why.readable()), 31));
+    let lost = Some(growth.lost_majorities(view)).filter(|groups| !groups.is_empty());
+    let lost = lost.map(|groups| output.paint(&format!("{}: {LOST}", names(&groups)), 31));
+
+    let faults = diverged.chain(reverts).chain(failed).chain(lost);
+    split.chain(zones).chain(faults).map(|line| line + "\n").collect()
 }
 
 fn describe_revert(Revert { reverted, intact, groups, .. }: &Revert) -> String {
-    let intact = format_ranges(intact);
-    let lacking = match reverted.is_empty() {
-        true => String::from("a leader was reverted: it lacks"),
-        false => format!("nodes {} were reverted: they lack", format_ranges(reverted)),
-    };
+    let reverted = if reverted.is_empty() { String::from("a leader") } else { nodes(reverted) };
+    let intact = nodes(intact);
     format!(
-        "{lacking} acknowledged writes that nodes {intact} have, in {}. Do not replace nodes {intact}. See \"Reverted nodes\" in the manual",
+        "reverted to an older copy: {reverted}. Acknowledged writes of {} remain only on {intact}. Do not replace {intact}; see \"Reverted nodes\" in the manual",
         names(groups)
     )
+}
+
+fn nodes(ids: &[u32]) -> String {
+    let noun = if ids.len() == 1 { "node" } else { "nodes" };
+    format!("{noun} {}", format_ranges(ids))
 }
 
 /// Converts the cases of reverted nodes to JSON.

@@ -29,6 +29,8 @@ pub const DAMAGED_MAX: u32 = 3;
 pub enum Peers {
     /// The node is the cluster's only member.
     None,
+    /// The cluster has other nodes, but keeps only one replica of each shard.
+    Unreplicated,
     /// Other nodes have copies, but no shard has a majority without this node.
     Minority,
     /// The other nodes can form a majority, and rebuild this node's replicas.
@@ -43,8 +45,9 @@ impl Peers {
         let others = Vec::from_iter(nodes.members().filter(|node| *node != record.node));
         let votes = |node: &&NodeId| nodes.profile(**node).is_none_or(|it| it.is_voting);
         match others.iter().filter(votes).count() {
-            2.. => Peers::Majority,
             _ if others.is_empty() => Peers::None,
+            _ if nodes.has_settings() && nodes.settings().replicas == 1 => Peers::Unreplicated,
+            2.. => Peers::Majority,
             _ => Peers::Minority,
         }
     }

@@ -145,6 +145,7 @@ impl Engine {
         self.shared.conns.trail.flush(now);
         let expired = self.shared.conns.access.expired(unix_ms);
         self.close_lapsed(expired, effects);
+        self.store_progress(now);
         self.scrub(now, effects);
     }
 

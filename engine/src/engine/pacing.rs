@@ -14,6 +14,8 @@ use alloc::vec::Vec;
 
 /// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
 const MARK_AFTER: Duration = Duration::from_millis(200);
+/// The interval at which the WAL's high-water mark is raised. Each time, one batch takes two further syncs.
+const RAISE_EVERY: Duration = Duration::from_secs(4);
 /// The minimum time between writes to a full WAL, unless they free space. Each write takes at least a page, so frequent
 /// session renewals could otherwise use space as fast as snapshots free it, and leave none for clients.
 pub(super) const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
@@ -28,6 +30,8 @@ pub(super) struct Pacing {
     is_full: bool,
     /// The time at which to write an empty WAL batch, or [`Time::MAX`] if that is already done.
     mark_at: Time,
+    /// The time at which to raise the high-water mark.
+    raise_at: Time,
     /// The start of the last WAL write, and its size in bytes.
     written: (Time, usize),
     /// The entries that keep the oldest segment from being freed, if it should be.
@@ -41,6 +45,7 @@ impl Pacing {
         Pacing {
             is_full: false,
             mark_at: Time::MAX,
+            raise_at: now + RAISE_EVERY,
             written: (now, 0),
             pins: Vec::new(),
             reclaiming: None,
@@ -226,6 +231,24 @@ impl Engine {
             if write.offset % DIVIDE_EVERY_BYTES + write.length as u64 >= DIVIDE_EVERY_BYTES {
                 self.divide_log_budget();
             }
+        }
+    }
+
+    /// Stores the facts that no write waits for, and with which a restart detects losses. Called about once a second.
+    pub(super) fn store_progress(&mut self, now: Time) {
+        self.store_commits();
+        if now >= self.pacing.raise_at {
+            self.pacing.raise_at = now + RAISE_EVERY;
+            self.shared.wal.raise_high_water_mark();
+        }
+    }
+
+    /// Stores the replicas' commit indexes. After a restart, a replica needs its own to notice a leader that lacks
+    /// committed entries.
+    pub(super) fn store_commits(&mut self) {
+        let has_peers = self.nodes.members().nth(1).is_some();
+        if has_peers {
+            self.shared.wal.store_commits();
         }
     }
 

@@ -105,6 +105,14 @@ impl Engine {
         self.check_next_file(now, effects);
     }
 
+    /// Handles the deletion of the data directory. The input may be repeated.
+    pub(super) fn on_files_lost(&mut self, now: Time) {
+        if !self.shared.wal.has_lost_files() {
+            self.shared.wal.on_files_lost();
+            self.shards.touch_all().for_each(|shard| shard.replica.on_files_lost(now));
+        }
+    }
+
     fn continue_repairs(&mut self) {
         self.shared.wal.continue_retiring();
         for at in 0..self.shards.len() {

@@ -5,7 +5,7 @@ use super::clients::caller::{CallId, Caller};
 use super::leader::base::stage::Awaited;
 use super::step::Step;
 use crate::entry::kind;
-use crate::ids::{GroupId, Index};
+use crate::ids::GroupId;
 use crate::machine::AcceptedMessage;
 use crate::time::{Elapsed, Time};
 use alloc::boxed::Box;

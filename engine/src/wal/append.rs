@@ -42,6 +42,22 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     wal.next
 }
 
+pub(super) fn store_commits(wal: &mut Wal) {
+    for at in 0..wal.groups.ids.len() {
+        let group = wal.groups.ids[at];
+        let row = wal.groups.rows[at];
+        let commit = row.commit.min(row.last);
+        let stored = wal.stored_commits.get(&group).copied().unwrap_or(Index::ZERO);
+        if commit == stored || commit <= row.snapshot_index || !wal.has_room(0) {
+            continue;
+        }
+
+        let header = RecordHeader::new(RecordKind::Vote, group).with_vote(row.vote);
+        push(wal, &RecordHeader { term: row.term, last: commit.0, ..header }, &[]);
+        wal.stored_commits.insert(group, commit);
+    }
+}
+
 /// Adds a group that a split has created. Checkpoints have a row for it from now on.
 #[cold]
 fn admit(wal: &mut Wal, record: &RecordHeader) -> usize {
@@ -132,8 +148,11 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
         wal.needed = position;
     }
     // Opening a segment raises the high-water mark, so that recovery detects the loss of that segment.
-    let high_water_mark =
-        (offset == 0).then(|| HighWaterMark { position, ..wal.high_water_mark() });
+    let raises = core::mem::take(&mut wal.raises_high_water) || offset == 0;
+    let high_water_mark = raises.then(|| {
+        wal.high_water = wal.needed;
+        HighWaterMark { position: wal.needed, ..wal.high_water_mark() }
+    });
     Some(Write { slot: current.slot, offset, length: padded, position, high_water_mark })
 }
 

@@ -122,6 +122,8 @@ impl<T: Copy + PartialEq> Groups<T> {
                 check(record.term >= row.term, "the term goes back")?;
                 let again = record.term == row.term && row.vote.is_some();
                 check(!again || record.vote() == row.vote, "a vote changes within its term")?;
+                check(last <= row.last, "an entry beyond the log is committed")?;
+                row.commit = row.commit.max(last);
                 row.term = record.term;
                 row.vote = record.vote();
             }

@@ -109,8 +109,8 @@
 //! is damage. A directory from an older build has no high-water mark and gets one. Downgrading stays possible, because
 //! that build only extends the WAL past the high-water mark.
 //!
-//! The high-water mark costs two small syncs per segment, and none per batch. So after a crash it does not detect that the
-//! newest segment has lost its last batches. That would need a second location that is synced with every batch.
+//! The mark costs two small syncs, so not every batch has one. The engine also raises it every few seconds
+//! ([`Wal::raise_high_water_mark`]). After a crash, only the loss of the batches since then goes undetected.
 //!
 //! # An orderly stop
 //!
@@ -156,6 +156,7 @@ mod tests;
 
 use crate::entry::Entry;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position, Term};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use batch::{BATCH_HEADER_BYTES, PAGE_BYTES};
 pub use groups::GroupRow;
@@ -313,7 +314,7 @@ pub struct Write {
     pub length: usize,
     /// The position that is durable once the write is synced.
     pub position: Position,
-    /// A new high-water mark, if one must be stored. It records that this batch was synced, and is kept in two files.
+    /// A new high-water mark, if one must be stored. It covers all records so far, and is kept in two files.
     /// After syncing the batch, the caller writes and syncs the first file, then the second.
     pub high_water_mark: Option<HighWaterMark>,
 }
@@ -429,6 +430,8 @@ pub struct Wal {
     touched: Vec<usize>,
     /// Each group's state before the pending batch, which is what a checkpoint records.
     base: Vec<GroupRow>,
+    /// The commit index that [`Wal::store_commits`] has last stored, or recovery has found, for each group.
+    stored_commits: BTreeMap<GroupId, Index>,
     segments: Segments,
     /// The number of the oldest segment that is still needed after the pending batch.
     first_live: u64,
@@ -456,6 +459,10 @@ pub struct Wal {
     synced: Position,
     /// The number of the last batch that recovery must find. Any later batch is empty, and opens no segment.
     needed: Position,
+    /// The position in the last high-water mark that was handed to the caller.
+    high_water: Position,
+    /// True if the pending batch comes with a high-water mark, even if it opens no segment.
+    raises_high_water: bool,
     /// True if the previous run closed the WAL.
     was_closed: bool,
     /// True if the segments were deleted while they were open.
@@ -648,6 +655,15 @@ impl Wal {
         self.mark |= last && self.has_room(0);
     }
 
+    /// Has the next batch, which may be empty, store a new high-water mark. Does nothing if the mark covers all records, or
+    /// only reserved space is left.
+    pub fn raise_high_water_mark(&mut self) {
+        if self.needed > self.high_water && self.has_room(0) {
+            self.raises_high_water = true;
+            self.mark = true;
+        }
+    }
+
     /// Seals the pending batch and assigns its location. Returns `None` if there is nothing to write, a batch is in flight, or no segment
     /// can accept the batch yet.
     pub fn seal(&mut self) -> Option<Write> {
@@ -704,11 +720,17 @@ impl Wal {
         }
     }
 
-    /// Records a group's commit index. The next checkpoint persists it, unless a record of entries does so earlier.
+    /// Records a group's commit index. The next checkpoint, record of entries or [`Wal::store_commits`] persists it.
     pub fn on_commit(&mut self, group: GroupId, commit: Index) {
         let at = self.groups.find(group).expect("the WAL keeps the group");
         let row = &mut self.groups.rows[at];
         row.commit = row.commit.max(commit);
+    }
+
+    /// Appends each commit index that has changed since the last call, if there is room. A record of entries stores only
+    /// the commit index of earlier entries, so without this a restart would forget that a group's last entry is committed.
+    pub fn store_commits(&mut self) {
+        append::store_commits(self);
     }
 
     /// If the WAL is full enough or has a retired segment, calls `each` with the ranges of entries that keep the oldest

@@ -14,7 +14,7 @@
 //!  kind           first          last         term               body
 //!  1 entries      first index    last index   of the last entry  the entries, verbatim
 //!  2 truncate     first removed
-//!  3 vote                                     the term
+//!  3 vote                        see below    the term
 //!  4 snapshot     its index                   of that entry
 //!  5 carry        first index    last index   of the last entry  the entries, verbatim
 //!  6 checkpoint   first live                                     a row for each group
@@ -27,6 +27,9 @@
 //!
 //! In a record of entries, `extra` encodes the commit index at the time of the append, as `last - commit + 1`. For
 //! example, 1 means that the whole log was committed. 0 means unknown. Older builds neither write nor read this value.
+//!
+//! A vote record whose `last` is not 0 stores that commit index, and only repeats the term and the vote. Older builds
+//! ignore `last`.
 //!
 //! A replica record starts a new incarnation of the group's replica, and voids all earlier records of that group. An incarnation
 //! of zero means that this engine has no replica of the group.

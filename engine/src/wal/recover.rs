@@ -64,6 +64,8 @@ pub(super) fn recover(
     // A build without a high-water mark leaves "closed" in place, and writes on.
     let was_closed =
         high_water_mark.is_some_and(|it| it.is_closed && replayed.last_of_groups <= it.position);
+    let commits = groups.rows.iter().map(|row| row.commit);
+    let stored_commits = groups.ids.iter().copied().zip(commits).collect();
     let gap = 2 + rng.draw() % GAP_MAX;
     let mut wal = Wal {
         segments_max: slots.max,
@@ -74,6 +76,7 @@ pub(super) fn recover(
         groups,
         touched: Vec::new(),
         base: Vec::new(),
+        stored_commits,
         segments: slots,
         first_live,
         base_first_live: first_live,
@@ -88,6 +91,8 @@ pub(super) fn recover(
         sealed: replayed.last,
         synced: replayed.last,
         needed: replayed.last,
+        high_water: replayed.last,
+        raises_high_water: false,
         was_closed,
         has_lost_files: false,
         flight: AlignedVec::new(),

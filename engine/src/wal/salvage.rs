@@ -117,6 +117,8 @@ impl<'a> Remains<'a> {
             RecordKind::Replica => {
                 *self = Remains { replica: header.incarnation(), ..Remains::default() };
             }
+            // This record only repeats a vote, and its commit index may be that of entries in a hole.
+            RecordKind::Vote if header.last > 0 => {}
             RecordKind::Vote => {
                 // The term after the last entry's begins only here, so no other leader has replaced that entry.
                 if self.last().is_some_and(|it| it.header.term.0 + 1 == header.term.0) {

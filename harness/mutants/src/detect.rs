@@ -61,7 +61,9 @@ impl Detector {
                 Program::EngineTests,
                 &[
                     "engine::tests::access::quotas::",
+                    "engine::tests::copies::",
                     "engine::tests::reserve::",
+                    "engine::tests::restarts::",
                     "engine::tests::script::",
                     "engine::tests::settings::",
                     "engine::tests::splits::",

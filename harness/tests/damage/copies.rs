@@ -67,11 +67,11 @@ fn status_names_a_reverted_majority_and_the_intact_node_keeps_its_writes() {
     let commit = |status: &Value| status["groups"][1]["commit"].as_u64();
     let written = commit(&cluster.status_of(leader));
     cluster.await_status(3, "it has all writes", |it| commit(it) >= written);
-    // A later write stores the commit index of the earlier ones.
-    cluster.client().cache().put("last", "value").wait().expect("a put is acknowledged");
-    cluster.await_status(3, "it has the last write", |it| commit(it) > written);
 
-    cluster.kill_all();
+    // An orderly stop stores the commit index at once. A running node does so within about a second.
+    cluster.kill(1).expect("a node dies");
+    cluster.kill(2).expect("a node dies");
+    cluster.stop_node(3).expect("a node stops");
     for (node, image) in (1..).zip(&images) {
         copy(image, &data_dir(&cluster, node));
         cluster.spawn(node, &[]).expect("it starts");

@@ -100,8 +100,13 @@ fn a_reverted_follower_is_named_and_rebuilt() {
 
 #[test]
 fn a_node_whose_directory_is_deleted_refuses_writes_and_can_be_backed_up() {
-    let mut cluster = Setup::one_node().start();
+    let mut cluster = Setup::one_node().flags(&["--queue-memory", "1MiB"]).start();
     let written_keys = WrittenKeys::put_many(&cluster.client(), 30);
+    // Most of these messages are only in page files, and are lost with them.
+    let queue = cluster.client().queue("jobs");
+    for _ in 0..200 {
+        queue.push(vec![0; 100_000]).wait().expect("it is pushed");
+    }
     let hasty = cluster.config().deadline(Duration::from_millis(300));
     let hasty = wait::until_ok("a client connects", || hasty.clone().connect());
     let dir = cluster.nodes()[0].data_dir.clone();
@@ -110,6 +115,9 @@ fn a_node_whose_directory_is_deleted_refuses_writes_and_can_be_backed_up() {
 
     let status = cluster.await_status(1, "the node is not ready", |it| it["ready"] == false);
     assert!(status["not_ready_because"].to_string().contains("E209 "), "{status}");
+    let status = cluster.tool().arg("status").output().unwrap();
+    assert_eq!(status.status.code(), Some(4));
+    assert!(String::from_utf8_lossy(&status.stdout).contains("node 1: E209 "), "{status:?}");
     wait::until("a write is refused", || hasty.cache().put("later", "lost").wait().is_err());
     let file = cluster.data_dir().join("backup");
     let backup = cluster.tool().args(["cluster", "backup"]).arg(&file).output().unwrap();

@@ -38,8 +38,11 @@ fn a_node_without_peers_replaces_its_damaged_files_from_memory() {
     await_repair("the snapshot of", &|| {
         snapshots(&cluster, 1, 1).iter().for_each(|it| _ = spoil(it))
     });
+    let damaged = |status: &serde_json::Value| status["scrub"]["damaged_files"].as_u64();
+    let before = damaged(&cluster.status_of(1));
     flip_in_the_middle(&dir.join("MANIFEST"));
     cluster.await_log(1, "the MANIFEST was damaged, and is written again");
+    cluster.await_status(1, "it is counted", |it| damaged(it) > before);
 
     let status = cluster.tool().arg("status").output().unwrap();
     let text = String::from_utf8_lossy(&status.stdout);

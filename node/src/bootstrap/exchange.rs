@@ -387,8 +387,10 @@ impl Exchange {
         hello: Option<Hello<'_>>,
     ) -> io::Result<()> {
         let mut may_see_peers = true;
-        if let Some(security) = &driver.security {
-            let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
+        let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
+        // A member's link sends its first messages right after its hello. Its certificate is its credential.
+        let is_link = hello.is_none() && matches!(remote, Remote::Node(_));
+        if let Some(security) = driver.security.as_ref().filter(|_| !is_link) {
             let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
             let credential = match security.credential(remote, presented, clock::unix_ms()) {
                 Ok(credential) => credential,

@@ -84,6 +84,9 @@ fn remedy(peers: Peers) -> &'static str {
         Peers::None => {
             "No other node has the data, so keep this data directory. Run `tercetd recover FILE` to save what is readable, then `tercetd restore` that file or a backup into a new directory"
         }
+        Peers::Unreplicated => {
+            "With `replicas` 1, no other node has the data, so keep this data directory. Stop all nodes, run `tercetd recover FILE --others-are-gone` on each, merge the files with --with, then `tercetd restore` the result into a new directory"
+        }
         Peers::Minority => {
             "The other nodes form no majority without this one, so keep this data directory. Stop them, run `tercetd recover FILE` on one of them, then `tercetd restore` that file into a new directory"
         }

@@ -12,25 +12,26 @@ impl DataPlane {
     /// acknowledging writes. This blocks.
     pub fn check_files(&self) -> bool {
         let common = &self.common;
-        if common.lost_files.get().is_some() {
-            return true;
-        }
-
         let engine_dir = |engine| segments::engine_dir(&common.plan.data_dir, engine);
         let dirs = Vec::from_iter((0..common.plan.engines).map(engine_dir));
-        let Some(lost) = dirs.iter().find(|dir| has_lost_wal(dir)) else { return false };
-
-        // A backup needs somewhere to write message pages. These directories also keep the next start from taking this for
-        // a new node, which would issue the same fences again.
-        for dir in dirs.iter().flat_map(|dir| [snapshots::dir(dir), pages::dir(dir)]) {
-            if let Err(error) = std::fs::create_dir_all(&dir) {
-                tracing::warn!("cannot create {dir:?}: {error}");
-            }
+        let lost = dirs.iter().find(|dir| has_lost_wal(dir));
+        if lost.is_none() && common.lost_files.get().is_none() {
+            return false;
         }
 
-        let reason = Fatal::FilesLost(format!("the WAL in {lost:?}"));
-        if common.lost_files.set(reason.clone()).is_ok() {
+        // A backup needs somewhere to write message pages. These directories also keep the next start from taking this for
+        // a new node, which would issue the same fences again. The deletion may still be in progress, so each call creates them.
+        let mut folders = dirs.iter().flat_map(|dir| [snapshots::dir(dir), pages::dir(dir)]);
+        let created = folders.try_for_each(std::fs::create_dir_all);
+
+        let reason = lost.map(|dir| Fatal::FilesLost(format!("the WAL in {dir:?}")));
+        if let Some(reason) = reason
+            && common.lost_files.set(reason.clone()).is_ok()
+        {
             tracing::error!("{reason}");
+            if let Err(error) = created {
+                tracing::warn!("cannot create the directories for a backup: {error}");
+            }
             common.posts.iter().for_each(|post| post.ring());
         }
         true

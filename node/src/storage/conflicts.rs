@@ -31,7 +31,7 @@ pub fn load(engine_dir: &Path) -> io::Result<Vec<(GroupId, NodeId)>> {
 /// Any error from the operating system.
 pub fn save(engine_dir: &Path, group: GroupId, leader: Option<NodeId>) -> io::Result<()> {
     if let Some(leader) = leader {
-        fs::File::create(path(engine_dir, group, leader))?;
+        files::create(&path(engine_dir, group, leader))?;
     }
     for (of, earlier) in load(engine_dir)? {
         if of == group && Some(earlier) != leader {

@@ -1,4 +1,4 @@
-//! File helpers: syncing a directory, and retrying an open that failed for lack of descriptors.
+//! File helpers: creating a file, syncing a directory, and retrying an open that failed for lack of descriptors.
 //!
 //! The server reserves some descriptors for files. If descriptors run out anyway, a later open may succeed, because
 //! each connection that closes frees one.
@@ -7,7 +7,9 @@
 //!
 //! - Only a lack of descriptors is retried. A failed write or sync never is.
 
+use std::fs::File;
 use std::io;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -23,7 +25,27 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 /// # Errors
 /// Any error from the operating system.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    std::fs::File::open(path)?.sync_all()
+    File::open(path)?.sync_all()
+}
+
+/// Creates an empty file that only its owner can read. If its directory was deleted, creates that again.
+///
+/// # Errors
+/// Any error from the operating system.
+pub fn create(path: &Path) -> io::Result<File> {
+    let open = || File::options().write(true).create(true).truncate(true).mode(0o600).open(path);
+    match open() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        opened => return opened,
+    }
+
+    let dir = path.parent().expect("a file has a directory");
+    match std::fs::create_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        created => created?,
+    }
+    sync_dir(dir.parent().expect("an engine's folder has a parent"))?;
+    open()
 }
 
 /// True if the error means that the process or the system has run out of descriptors.
@@ -60,6 +82,17 @@ pub fn retry_for_descriptor<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_deleted_folder_is_created_again_but_not_the_directory_above_it() {
+        let temp = crate::testing::TempDir::new();
+
+        create(&temp.path().join("snapshots/file")).unwrap();
+        let error = create(&temp.path().join("engine/snapshots/file")).unwrap_err();
+
+        assert!(temp.path().join("snapshots/file").exists());
+        assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    }
 
     #[test]
     fn only_a_lack_of_descriptors_is_retried() {

@@ -13,15 +13,14 @@
 //!   directory is synced too.
 //! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
 
-use super::files::{retry_for_descriptor, sync_dir};
+use super::files::{self, retry_for_descriptor, sync_dir};
 use crate::host::environment::disk_free_bytes;
 use engine::engine::{PageFile, PageFiles};
 use engine::ids::GroupId;
 use rustix::fs::{Advice, fadvise};
 use rustix::io::Errno;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 const EXTENSION_NEW: &str = "page.new";
@@ -93,9 +92,7 @@ fn parse_name(name: &str) -> Option<(GroupId, u64)> {
 pub fn save(engine_dir: &Path, group: GroupId, page: u64, bytes: &[u8]) -> io::Result<()> {
     let last = path(engine_dir, group, page);
     let new = last.with_extension(EXTENSION_NEW);
-    let mut file = retry_for_descriptor("a page", || {
-        OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)
-    })?;
+    let mut file = retry_for_descriptor("a page", || files::create(&new))?;
     file.write_all(bytes)?;
     file.sync_data()?;
     drop_page_cache(&file);

@@ -462,8 +462,7 @@ pub fn save(
 
 impl File {
     fn create(path: &Path) -> io::Result<File> {
-        let file =
-            fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+        let file = files::create(path)?;
         match fs::File::options().write(true).custom_flags(libc::O_DIRECT).open(path) {
             Ok(direct) => Ok(File { file, direct: Some(direct) }),
             Err(e) if no_direct_io(&e) => Ok(File { file, direct: None }),

@@ -48,6 +48,8 @@ pub struct NodeDetails {
     pub unready: Option<String>,
     /// The writes that the node refuses for lack of memory or disk space, and the remedy.
     shortage: Option<String>,
+    /// The number of damaged files that the node has found since its start.
+    damaged_files: u64,
     /// The address of the node's console.
     pub http: String,
     /// The URL scheme of the node's console.
@@ -232,8 +234,18 @@ impl Health {
                 groups(&revert.groups)
             ));
         }
+        troubles.extend(growth.failures.iter().map(|(node, why)| format!("Node {node}: {why}.")));
+        if let lost @ [_, ..] = &growth.lost_majorities(view)[..] {
+            troubles.push(format!(
+                "All nodes respond, but too few have a replica of {}. If their logs report damage, the cluster must be recovered.",
+                groups(lost)
+            ));
+        }
         for (node, details) in nodes {
             troubles.extend(details.shortage.iter().map(|it| format!("Node {node}: {it}.")));
+            if details.damaged_files > 0 {
+                troubles.push(format!("Node {node} has found damaged files since its start. Check its disk."));
+            }
         }
         let (tone, word) = match view.state() {
             State::Settled | State::Moving if troubles.is_empty() && growth.split.is_some() => {
@@ -345,6 +357,7 @@ impl NodeDetails {
                 None | Some("open") => "http",
                 Some(_) => "https",
             },
+            damaged_files: status["scrub"]["damaged_files"].as_u64().unwrap_or(0),
             shortage: status["resources"]["shortage"].as_str().map(String::from),
             connections: sum("cores", "/connections"),
             wal_bytes: rows(status, "journals").map(wal).sum(),

@@ -207,7 +207,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         .start_segments(&cores, Arc::clone(&state.segments_made))
         .map_err(|e| Fatal::WalWrite(format!("cannot start the segment threads: {e}")))?;
     let (manifests, manifest_writer) =
-        writers::start_manifest(Arc::clone(&dir), manifest, setup.check_every, cores.clone())
+        writers::start_manifest(Arc::clone(&dir), manifest, setup.check_every, &state)
             .map_err(|e| Fatal::ManifestWrite(format!("cannot start its writer thread: {e}")))?;
     let pagers = Pagers::start(dir.path(), &cores)
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
@@ -275,9 +275,10 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     state.fatal.take().or_else(|| cores.lost_files()).map_or(Ok(()), Err)
 }
 
-/// Checks that the data directory still exists, until it does not.
+/// Checks that the data directory still exists.
 async fn watch_files(cores: Cores) {
-    while !cores.has_lost_files() {
+    loop {
+        cores.has_lost_files();
         executor::sleep(CHECK_FILES_EVERY).await;
     }
 }
@@ -467,6 +468,8 @@ struct State {
     notes: Cell<NoteCounts>,
     /// The number of WAL segments that the segment threads have created.
     segments_made: Arc<AtomicU64>,
+    /// The number of times that the manifest was found damaged.
+    manifests_damaged: Arc<AtomicU64>,
     spans: Arc<Tally>,
     fatal: RefCell<Option<Fatal>>,
     queries: Queries,
@@ -489,6 +492,7 @@ impl State {
             cores,
             notes: Cell::default(),
             segments_made: Arc::default(),
+            manifests_damaged: Arc::default(),
             spans: Arc::default(),
             fatal: RefCell::default(),
             queries: Queries::default(),
@@ -565,7 +569,10 @@ impl State {
         let segments_made = self.segments_made.load(Ordering::Relaxed);
         let (spans_exported, spans_dropped) =
             (self.spans.exported(), self.spans.dropped() + at_cores);
+        let damaged_files = self.manifests_damaged.load(Ordering::Relaxed)
+            + engines.iter().map(|it| it.scrub.damaged).sum::<u64>();
         Gathered {
+            damaged_files,
             // `lacking` counts the replicas that are missing or catching up, and makes the node unready. That is wanted
             // only during startup. Once the node has had all its replicas, report 0, so that moving another replica
             // here does not fail the readiness probe.

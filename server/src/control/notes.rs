@@ -18,7 +18,7 @@ const QUEUES_FULL: &str = "the shard's queues are near their memory limit, and t
 const QUEUES_FILL_DISK: &str = "the shard's queues are near their disk limit, and the largest will refuse pushes. Consume messages, or raise --queue-disk";
 const WAL_FULL: &str = "the WAL has no free segment, so no write is acknowledged until one is available. If this persists, use a faster disk or raise --segments-max";
 const DIVERGED: &str = "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide";
-const CONFLICT: &str = "this replica has committed writes that its leader lacks, so other nodes run on older copies of their data. It keeps its data, and ignores that leader. Do not replace this node; see \"Reverted nodes\" in the manual";
+const CONFLICT: &str = "this replica has committed writes that its leader lacks. It keeps its data, and ignores that leader. Some nodes were reverted to older copies, and `tercet status` names them. Keep all data directories; see \"Reverted nodes\" in the manual";
 const SECOND_LEADER: &str = "a second node claims to lead, and is ignored. A copy of a node is running, or nodes were reverted; see \"Copies of a cluster\" in the manual";
 const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 

@@ -1,7 +1,7 @@
 //! The background writers of WAL segments and the manifest.
 
 use super::workers::{Jobs, Workers};
-use super::{Cores, FULL_RETRY};
+use super::{Cores, FULL_RETRY, State};
 use crossbeam::channel::{RecvTimeoutError, Select, Sender};
 use node::fatal::Fatal;
 use node::mailbox::ToCore;
@@ -96,12 +96,14 @@ impl Writers {
 
 /// Starts the thread that writes membership updates to the manifest. It also checks the file every `check_every`, and
 /// replaces it if it is damaged. The thread ends when the returned sender is dropped.
-pub fn start_manifest(
+pub(super) fn start_manifest(
     dir: Arc<DataDir>,
     mut manifest: Manifest,
     check_every: Duration,
-    cores: Cores,
+    state: &State,
 ) -> io::Result<(Sender<Nodes>, JoinHandle<()>)> {
+    let cores = state.cores.clone();
+    let damaged = Arc::clone(&state.manifests_damaged);
     let (sender, receiver) = crossbeam::channel::bounded::<Nodes>(NODES_WAITING_MAX);
     let keep = move || {
         loop {
@@ -109,7 +111,7 @@ pub fn start_manifest(
                 Ok(nodes) => manifest.nodes = nodes.to_vec(),
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
-                    repair_manifest(&dir, &manifest, &cores);
+                    repair_manifest(&dir, &manifest, &cores, &damaged);
                     continue;
                 }
             }
@@ -125,10 +127,11 @@ pub fn start_manifest(
 }
 
 /// Writes the manifest again if its file is unreadable. A failure does not stop the node, and the next check tries again.
-fn repair_manifest(dir: &DataDir, manifest: &Manifest, cores: &Cores) {
+fn repair_manifest(dir: &DataDir, manifest: &Manifest, cores: &Cores, damaged: &AtomicU64) {
     if matches!(dir.read_any(), Ok(Some(_))) || cores.has_lost_files() {
         return;
     }
+    damaged.fetch_add(1, Ordering::Relaxed);
     match dir.replace(manifest) {
         Ok(()) => tracing::error!("the MANIFEST was damaged, and is written again. Check the disk"),
         Err(e) => tracing::error!("the MANIFEST is unreadable, and cannot be written again: {e}"),

@@ -67,6 +67,7 @@ fn scraped() -> String {
         settings: Config::resolve(Settings::default()).expect("defaults are right").settings(),
     };
     let gathered = Gathered {
+        damaged_files: 0,
         engines: vec![],
         counters: vec![],
         notes: NoteCounts::default(),

@@ -1,6 +1,6 @@
 //! The parts of the nodes' statuses that describe splits, zones, non-voting replicas and state checks.
 
-use super::{MemberKind, View, as_number, epoch, groups, number, sorted, text};
+use super::{MemberKind, State, View, as_number, epoch, groups, number, sorted, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::redis::KeyLayout;
@@ -22,6 +22,8 @@ pub struct Growth {
     pub old_clients: Vec<OldClient>,
     /// The layout of the Redis databases, or `None` if the nodes are too old to report it.
     pub resp_layout: Option<RespLayout>,
+    /// Maps a node that answers, but acknowledges no writes, to its error.
+    pub failures: BTreeMap<u32, String>,
     observers: BTreeMap<u32, Vec<u32>>,
     /// Maps a group to the nodes whose replica has committed writes that a leader lacks.
     ahead: BTreeMap<u32, Vec<u32>>,
@@ -125,6 +127,7 @@ impl Growth {
         }
         growth.observers = leaders.iter().map(|(group, row)| (*group, observers(row))).collect();
         growth.ahead = ahead(statuses);
+        growth.failures = failures(statuses);
         let split = &newest["split"];
         growth.split =
             number(split, "target").zip(number(split, "shard")).map(|(target, shard)| {
@@ -166,6 +169,12 @@ impl Growth {
         cases.map(|((reverted, intact), groups)| Revert { reverted, intact, groups }).collect()
     }
 
+    /// Returns the groups that have no majority although every node answers and works.
+    pub fn lost_majorities(&self, view: &View) -> Vec<u32> {
+        let all_work = self.failures.is_empty() && view.nodes.iter().all(|it| it.error.is_none());
+        view.groups(|group| all_work && group.state() == State::NoMajority)
+    }
+
     /// Returns, for each zone, the groups that would lose their majority if the zone failed. Zones with no such group
     /// are omitted.
     pub fn critical_zones(&self, view: &View) -> BTreeMap<&str, Vec<u32>> {
@@ -197,6 +206,11 @@ pub(super) fn ids(list: &Value) -> Vec<u32> {
     list.as_array().into_iter().flatten().filter_map(as_number).collect()
 }
 
+pub(super) fn failures(statuses: &[Option<Value>]) -> BTreeMap<u32, String> {
+    let failure = |status| number(status, "node").zip(text(Some(status), "fatal"));
+    statuses.iter().flatten().filter_map(failure).collect()
+}
+
 fn ahead(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
     let mut ahead = BTreeMap::<u32, Vec<u32>>::new();
     for status in statuses.iter().flatten() {
@@ -221,7 +235,7 @@ fn old_clients(statuses: &[Option<Value>]) -> Vec<OldClient> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Group, State};
+    use super::super::Group;
     use super::*;
     use serde_json::json;
 

@@ -73,7 +73,8 @@ pub struct Group {
     pub members: Vec<Member>,
     /// The node ids of the unavailable voters. If the group has a leader, these are the voters that the leader cannot
     /// reach or that lag behind it. The leader itself is listed while it cannot read a stored page of queue messages.
-    /// If the group has no leader, these are the voters whose node does not report a replica of the group.
+    /// If the group has no leader, these are the voters whose node does not report a replica of the group. A node that
+    /// acknowledges no writes is always listed.
     pub missing: Vec<u32>,
     /// True if a follower knows a leader, even if that leader did not answer the probe.
     pub hears_of_leader: bool,
@@ -122,7 +123,11 @@ impl View {
             .flat_map(|(node, status)| status.iter().flat_map(groups).map(|row| (node.id, row)))
             .collect();
         let nodes: Vec<Node> = nodes.collect();
-        let groups = (0..=topology.shards).map(|group| Group::new(group, &rows, &nodes)).collect();
+        let mut groups =
+            Vec::from_iter((0..=topology.shards).map(|it| Group::new(it, &rows, &nodes)));
+        for failed in growth::failures(&statuses).into_keys() {
+            groups.iter_mut().for_each(|group| group.exclude(failed));
+        }
         View {
             cluster: topology.cluster.iter().map(|byte| format!("{byte:02x}")).collect(),
             epoch: topology.epoch,
@@ -248,6 +253,14 @@ impl Group {
             preferred: number(row, "preferred"),
             changing: row["changing"] == true
                 || observers.len() < growth::ids(&row["observers"]).len(),
+        }
+    }
+
+    /// Counts a node as unavailable, because it acknowledges no writes.
+    fn exclude(&mut self, node: u32) {
+        self.leader.take_if(|leader| *leader == node);
+        if self.member(node).is_some_and(|it| it.voter) && !self.missing.contains(&node) {
+            self.missing.push(node);
         }
     }
 

@@ -133,6 +133,20 @@ fn an_orderly_stop_before_the_election_does_not_hide_the_crash_before_it() {
 }
 
 #[test]
+fn the_high_water_mark_reaches_an_idle_engines_last_write() {
+    let mut stored = Stored::new();
+    let before = stored.files.mark;
+    stored.pass(Duration::from_secs(3));
+
+    let Node { engine, effects, now, .. } = &mut stored.node;
+    engine.on(*now, Input::Calendar { unix_ms: 1 }, effects);
+    stored.turn();
+
+    assert_ne!(stored.files.mark, before);
+    assert_eq!(stored.files.mark, Some(stored.node.engine.high_water_mark()));
+}
+
+#[test]
 fn an_orderly_stop_skips_no_numbers() {
     let files = Stored::new().stop();
 

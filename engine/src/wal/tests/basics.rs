@@ -232,6 +232,25 @@ fn the_smallest_wal_has_room_after_a_restart_though_no_more_is_committed() {
 }
 
 #[test]
+fn the_commit_index_of_the_last_entry_is_stored_once_and_survives_a_crash() {
+    let mut world = World::new();
+    world.vote(0, Some(2));
+    world.entries(0, 3, 10);
+    world.turn();
+    world.commit(0, 3);
+
+    world.wal.store_commits();
+    world.turn();
+    world.wal.store_commits();
+    assert_eq!(world.wal.appended(), world.wal.synced());
+
+    world.crash(0);
+    assert_eq!((world.now[0].commit, world.now[0].vote), (3, Some(2)));
+    world.wal.store_commits();
+    assert_eq!(world.wal.appended(), world.wal.synced());
+}
+
+#[test]
 fn an_older_snapshot_is_passed_over() {
     let mut world = World::new();
     world.entries(0, 9, 10);

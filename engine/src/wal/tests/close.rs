@@ -62,6 +62,23 @@ fn closing_writes_the_pending_records() {
 }
 
 #[test]
+fn a_raised_high_water_mark_reveals_a_zeroed_end_after_a_crash() {
+    let (mut world, _) = long();
+    world.vote(2, Some(3));
+    world.seal();
+    let write = world.write.expect("there is a batch");
+    world.sync();
+
+    world.wal.raise_high_water_mark();
+    world.turn();
+    world.wal.raise_high_water_mark();
+    assert_eq!(world.wal.seal(), None, "the mark covers all records");
+
+    world.disk.get_mut(&write.slot).expect("it exists")[write.offset as usize..].fill(0);
+    assert!(open_with(&world.disk, copies(&world.high_water_marks), 9).is_err());
+}
+
+#[test]
 fn only_the_start_after_an_orderly_stop_finds_the_wal_closed() {
     let (mut world, ..) = closed();
     let closed_marks = world.high_water_marks.clone();

@@ -76,7 +76,13 @@ fn run(world: &mut World, op: &Op) {
         Op::Truncate { group, count } => world.truncate(group, count),
         Op::Vote { group, node } => world.vote(group, (node > 0).then_some(node)),
         Op::Renew { group } => world.renew(group),
-        Op::Commit { group, part } => world.commit(group, part),
+        Op::Commit { group, part } => {
+            world.commit(group, part);
+            if part % 2 == 0 {
+                world.wal.store_commits();
+                world.wal.raise_high_water_mark();
+            }
+        }
         Op::Snapshot { group } => world.snapshot(group, 0),
         Op::Install { group, beyond } => world.snapshot(group, beyond),
         Op::Carry { group, skip, count } => {

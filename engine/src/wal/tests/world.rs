@@ -392,7 +392,7 @@ fn pages_of(write: Write) -> impl Iterator<Item = (u32, u64)> {
 }
 
 /// Copies the recovered commit indexes into `expected`, so that a comparison ignores them. Recovery may find a lower
-/// commit index than expected, because only checkpoints and records of entries store it.
+/// commit index than expected, because not every change of it is stored.
 fn forget_commit(expected: &mut Oracle, found: &Oracle) {
     for (e, f) in expected.iter_mut().zip(found) {
         e.commit = f.commit;

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 const REBUILDS: &str = "The replica is rebuilt from the other nodes, once they have a majority without it. Until then it keeps its files. Check the disk";
+const CRASHED: &str = "the last run did not stop in order. Fencing tokens, versions and ids skip ahead, in case the disk has lost its last writes";
 const DROPPED: &str = "dropped an incomplete batch at the end of the WAL. After a power failure this is normal, and the batch was not acknowledged. Otherwise check the disk";
 
 /// An engine that is ready for its first iteration.
@@ -216,6 +217,9 @@ impl Opening<'_> {
             tracing::error!(%group, shard = %group.label(), engine, "{replica}. {REBUILDS}");
         }
 
+        if opened.shards().iter().any(|it| it.raft().has_unrecorded_loss()) {
+            tracing::warn!(engine, "{CRASHED}");
+        }
         for &Torn { slot, offset } in opened.torn() {
             let map = maps.iter().find(|(mapped, _)| *mapped == slot);
             let header = map.and_then(|(_, map)| batch::claim(map, offset as usize));

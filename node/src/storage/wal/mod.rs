@@ -160,7 +160,7 @@ impl Wal {
     /// Opens the segment file numbered `slot`. Call it again after the segment was zeroed for reuse.
     ///
     /// # Errors
-    /// When the segment can't be opened, or has the wrong size.
+    /// When the segment can't be opened, or is too short.
     pub fn reopen(&mut self, slot: u32) -> io::Result<()> {
         let path = segments::path(&self.engine_dir, slot);
         let flags = if self.writer == Writer::Direct { libc::O_DIRECT } else { 0 };

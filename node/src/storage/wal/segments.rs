@@ -6,7 +6,7 @@ use super::pace::PIECE_BYTES_MAX;
 use super::{PAGE_BYTES, SLOTS_MAX, Writer};
 use crate::host::environment::disk_free_bytes;
 use engine::wal::{Torn, start_bytes};
-use memmap2::{Advice, Mmap, MmapMut};
+use memmap2::{Advice, Mmap, MmapMut, MmapOptions};
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -220,7 +220,7 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
 /// error. Reading that sector through the mapping would raise SIGBUS, and crash the node at every start.
 ///
 /// # Errors
-/// When the file can't be opened, read or mapped, or its size is not `bytes`.
+/// When the file can't be opened, read or mapped, or has fewer than `bytes` bytes.
 pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
@@ -231,9 +231,10 @@ pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Read the disk instead.
     drop_page_cache(&file);
     let used = read_through(&file, bytes)?;
+    let length = usize::try_from(bytes).expect("a segment fits into memory");
     // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing writes
     // to it while recovery reads.
-    let map = unsafe { Mmap::map(&file)? };
+    let map = unsafe { MmapOptions::new().len(length).map(&file)? };
     map.advise(Advice::Sequential)?;
     if is_sparse(&file.metadata()?) {
         detach_zeros(&map, used)?;
@@ -300,15 +301,14 @@ pub(super) fn is_sparse(metadata: &fs::Metadata) -> bool {
     metadata.blocks() * BLOCK_BYTES < metadata.len()
 }
 
-/// Checks that a segment file has exactly `bytes` bytes.
+/// Checks that a segment file has at least `bytes` bytes. Any further bytes are never used.
 pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()> {
     let got = file.metadata()?.len();
-    if got == bytes {
+    if got >= bytes {
         return Ok(());
     }
     let path = path.display();
-    let how = if got < bytes { "was cut short" } else { "has grown" };
-    Err(io::Error::other(format!("{path} {how} to {got} bytes, and is damaged")))
+    Err(io::Error::other(format!("{path} was cut short to {got} bytes, and is damaged")))
 }
 
 /// Evicts the pages that recovery has cached, once its mappings are dropped. They are in large folios, which the mapped

@@ -129,6 +129,7 @@ fn gathered(leader: Option<u32>) -> Gathered {
         notes: NoteCounts { leader_changes: 2, ..NoteCounts::default() },
         phase: Phase::Running,
         fatal: None,
+        damaged_files: 0,
         lacking: 0,
         security: Default::default(),
         nodes: Meta::with_initial_members(ClusterId([0xab; 16]), 1, [1, 2].map(node).into_iter()),

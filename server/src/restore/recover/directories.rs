@@ -68,7 +68,7 @@ impl Directory {
         let mut maps = Vec::new();
         for (slot, path) in self.segments()? {
             let length = fs::metadata(&path).map_err(|why| self.failed(why))?.len();
-            match segments::map(&path, length) {
+            match segments::map(&path, length.min(manifest.segment_bytes)) {
                 Ok(map) => maps.push((slot, map)),
                 Err(ReadError::Io(why)) => return Err(self.failed(why)),
                 Err(lost) => damage = Some(format!("segment {slot}: {lost}")),

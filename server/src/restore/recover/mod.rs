@@ -65,7 +65,7 @@ pub enum RecoverError {
     Dir(#[from] DirError),
     /// The directory does not contain a cluster member's data.
     #[error(
-        "E150 {path:?} has no data of a cluster member, so there is nothing to recover. Correct --data-dir"
+        "E150 {path:?} has no data of a cluster member, so there is nothing to recover. Correct --data-dir, or restore a backup"
     )]
     Nothing {
         /// The data directory.
@@ -173,6 +173,9 @@ pub fn recover(
     }
     for file in &arguments.with {
         survivor.add(file)?;
+    }
+    if survivor.groups.is_empty() && survivor.others.is_empty() {
+        return Err(nothing());
     }
     let plan = survivor.plan()?;
     print(&survivor.table(&plan));
@@ -422,7 +425,7 @@ impl Survivor {
         for (dir, damage) in &self.damage {
             let _ = writeln!(
                 out,
-                "DAMAGED: {dir:?}: {damage}.\nIts shards were read up to the first entry that is lost, so they may lack acknowledged writes."
+                "DAMAGED: {dir:?}: {damage}.\nIts shards were read up to the first entry that is lost, so they may lack acknowledged writes, unless another source has them."
             );
         }
         out

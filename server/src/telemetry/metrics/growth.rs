@@ -35,7 +35,6 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     let conflicts = groups().map(|it| ([label(it)], f64::from(u8::from(it.conflict.is_some()))));
     let help = "1 if this replica has committed writes that its leader lacks";
     out.gauge("raft_conflict", help, conflicts)?;
-    let damaged = gathered.engines.iter().map(|engine| engine.scrub.damaged as f64).sum();
-    let help = "Damaged WAL files and snapshots that were found while the node ran";
-    out.number("damaged_files", help, damaged)
+    let help = "Damaged files, other than message pages, that were found while the node ran";
+    out.number("damaged_files", help, gathered.damaged_files as f64)
 }

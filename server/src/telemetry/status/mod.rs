@@ -94,6 +94,8 @@ pub struct Gathered {
     pub phase: Phase,
     /// The fatal error that is stopping the node, or that keeps it from acknowledging writes.
     pub fatal: Option<Fatal>,
+    /// The number of damaged files that scrubbing has found since the start.
+    pub damaged_files: u64,
     /// The cluster's nodes, as known to the local node.
     pub nodes: Meta,
     /// The number of replicas placed on this node that are missing or catching up. Once it has reached 0, it stays 0

@@ -19,7 +19,7 @@ impl ScrubRow {
         let passes: Option<Vec<_>> = engines().map(|it| it.last_pass).collect();
         ScrubRow {
             last_pass_ms: passes.into_iter().flatten().max().map(millis),
-            damaged_files: engines().map(|it| it.damaged).sum(),
+            damaged_files: gathered.damaged_files,
             repairing: engines().any(|it| it.is_repairing),
         }
     }

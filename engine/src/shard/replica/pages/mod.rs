@@ -50,6 +50,8 @@ use fetch::Fetches;
 const REWRITE_AFTER: Duration = Duration::from_secs(3);
 /// The interval between the corruption checks of two page files.
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
+/// That interval once the data directory was deleted, when a backup waits for all missing files to be found.
+const SCRUB_LOST_EVERY: Duration = Duration::from_millis(1);
 /// The pause between two passes that check all page files for corruption.
 const SCRUB_REST: Duration = Duration::from_secs(3_600);
 /// The number of pages by which a growing backlog may exceed the most memory that unsaved pages have needed.
@@ -97,6 +99,8 @@ pub(in crate::shard) struct PageStore {
     /// The time of the next corruption check, and a page number: the check reads the newest file below that number.
     /// `None` while there are no files.
     scrub: Option<(Time, u64)>,
+    /// True if the files may have been deleted with the WAL, and no other replica has copies.
+    may_be_deleted: bool,
 }
 
 /// The operation in progress on a page's file.
@@ -276,7 +280,8 @@ impl PageStore {
     /// Reads the next page file to check it for corruption, if a check is due and the disk is not busy. Each pass goes
     /// from the newest file to the oldest, so new files cannot prevent it from finishing.
     fn scrub(&mut self, step: &mut Step<'_>, group: GroupId) {
-        let soon = step.now + SCRUB_EVERY;
+        let pause = if self.may_be_deleted { SCRUB_LOST_EVERY } else { SCRUB_EVERY };
+        let soon = step.now + pause;
         self.scrub = match self.scrub {
             _ if self.files.is_empty() => None,
             None => Some((soon, u64::MAX)),

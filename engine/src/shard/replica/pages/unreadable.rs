@@ -5,6 +5,7 @@ use super::PageStore;
 use crate::ids::NodeId;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
+use crate::time::Time;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
@@ -18,7 +19,7 @@ const MISSING_FILES_MAX: usize = 8;
 impl PageStore {
     pub(in crate::shard) fn note_bad_read(&mut self, page: u64) {
         let count = self.bad_reads.entry(page).or_default();
-        *count = count.saturating_add(1);
+        *count = if self.may_be_deleted { BAD_READS_MIN } else { count.saturating_add(1) };
     }
 
     /// Whether this replica needs a page, and can't get it from its own disk.
@@ -37,6 +38,16 @@ impl PageStore {
 }
 
 impl Replica {
+    /// Reports that the WAL was deleted. A replica without peers then checks all of its page files at once, and gives up
+    /// those that are gone, so that a backup can save the rest.
+    pub fn on_files_lost(&mut self, now: Time) {
+        let is_alone = self.raft.configuration().members().len() == 1;
+        if is_alone {
+            self.pages.may_be_deleted = true;
+            self.pages.scrub = Some((now, u64::MAX));
+        }
+    }
+
     /// Handles the leader's query about a page, and replies only if the page is unreadable here.
     pub fn on_page_census(&mut self, step: &mut Step<'_>, from: NodeId, ask: PageCensus) {
         let PageCensus { page, sent_at } = ask;
