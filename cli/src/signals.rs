@@ -44,8 +44,10 @@ pub fn park_if_terminating() {
 
 /// Terminates this process with the default action of `signal`.
 pub fn end_by(signal: i32) -> ! {
-    // This call returns only if the signal cannot be raised.
-    let _alive = emulate_default_handler(signal);
+    // A container's first process is immune to default actions, and this call would then abort it.
+    if std::process::id() != 1 {
+        let _alive = emulate_default_handler(signal);
+    }
     std::process::exit(128 + signal)
 }
 

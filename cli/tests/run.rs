@@ -7,6 +7,7 @@ use crate::fake::{Act, Fake, refuse};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use std::fs::File;
 use std::io::{Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex, Once};
@@ -351,7 +352,7 @@ fn interrupts(dir: &TestDir) -> usize {
 /// Opens a pseudo-terminal. Returns the master end, to which the test writes keystrokes, and the slave's path.
 fn terminal() -> (File, PathBuf) {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
-    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY).unwrap();
+    let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&terminal).unwrap();
     unlockpt(&terminal).unwrap();
     let path = PathBuf::from(ptsname(&terminal, Vec::new()).unwrap().into_string().unwrap());
@@ -448,4 +449,145 @@ fn a_lock_that_is_confirmed_is_held_for_as_long_as_the_command_runs() {
     let child = lock_run(&fake, &dir, &EXPIRES, "sleep 7; exit 6").spawn().unwrap();
     assert_eq!(output(child).status.code(), Some(6));
     assert!(fake.seen(Heartbeat::KIND).len() > 1);
+}
+
+/// A command that runs until it is signalled.
+const SLEEPER: &str = "echo $$ > up; exec sleep 600";
+
+#[test]
+fn a_closed_terminal_ends_the_command_and_frees_the_lock() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("hangup"));
+    let (keys, path) = terminal();
+    let side = || File::options().read(true).write(true).open(&path).unwrap();
+    let mut command = Command::new("setsid");
+    command.args(["--ctty", "--wait", env!("CARGO_BIN_EXE_tercet"), "lock", "run", "demo"]);
+    let mut command = under(command, &fake, &dir, SLEEPER);
+    let mut child = command.stdin(side()).stdout(side()).stderr(side()).spawn().unwrap();
+    wait::until("it runs", || dir.lines("up") == 1);
+
+    drop(keys);
+
+    assert_eq!(status(&mut child).code(), Some(128 + 1));
+    assert_eq!(fake.seen(LockRelease::KIND).len(), 1);
+}
+
+#[test]
+fn the_tool_dies_of_an_interrupt_only_together_with_its_command() {
+    let cases = [
+        (Signal::INT, true, (None, Some(2))),
+        (Signal::INT, false, (Some(128 + 2), None)),
+        (Signal::TERM, true, (Some(128 + 15), None)),
+    ];
+    for (round, (signal, to_tool, expected)) in cases.into_iter().enumerate() {
+        let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("dies-{round}")));
+        let mut child = lock_run(&fake, &dir, &[], SLEEPER).spawn().unwrap();
+        wait::until("it runs", || dir.lines("up") == 1);
+
+        send(if to_tool { Pid::from_child(&child) } else { pid(&dir, "up") }, signal);
+
+        let status = status(&mut child);
+        assert_eq!((status.code(), status.signal()), expected, "round {round}");
+        assert_eq!(fake.seen(LockRelease::KIND).len(), 1, "round {round}");
+    }
+}
+
+#[test]
+fn a_script_without_an_interpreter_line_gets_its_arguments() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("plain-script"));
+    // Another process writes the file. A child that another test forks could otherwise keep it open for writing.
+    let write = "echo 'echo \"$1\" > got; exit 5' > job; chmod +x job";
+    assert!(output(lock_run(&fake, &dir, &[], write).spawn().unwrap()).status.success());
+
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tercet"));
+    command.args(["lock", "run", "demo", "--", "./job", "two $words"]).current_dir(&dir.0);
+    let mut child = command.env("TERCET_SERVERS", fake.addresses().join(",")).spawn().unwrap();
+
+    assert_eq!(status(&mut child).code(), Some(5));
+    assert_eq!(dir.text("got"), "two $words\n");
+}
+
+#[test]
+fn a_command_under_two_locks_gets_a_signal_once() {
+    // In the second round, the outer command is a shell that dies of the signal, and leaves the inner tool behind.
+    for (round, wrapper) in ["exec \"$@\"", "\"$@\"; exit"].into_iter().enumerate() {
+        let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("nested-{round}")));
+        let tool = env!("CARGO_BIN_EXE_tercet");
+        let mut command = Command::new(tool);
+        command.args(["lock", "run", "outer", "--ttl", "10m", "--linger", "10m"]);
+        command
+            .args(["--", "sh", "-c", wrapper, "sh", tool, "lock", "run", "inner", "--ttl", "10m"]);
+        let counter = COUNTER.replace("INT", "TERM");
+        let mut child = under(command, &fake, &dir, &counter).spawn().unwrap();
+        wait::until("it runs", || dir.lines("up") == 1);
+
+        send(Pid::from_child(&child), Signal::TERM);
+
+        assert_eq!(interrupts(&dir), 1, "round {round}");
+        assert_eq!(status(&mut child).code(), Some([0, 128 + 15][round]));
+    }
+}
+
+#[test]
+fn a_signal_can_be_forwarded_to_the_command_alone() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("alone"));
+    let script = "sleep 600 & trap 'kill -USR1 $!; wait $!; exit $?' TERM; echo > up; wait";
+    let child = lock_run(&fake, &dir, &["--forward-to", "command"], script).spawn().unwrap();
+    wait::until("it runs", || dir.lines("up") == 1);
+
+    send(Pid::from_child(&child), Signal::TERM);
+
+    assert_eq!(output(child).status.code(), Some(128 + 10), "the command has ended its own child");
+}
+
+#[test]
+fn a_command_of_another_user_is_reported_and_not_called_stopped() {
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("other-user"));
+    // Only root can start a process of another user. It then gives up the right to signal that process.
+    if !rustix::process::geteuid().is_root() {
+        return;
+    }
+    let mut command = Command::new("setpriv");
+    command.args(["--bounding-set", "-kill", env!("CARGO_BIN_EXE_tercet")]);
+    command.args(["lock", "run", "demo", "--ttl", "10m", "--on-lost", "kill"]);
+    let mut command = under(command, &fake, &dir, "exec setpriv --reuid 65534 cat");
+    command.stdin(Stdio::piped()).stderr(File::create(dir.file("said")).unwrap());
+    let mut child = command.spawn().unwrap();
+
+    wait::until("it warns in advance", || dir.text("said").contains("cannot be stopped if"));
+    wait::until("it wants to be told", || !fake.seen(LockWatch::KIND).is_empty());
+    fake.take_locks();
+    wait::until("it warns at the loss", || dir.text("said").contains("It is still running"));
+    drop(child.stdin.take());
+
+    assert_eq!(status(&mut child).code(), Some(124));
+    let said = dir.text("said");
+    assert!(said.contains("ran on without the lock") && !said.contains("was stopped"), "{said}");
+}
+
+#[test]
+fn a_shell_sees_the_same_as_with_flock() {
+    let scripts = [
+        "run sh -c 'exit 7'",
+        "run sh -c 'kill $$' 2>/dev/null",
+        "echo input | run cat",
+        "run yes | head -1; echo ${PIPESTATUS[0]}",
+        "run sh -c 'echo third >&3' 3>&1",
+        "run printf '%s|' '' 'two words' --json '$HOME'",
+        "umask 027; run sh -c umask",
+        "trap '' INT; run sh -c 'kill -INT $$; echo ignored'",
+        "echo 'echo plain $1' > job; chmod +x job; run ./job script",
+    ];
+    let (fake, dir) = (Fake::new(1, 1), TestDir::new("flock"));
+    let seen = |wrapper: &str, script: &str| {
+        let mut shell = Command::new("bash");
+        shell.arg("-c").arg(format!("run() {{ {wrapper} \"$@\"; }}; {script}"));
+        shell.env("TOOL", env!("CARGO_BIN_EXE_tercet")).current_dir(&dir.0);
+        let ended = shell.env("TERCET_SERVERS", fake.addresses().join(",")).output().unwrap();
+        (ended.status, String::from_utf8(ended.stdout).unwrap())
+    };
+
+    for script in scripts {
+        let with_flock = seen("flock file", script);
+        assert_eq!(seen("\"$TOOL\" lock run demo --", script), with_flock, "{script}");
+    }
 }

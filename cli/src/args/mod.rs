@@ -244,21 +244,23 @@ pub enum Lock {
     /// the fencing token to the resource that the lock protects.
     ///
     /// SIGHUP, SIGINT, SIGQUIT and SIGTERM are forwarded to the command and all its descendants;
-    /// SIGUSR1 and SIGUSR2 to the command only. Ctrl-C reaches the command directly from the
-    /// terminal.
+    /// SIGUSR1 and SIGUSR2 to the command only. A nested `lock run` or `queue work` gets a signal in
+    /// place of its own commands. Ctrl-C reaches the command directly from the terminal. If the
+    /// command dies of it, so does this process, after it has released the lock.
     ///
     /// By default, the command is stopped before the lock can expire. If the lock cannot be
     /// renewed, or this process is stopped or killed, the command and its descendants receive
     /// SIGTERM, then SIGKILL after --grace, both before the TTL runs out. If the lock is revoked,
     /// they receive SIGTERM immediately and SIGKILL after --grace; another client may already hold
-    /// the lock by then. The exit status of a stopped command is 124.
+    /// the lock by then. The exit status after a lost lock is 124. A process of another user, as
+    /// under sudo, cannot be stopped, and causes a warning.
     ///
     /// Processes that outlive the command, such as a `>(...)` process substitution, may run under
     /// the lock for --linger. They are then terminated in the same way, with a warning. Work that
     /// another service runs for the command, such as a container or a cron job, is not tracked.
     ///
     /// With --json, a report is printed to standard error with the fields lock, fence, exit,
-    /// status, signal, lost, why and leftovers_ended.
+    /// status, signal, lost, why, stopped, overran and leftovers_ended.
     #[command(after_help = "Examples:\n  tercet lock run nightly -- ./backup.sh\n  \
         tercet lock run reports --shared --wait 1m -- sh -c 'echo fence $TERCET_LOCK_FENCE'\n  \
         tercet lock run converters --permits 4 -- ./convert.sh\n  \
@@ -297,6 +299,9 @@ pub enum Lock {
         /// Action to take when the lock is lost
         #[arg(long, value_enum, default_value_t = OnLost::Term)]
         on_lost: OnLost,
+        /// Processes that receive SIGHUP, SIGINT, SIGQUIT and SIGTERM from this one
+        #[arg(long, value_enum, default_value_t = ForwardTo::All)]
+        forward_to: ForwardTo,
         /// Exit status to use if other clients hold the lock throughout --wait
         #[arg(long, short = 'E', value_name = "STATUS")]
         conflict_exit_code: Option<u8>,
@@ -448,6 +453,15 @@ pub enum OnLost {
     /// Let the command continue and print a warning; safe only if every protected resource checks
     /// the fencing token
     Warn,
+}
+
+/// The processes to which `lock run` forwards a termination signal.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ForwardTo {
+    /// The command and its descendants
+    All,
+    /// Only the command, for a program that stops its own children
+    Command,
 }
 
 #[derive(Subcommand, Debug)]

@@ -43,12 +43,13 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         #[rustfmt::skip]
         Lock::Run {
             name, wait, shared, ttl, grace, linger, permits, min_hold, on_lost, conflict_exit_code,
-            note, command,
+            note, forward_to, command,
         } => {
             let (share, conflict) = (Share::of(shared), conflict_exit_code);
             let note = note.unwrap_or_else(|| run::note_of(&command));
             let options = run::RunOptions {
                 name, wait, share, permits, min_hold, ttl, grace, linger, on_lost, conflict, note,
+                forward_to,
             };
             run::run(common, &options, &command, output)
         }
@@ -56,7 +57,12 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
             let pipes = supervisor::Pipes { process, orders, report };
             let (grace, linger) =
                 (Duration::from_millis(grace_ms), linger_ms.map(Duration::from_millis));
-            supervisor::supervise(pipes, supervisor::Terms { grace, on_lost, linger }, &command)
+            supervisor::supervise(
+                pipes,
+                supervisor::Terms { grace, on_lost, linger },
+                &command,
+                output,
+            )
         }
     }
 }

@@ -6,18 +6,19 @@
 //! process is stopped or killed. If the supervisor is killed, this process inherits the descendants and terminates them.
 //!
 //! A terminal sends Ctrl-C to the whole foreground process group, which includes the command. This process therefore ignores signals from
-//! the kernel and forwards only those from other processes. Without a terminal the command gets its own process group, so that a signal
+//! the kernel, except a hangup that only it receives, and forwards those from other processes. Without a terminal the command gets its own process group, so that a signal
 //! to the group of `tercet` does not reach it twice.
 
 use super::{Share, explain};
 use crate::Done;
-use crate::args::{Common, OnLost};
+use crate::args::{Common, ForwardTo, OnLost};
 use crate::output::{Failure, Output, exit, name};
-use crate::signals::{CLOSE_MAX, ENDING, not_ignored};
+use crate::signals::{CLOSE_MAX, ENDING, end_by, not_ignored};
 use crate::supervisor::{Ended, FORWARDED, Moment, Order, Outcome, Report, Supervisor, Terms};
 use client::{Client, Code, Error, LockGuard};
+use rustix::process::{getpid, getsid};
 use serde_json::json;
-use signal_hook::consts::SIGCHLD;
+use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT};
 use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::{Cause, Origin};
@@ -27,6 +28,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use wire::text::Readable;
@@ -51,6 +54,7 @@ pub struct RunOptions {
     /// The time for which the command's descendants may keep running after it exits.
     pub linger: Duration,
     pub on_lost: OnLost,
+    pub forward_to: ForwardTo,
     /// The exit status to use if other clients hold the lock throughout the wait.
     pub conflict: Option<u8>,
     /// A description of this holder, visible to any client that inspects the lock.
@@ -99,7 +103,7 @@ enum Event {
 /// Runs a command while holding a lock, and returns the command's exit status.
 pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: &Output) -> Done {
     let (events, inbox) = sync_channel(EVENTS_MAX);
-    watch_signals(events.clone())?;
+    let interrupted = watch_signals(events.clone())?;
     // Check this first, so that a mistyped command fails without waiting for the lock.
     if !is_found(&command[0]) {
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
@@ -129,7 +133,7 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     }
     let (fence, lost) = (guard.fence(), guard.until_lost());
     std::thread::spawn(move || lost.wait().map(|_| events.send(Event::Lost)));
-    let outcome = match supervise(options, command, &guard, &inbox)? {
+    let outcome = match supervise(options, command, &guard, &inbox, output)? {
         Some(Report::Ran(outcome)) => Some(outcome),
         Some(Report::NotStarted) => {
             return Err(give_up(client, options, not_started(&guard), guard));
@@ -139,6 +143,20 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
         }
         None => None,
     };
+
+    let lost = release(client, guard, outcome);
+    let status = report_outcome(output, options, fence, outcome, lost.as_deref())?;
+
+    // A shell leaves its script or loop at Ctrl-C only if its child has died of the signal.
+    let died_of_it = outcome.is_some_and(|it| it.how == Ended::Signal(SIGINT));
+    if died_of_it && status == status_of(SIGINT) && interrupted.load(Ordering::SeqCst) {
+        end_by(SIGINT);
+    }
+    Ok(ExitCode::from(status))
+}
+
+/// Releases the lock after its command has ended. If the lock was lost meanwhile, returns the reason.
+fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option<String> {
     let why = outcome.is_none_or(|outcome| outcome.lost).then(|| match guard.lost() {
         Some(error) => error.to_string(),
         None if outcome.is_none() => String::from("what watched over the command was killed"),
@@ -152,8 +170,7 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     // cluster refused the release.
     let taken = reported.or(released.err().filter(|_| was_held));
     let taken = taken.filter(|error| matches!(error, Error::Refused { .. }));
-    let why = why.or(taken.map(|error| error.to_string()));
-    report_outcome(output, options, fence, outcome, why.as_deref())
+    why.or(taken.map(|error| error.to_string()))
 }
 
 /// Releases the lock of a command that never started, and returns `failure`. It cancels `--min-hold`, so that another
@@ -180,7 +197,7 @@ fn report_outcome(
     fence: u64,
     outcome: Option<Outcome>,
     lost: Option<&str>,
-) -> Done {
+) -> Result<u8, Failure> {
     let how = outcome.map(|outcome| outcome.how);
     let leftovers_ended = outcome.is_some_and(|outcome| outcome.leftovers_ended);
     if leftovers_ended {
@@ -191,9 +208,13 @@ fn report_outcome(
             options.linger
         ));
     }
-    let stopped = lost.is_some() && options.on_lost != OnLost::Warn;
+
+    // Without an outcome, the supervisor was killed, and this process has killed the command.
+    let stopped = outcome.is_none_or(|it| it.stopped);
+    let overran = outcome.is_some_and(|it| it.overran);
+    let fails = lost.is_some() && options.on_lost != OnLost::Warn;
     let status = match how {
-        _ if stopped => exit::LOST,
+        _ if fails => exit::LOST,
         None => exit::LOST,
         Some(Ended::Status(status)) => u8::try_from(status & 0xff).unwrap_or(exit::FAILED),
         Some(Ended::Signal(signal)) => status_of(signal),
@@ -207,14 +228,21 @@ fn report_outcome(
             "signal": match how { Some(Ended::Signal(signal)) => Some(signal), _ => None },
             "lost": lost.is_some(),
             "why": lost,
+            "stopped": stopped,
+            "overran": overran,
             "leftovers_ended": leftovers_ended,
         }));
-    } else if let Some(why) = lost.filter(|_| !stopped) {
+    } else if let Some(why) = lost.filter(|_| !fails) {
         output.note(&format!("tercet: warning: the lock was lost while the command ran: {why}"))?;
     } else if let Some(why) = lost {
-        return Err(Failure::Other(status, format!("the command was stopped: {why}")));
+        let what = match (overran, stopped) {
+            (true, _) => "the command could not be stopped, and ran on without the lock",
+            (false, true) => "the command was stopped",
+            (false, false) => "the lock was lost while the command ran",
+        };
+        return Err(Failure::Other(status, format!("{what}: {why}")));
     }
-    Ok(ExitCode::from(status))
+    Ok(status)
 }
 
 /// Runs the command under a supervisor, forwarding signals and the lock's deadline. Returns `None` if the supervisor
@@ -224,10 +252,11 @@ fn supervise(
     command: &[OsString],
     guard: &LockGuard,
     inbox: &Receiver<Event>,
+    output: &Output,
 ) -> Result<Option<Report>, Failure> {
     let terms =
         Terms { grace: options.grace(), on_lost: options.on_lost, linger: Some(options.linger) };
-    let mut supervisor = Supervisor::start(terms, command, |process| {
+    let mut supervisor = Supervisor::start(terms, command, output, |process| {
         process.env("TERCET_LOCK_NAME", &options.name);
         process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
         if File::open("/dev/tty").is_err() {
@@ -238,11 +267,14 @@ fn supervise(
         move_deadline(&mut supervisor, options, guard);
         match inbox.recv_timeout(POLL_EVERY) {
             Ok(Event::Signal(origin)) => {
-                if should_forward(&origin) {
-                    supervisor.order(Order::Signal(origin.signal));
-                }
-                if ENDING.contains(&origin.signal) {
+                let is_ending = ENDING.contains(&origin.signal);
+                if is_ending {
                     supervisor.order(Order::StopLingering);
+                }
+                if should_forward(&origin) {
+                    let is_for_all = is_ending && options.forward_to == ForwardTo::All;
+                    let order = if is_for_all { Order::SignalAll } else { Order::Signal };
+                    supervisor.order(order(origin.signal));
                 }
             }
             Ok(_) | Err(RecvTimeoutError::Timeout) => {}
@@ -277,15 +309,24 @@ fn deadline(now: Moment, remaining: Duration, ttl: Duration) -> Moment {
     }
 }
 
-/// True if the signal was sent by another process and is not SIGCHLD. Terminal signals such as Ctrl-C are not
-/// forwarded, because the kernel also delivers them to the command.
+/// True if the command has not received the signal itself. The kernel sends terminal signals such as Ctrl-C to the whole
+/// foreground process group, but a hangup only to the session's leader.
 fn should_forward(origin: &Origin) -> bool {
-    origin.signal != SIGCHLD && origin.cause != Cause::Kernel
+    match (origin.signal, origin.cause) {
+        (SIGCHLD, _) => false,
+        (SIGHUP, Cause::Kernel) => getsid(None) == Ok(getpid()),
+        (_, cause) => cause != Cause::Kernel,
+    }
 }
 
-/// Turns SIGCHLD, and each signal that must be forwarded to the command, into an event.
-fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
+/// Turns SIGCHLD, and each signal that must be forwarded to the command, into an event. Returns a flag that SIGINT sets.
+fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> {
     let mut watched = not_ignored(&FORWARDED)?;
+    let interrupted = Arc::new(AtomicBool::new(false));
+    if watched.contains(&SIGINT) {
+        signal_hook::flag::register(SIGINT, Arc::clone(&interrupted))?;
+    }
+
     watched.push(SIGCHLD);
     let mut signals = SignalsInfo::<WithOrigin>::new(watched)?;
     std::thread::spawn(move || {
@@ -295,7 +336,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<(), Failure> {
             }
         }
     });
-    Ok(())
+    Ok(interrupted)
 }
 
 /// Checks, as far as possible without running it, that the command exists.

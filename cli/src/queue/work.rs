@@ -141,7 +141,7 @@ impl Worker<'_> {
             match received {
                 Ok(Some(message)) if self.stops.count() > 0 => message.give_back().wait()?,
                 Ok(Some(message)) => {
-                    self.jobs.push(Job::start(work, message)?);
+                    self.jobs.push(Job::start(work, message, output)?);
                     (left, refusal) = (left - 1, None);
                 }
                 // If a delivery was refused, the queue is not empty: report that error instead of exiting as idle.
@@ -252,9 +252,9 @@ fn cannot_run(work: &Work, message: &Received, why: &io::Error) -> Failure {
     Failure::Other(status, format!("{}: {why}", work.command[0].as_encoded_bytes().readable()))
 }
 
-fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {
+fn start(work: &Work, message: &Received, output: &Output) -> io::Result<Supervisor> {
     let group = String::from_utf8_lossy(&message.group).replace('\0', "\\0");
-    let mut supervisor = Supervisor::start(TERMS, &work.command, |process| {
+    let mut supervisor = Supervisor::start(TERMS, &work.command, output, |process| {
         process
             .env("TERCET_QUEUE", &work.name)
             .env("TERCET_MESSAGE_ID", message.id.to_string())
@@ -270,8 +270,9 @@ fn start(work: &Work, message: &Received) -> io::Result<Supervisor> {
 }
 
 impl Job {
-    fn start(work: &Work, message: Received) -> Result<Job, Failure> {
-        let supervisor = start(work, &message).map_err(|why| cannot_run(work, &message, &why))?;
+    fn start(work: &Work, message: Received, output: &Output) -> Result<Job, Failure> {
+        let supervisor =
+            start(work, &message, output).map_err(|why| cannot_run(work, &message, &why))?;
         let begun = Moment::now();
         Ok(Job {
             message,

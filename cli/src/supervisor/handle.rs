@@ -2,7 +2,7 @@
 
 use super::process_tree;
 use super::{Moment, Order, Report, Terms};
-use crate::output::Failure;
+use crate::output::{Failure, Output};
 use crate::signals::ENDING;
 use clap::ValueEnum;
 use std::ffi::OsString;
@@ -37,6 +37,7 @@ impl Supervisor {
     pub fn start(
         terms: Terms,
         command: &[OsString],
+        output: &Output,
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
         // Become a subreaper: if the supervisor is killed, its descendants become children of this process, and
@@ -45,6 +46,7 @@ impl Supervisor {
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
         let mut process = Command::new("/proc/self/exe");
         process.arg0("tercet").args(["lock", "supervise"]);
+        process.args(output.json.then_some("--json"));
         process.args(["--grace-ms", &millis(terms.grace)]);
         if let Some(linger) = terms.linger {
             process.args(["--linger-ms", &millis(linger)]);

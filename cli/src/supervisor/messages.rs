@@ -38,6 +38,8 @@ pub enum Order {
     Held(Moment),
     /// Send this signal to the command.
     Signal(i32),
+    /// Send this signal to the command and its descendants. A nested tool gets it in place of its own commands.
+    SignalAll(i32),
     /// The user has asked to stop: do not wait for processes that outlive the command.
     StopLingering,
 }
@@ -47,7 +49,8 @@ impl Order {
         let (what, value) = match self {
             Order::Held(until) => (0, until.0),
             Order::Signal(signal) => (1, u64::from(signal.unsigned_abs())),
-            Order::StopLingering => (2, 0),
+            Order::SignalAll(signal) => (2, u64::from(signal.unsigned_abs())),
+            Order::StopLingering => (3, 0),
         };
         to.write_all(&pair(what, value))
     }
@@ -56,6 +59,7 @@ impl Order {
         match read_pair(from)? {
             (0, until) => Some(Order::Held(Moment(until))),
             (1, signal) => Some(Order::Signal(i32::try_from(signal).ok()?)),
+            (2, signal) => Some(Order::SignalAll(i32::try_from(signal).ok()?)),
             _ => Some(Order::StopLingering),
         }
     }
@@ -78,8 +82,12 @@ pub struct Outcome {
     pub how: Ended,
     /// The command was terminated because of the deadline, or ran past the deadline.
     pub lost: bool,
+    /// The supervisor began to terminate the command while it ran.
+    pub stopped: bool,
     /// Processes that outlived the command were terminated.
     pub leftovers_ended: bool,
+    /// A process ran on after it was to be killed, because the supervisor may not signal it.
+    pub overran: bool,
     /// The supervisor itself received a terminating signal, for example because the command ran `kill $PPID`.
     pub signalled: bool,
 }
@@ -95,15 +103,19 @@ pub enum Ended {
 const LOST: u64 = 1 << 8;
 const LEFTOVERS_ENDED: u64 = 1 << 9;
 const SIGNALLED: u64 = 1 << 10;
+const STOPPED: u64 = 1 << 11;
+const OVERRAN: u64 = 1 << 12;
 
 impl Report {
     pub fn send(self, to: &mut impl Write) -> io::Result<()> {
         let (what, value) = match self {
             Report::CannotRun(error) => (0, error),
             Report::NotStarted => (1, 0),
-            Report::Ran(Outcome { how, lost, leftovers_ended, signalled }) => {
+            Report::Ran(Outcome { how, lost, stopped, leftovers_ended, overran, signalled }) => {
                 let flags = (u64::from(lost) * LOST)
                     | (u64::from(leftovers_ended) * LEFTOVERS_ENDED)
+                    | (u64::from(stopped) * STOPPED)
+                    | (u64::from(overran) * OVERRAN)
                     | (u64::from(signalled) * SIGNALLED);
                 match how {
                     Ended::Status(status) => (2 | flags, status),
@@ -123,9 +135,9 @@ impl Report {
             2 => Ended::Status(value),
             _ => Ended::Signal(value),
         };
-        let [lost, leftovers_ended, signalled] =
-            [LOST, LEFTOVERS_ENDED, SIGNALLED].map(|flag| what & flag != 0);
-        Some(Report::Ran(Outcome { how, lost, leftovers_ended, signalled }))
+        let [lost, stopped, leftovers_ended, overran, signalled] =
+            [LOST, STOPPED, LEFTOVERS_ENDED, OVERRAN, SIGNALLED].map(|flag| what & flag != 0);
+        Some(Report::Ran(Outcome { how, lost, stopped, leftovers_ended, overran, signalled }))
     }
 }
 

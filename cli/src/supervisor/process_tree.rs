@@ -2,11 +2,12 @@
 //!
 //! [`adopt`] makes this process a subreaper, so an orphaned descendant becomes its child and cannot escape.
 
+use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, WaitStatus, getpid, pidfd_open, pidfd_send_signal,
-    set_child_subreaper, wait, waitpid,
+    set_child_subreaper, test_kill_process, wait, waitpid,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 
 /// Makes this process a subreaper, so that orphaned descendants become its children.
@@ -14,32 +15,54 @@ pub fn adopt() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
-/// Sends a signal to every descendant of this process.
-pub fn signal_all(signal: Signal) -> io::Result<()> {
-    let parents = parents()?;
-    let mut above = BTreeSet::from([getpid().as_raw_pid()]);
-    // A child may have a lower process ID than its parent, so repeat until no new descendant is found.
-    loop {
-        let is_new = |(pid, up): &(&i32, &i32)| above.contains(*up) && !above.contains(*pid);
-        let new: Vec<(i32, i32)> = parents.iter().filter(is_new).map(|(p, up)| (*p, *up)).collect();
-        if new.is_empty() {
-            return Ok(());
-        }
-        for (pid, parent) in new {
-            above.insert(pid);
-            signal_one(pid, parent, signal);
-        }
-    }
+/// A descendant of this process.
+#[derive(Clone, Copy)]
+pub struct Process {
+    pub pid: i32,
+    parent: i32,
 }
 
-/// Sends a signal to a process. It first rechecks the process's parent, in case the process ID was reused.
-fn signal_one(pid: i32, parent: i32, signal: Signal) {
-    let Some(named) = Pid::from_raw(pid) else { return };
-    // Skip a process that has exited since `/proc` was listed.
-    let Ok(it) = pidfd_open(named, PidfdFlags::empty()) else { return };
-    let here = getpid().as_raw_pid();
-    if parent_of(pid).is_some_and(|now| now == parent || now == here) {
-        let _ended = pidfd_send_signal(it, signal);
+/// Returns the descendants of this process, parents first. A process for which `is_skipped` holds is left out with its own
+/// descendants.
+pub fn descendants(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Process>> {
+    let mut children = BTreeMap::<i32, Vec<Process>>::new();
+    for (pid, parent) in parents()? {
+        children.entry(parent).or_default().push(Process { pid, parent });
+    }
+
+    let mut found = Vec::new();
+    let mut unvisited = vec![getpid().as_raw_pid()];
+    while let Some(parent) = unvisited.pop() {
+        let below = children.remove(&parent).unwrap_or_default();
+        for process in below.into_iter().filter(|it| !is_skipped(*it)) {
+            unvisited.push(process.pid);
+            found.push(process);
+        }
+    }
+    Ok(found)
+}
+
+impl Process {
+    /// Sends a signal, unless the process has exited. Returns false if this process may not signal it.
+    pub fn signal(self, signal: Signal) -> bool {
+        let Some(pid) = Pid::from_raw(self.pid) else { return true };
+        let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return true };
+
+        // Another parent shows that the process ID was reused, unless this process has adopted an orphan.
+        let parents = [self.parent, getpid().as_raw_pid()];
+        let is_same = parent_of(self.pid).is_some_and(|it| parents.contains(&it));
+        !is_same || pidfd_send_signal(handle, signal) != Err(Errno::PERM)
+    }
+
+    /// True if the process belongs to a user whom this process may not signal.
+    pub fn is_out_of_reach(self) -> bool {
+        Pid::from_raw(self.pid).is_some_and(|pid| test_kill_process(pid) == Err(Errno::PERM))
+    }
+
+    /// True if this is the supervisor of a nested `lock run` or `queue work`.
+    pub fn is_supervisor(self) -> bool {
+        let arguments = std::fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
+        arguments.starts_with(b"tercet\0lock\0supervise\0")
     }
 }
 
@@ -58,8 +81,8 @@ pub fn reap() -> io::Result<Reaped> {
     match wait(WaitOptions::NOHANG) {
         Ok(Some((pid, status))) => Ok(Reaped::One(pid, status)),
         Ok(None) => Ok(Reaped::None),
-        Err(rustix::io::Errno::CHILD) => Ok(Reaped::Empty),
-        Err(rustix::io::Errno::INTR) => Ok(Reaped::None),
+        Err(Errno::CHILD) => Ok(Reaped::Empty),
+        Err(Errno::INTR) => Ok(Reaped::None),
         Err(error) => Err(error.into()),
     }
 }
@@ -72,7 +95,7 @@ pub fn reap_others(spared: &[u32], kills: bool) -> io::Result<bool> {
     others.retain(|pid, parent| *parent == here && !spared.contains(&pid.cast_unsigned()));
     for &pid in others.keys() {
         if kills {
-            signal_one(pid, here, Signal::KILL);
+            Process { pid, parent: here }.signal(Signal::KILL);
         }
         let _not_ended = waitpid(Pid::from_raw(pid), WaitOptions::NOHANG);
     }

@@ -1,0 +1,233 @@
+//! A running command: forwards signals to it, and terminates it by its deadline.
+
+use super::process_tree::{self, Process, Reaped};
+use super::{Ended, Event, Moment, Order, Outcome, Terms};
+use crate::args::OnLost;
+use crate::output::{Failure, Output};
+use rustix::process::{Pid, Signal, WaitStatus, kill_process, test_kill_process};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
+
+/// The interval at which SIGKILL is repeated while descendants remain.
+const KILL_EVERY: Duration = Duration::from_millis(10);
+/// The longest wait between two checks of the deadline.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// The first and the longest pause between two searches for processes that may not be signalled. Each search reads all
+/// of `/proc`, so the pause doubles.
+const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(250);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(8);
+
+pub(super) struct Supervised {
+    child: Pid,
+    /// The time until which the lock is guaranteed to be held.
+    until: Moment,
+    terms: Terms,
+    /// The time at which termination of the descendants began.
+    ending: Option<Moment>,
+    /// The exit status and exit time of the command itself. Its descendants may still run.
+    ended: Option<(Ended, Moment)>,
+    /// The time of the next search for processes that may not be signalled, and the pause before it.
+    search: (Moment, Duration),
+    lost: bool,
+    stopped: bool,
+    leftovers_ended: bool,
+    overran: bool,
+}
+
+impl Supervised {
+    pub fn new(child: Pid, until: Moment, terms: Terms) -> Supervised {
+        let search_at = match terms.on_lost {
+            OnLost::Term | OnLost::Kill => Moment::now().after(SEARCH_PAUSE_MIN),
+            OnLost::Warn => Moment::NEVER,
+        };
+        Supervised {
+            child,
+            until,
+            terms,
+            ending: None,
+            ended: None,
+            search: (search_at, SEARCH_PAUSE_MIN),
+            lost: false,
+            stopped: false,
+            leftovers_ended: false,
+            overran: false,
+        }
+    }
+
+    /// Supervises the command until it and its descendants have exited.
+    pub fn run(mut self, inbox: &Receiver<Event>, output: &Output) -> Result<Outcome, Failure> {
+        loop {
+            let is_empty = self.reap()?;
+            let now = Moment::now();
+            if is_empty || self.leaves_the_rest() {
+                return Ok(self.outcome(now));
+            }
+
+            // Wake at least every `WAIT_MAX` to check the deadline. Time during which the host is suspended counts
+            // towards the deadline but not towards `recv_timeout`, so one long wait could end well after the deadline.
+            let wait = self.enforce_deadline(now, output)?.min(WAIT_MAX);
+            self.search_out_of_reach(now, output)?;
+
+            match inbox.recv_timeout(wait) {
+                Ok(Event::Order(order)) => self.obey(order)?,
+                Ok(Event::ToolExited) => self.begin_end(Moment::now())?,
+                Ok(Event::Wake) | Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => {
+                    unreachable!("the signals' thread keeps its sender")
+                }
+            }
+        }
+    }
+
+    fn outcome(&self, now: Moment) -> Outcome {
+        Outcome {
+            how: self.ended.expect("the command is one of those that were reaped").0,
+            lost: self.lost || now > self.until,
+            stopped: self.stopped && !self.overran,
+            leftovers_ended: self.leftovers_ended && !self.overran,
+            overran: self.overran,
+            signalled: false,
+        }
+    }
+
+    fn obey(&mut self, order: Order) -> Result<(), Failure> {
+        match order {
+            Order::Held(until) => self.until = until,
+            // The command has not been reaped, so its process ID cannot have been reused.
+            Order::Signal(signal) => {
+                if let Some(signal) =
+                    Signal::from_named_raw(signal).filter(|_| self.ended.is_none())
+                {
+                    let _refused = kill_process(self.child, signal);
+                }
+            }
+            Order::SignalAll(signal) => {
+                if let Some(signal) = Signal::from_named_raw(signal) {
+                    signal_each(process_tree::descendants(Process::is_supervisor)?, signal);
+                }
+            }
+            // A nested tool may outlive the shell that started it, and needs the time for its own graceful stop.
+            Order::StopLingering => {
+                if !all_descendants()?.into_iter().any(Process::is_supervisor) {
+                    self.terms.linger = Some(Duration::ZERO);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Reaps all exited children. Returns true if no child remains.
+    fn reap(&mut self) -> Result<bool, Failure> {
+        loop {
+            match process_tree::reap()? {
+                Reaped::One(pid, status) if pid == self.child => {
+                    self.ended = Some((how_of(status), Moment::now()));
+                }
+                Reaped::One(..) => {}
+                Reaped::None => return Ok(false),
+                Reaped::Empty => return Ok(true),
+            }
+        }
+    }
+
+    /// True if the command has exited and its surviving descendants should be left running.
+    fn leaves_the_rest(&self) -> bool {
+        let has_exited = matches!(self.ended, Some((Ended::Status(_), _)));
+        has_exited && self.ending.is_none() && self.terms.linger.is_none()
+    }
+
+    /// Sends SIGTERM or SIGKILL if either is due. Returns the time until the next check.
+    fn enforce_deadline(&mut self, now: Moment, output: &Output) -> Result<Duration, Failure> {
+        let term_at = self.terms.term_at(self.until);
+        if now >= term_at {
+            self.lost |= self.ended.is_none() || self.ending.is_none();
+            self.begin_end(now)?;
+        }
+        let lingers = self
+            .ended
+            .map_or(Moment::NEVER, |(_, at)| at.after(self.terms.linger.unwrap_or_default()));
+        if now >= lingers && self.ending.is_none() {
+            self.leftovers_ended = true;
+            self.begin_end(now)?;
+        }
+        let Some(since) = self.ending else { return Ok(term_at.min(lingers).since(now)) };
+        let kill_at = self.terms.kill_at(self.until, since);
+        if now < kill_at {
+            return Ok(kill_at.since(now));
+        }
+
+        // The kill is repeated, because a process may have forked just before it was killed.
+        let refused = signal_each(all_descendants()?, Signal::KILL);
+        let Some(&process) = refused.first() else { return Ok(KILL_EVERY) };
+        if !std::mem::replace(&mut self.overran, true) {
+            warn(output, process, "and cannot be stopped. It is still running");
+        }
+        Ok(WAIT_MAX)
+    }
+
+    /// Begins termination by sending SIGTERM to all descendants. Later calls do nothing.
+    ///
+    /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. A SIGTERM sent just before the SIGKILL
+    /// could let the command's handler exit with a success status.
+    fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
+        if self.ending.is_some() {
+            return Ok(());
+        }
+        self.ending = Some(now);
+        self.stopped = self.ended.is_none() && test_kill_process(self.child).is_ok();
+
+        if now < self.terms.kill_at(self.until, now) {
+            signal_each(all_descendants()?, Signal::TERM);
+            // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the grace period.
+            signal_each(all_descendants()?, Signal::CONT);
+        }
+        Ok(())
+    }
+
+    /// Warns of the first descendant that could not be stopped at the deadline.
+    fn search_out_of_reach(&mut self, now: Moment, output: &Output) -> Result<(), Failure> {
+        let (due, pause) = self.search;
+        if now < due || self.overran {
+            return Ok(());
+        }
+        let pause = SEARCH_PAUSE_MAX.min(2 * pause);
+        self.search = (now.after(pause), pause);
+
+        if let Some(process) = all_descendants()?.into_iter().find(|it| it.is_out_of_reach()) {
+            self.search.0 = Moment::NEVER;
+            warn(
+                output,
+                process,
+                "so it cannot be stopped if the lock or message is lost. Run tercet as that user, for example with sudo before it",
+            );
+        }
+        Ok(())
+    }
+}
+
+fn all_descendants() -> Result<Vec<Process>, Failure> {
+    Ok(process_tree::descendants(|_| false)?)
+}
+
+/// Signals the processes, and returns those that may not be signalled.
+fn signal_each(mut processes: Vec<Process>, signal: Signal) -> Vec<Process> {
+    processes.retain(|it| !it.signal(signal));
+    processes
+}
+
+/// Prints a warning from this process, because the tool may be suspended or gone.
+fn warn(output: &Output, process: Process, consequence: &str) {
+    let pid = process.pid;
+    let text = format!(
+        "tercet: warning: the command's process {pid} belongs to another user, {consequence}"
+    );
+    // Supervision continues even if nobody reads the warning.
+    let _unread = output.note(&text);
+}
+
+fn how_of(status: WaitStatus) -> Ended {
+    match (status.exit_status(), status.terminating_signal()) {
+        (Some(status), _) => Ended::Status(status),
+        (None, signal) => Ended::Signal(signal.unwrap_or_default()),
+    }
+}
