@@ -1,4 +1,6 @@
 import functools
+import hashlib
+import importlib.machinery
 import pickle
 import threading
 import time
@@ -154,6 +156,66 @@ def test_scripts_do_not_share_results(other, name):
         return other.cache.cached(ttl=60)(scope["load"])(name)
 
     assert [load_in(script) for script in ("a.py", "b.py")] == ["a.py", "b.py"]
+
+
+def test_packages_that_run_as_programs_do_not_share_results(other, name):
+    def load_in(file, module):
+        spec = module and importlib.machinery.ModuleSpec(module, None)
+        scope = {"__name__": "__main__", "__spec__": spec}
+        exec(compile(f"def load(key): return {file!r}", file, "exec"), scope)
+        return other.cache.cached(ttl=60)(scope["load"])(name)
+
+    for package in "billing", "shop":
+        for file, module in (
+            (f"{package}/__main__.py", f"{package}.__main__"),
+            (f"{package}/cli.py", f"{package}.cli"),
+            (f"{package}_folder/__main__.py", "__main__"),
+            (f"{package}_script/__main__.py", None),
+        ):
+            assert load_in(file, module) == file
+
+
+def price(item):
+    return 10
+
+
+def closure_of(rate):
+    return functools.wraps(price)(lambda item: price(item) * rate)
+
+
+def default_of(rate):
+    return functools.wraps(price)(lambda item, *, times=rate: price(item) * times)
+
+
+def partial_of(rate):
+    return functools.wraps(price)(functools.partial(lambda times, item: price(item) * times, rate))
+
+
+@pytest.mark.parametrize("factory", [closure_of, default_of, partial_of])
+def test_wrappers_from_one_factory_do_not_share_results(other, name, factory):
+    assert [other.cache.cached(ttl=60)(factory(rate))(name) for rate in (1, 160, 1)] == [10, 1600, 10]
+
+
+def test_a_wrapper_without_scalars_keeps_its_key_and_a_collision_is_refused(other, name):
+    def base(item):
+        return 10
+
+    def converted(rates):
+        calls = []
+
+        @functools.wraps(base)
+        def wrapper(item):
+            calls.append(item)
+            return base(item) * rates["yen"]
+
+        return other.cache.cached(ttl=60)(wrapper)
+
+    assert converted({"yen": 160})(name) == converted({"yen": 160})(name) == 1600
+    digest = hashlib.sha256(f"dict(tuple('item',{name!r}))".encode()).hexdigest()[:32]
+    assert other.cache.get(f"cached/{__name__}.{base.__qualname__}/{digest}") == b"1600"
+    for collides in lambda: converted({"yen": 1}), lambda: other.cache.cached()(base):
+        with pytest.raises(TypeError, match="key="):
+            collides()
 
 
 def test_a_batch_copies_its_buffers(client, name):

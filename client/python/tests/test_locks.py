@@ -205,6 +205,14 @@ def test_observers_follow_an_election(cluster, client, other, name, threads):
             client.election(name).campaign(address)
 
 
+def test_a_campaign_wakes_watchers_and_keeps_the_value_of_its_key(client, name):
+    client.cache.put(name, "kept")
+    watch = client.cache.watch(name)
+    with client.election(name).campaign("10.0.0.1:80"):
+        assert watch.next(TIMEOUT).key == name
+        assert client.cache.get(name) == b"kept"
+
+
 @pytest.mark.parametrize("length", [50, 51, 300])
 def test_a_leader_can_have_a_long_address(cluster, client, other, name, length):
     address = ".".join(f"label{it}" for it in range(50))[:length]

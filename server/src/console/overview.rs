@@ -244,7 +244,9 @@ impl Health {
         for (node, details) in nodes {
             troubles.extend(details.shortage.iter().map(|it| format!("Node {node}: {it}.")));
             if details.damaged_files > 0 {
-                troubles.push(format!("Node {node} has found damaged files since its start. Check its disk."));
+                troubles.push(format!(
+                    "Node {node} has found damaged files since its start. Check its disk."
+                ));
             }
         }
         let (tone, word) = match view.state() {

@@ -1,7 +1,7 @@
 # Generated from tercet/asyncio/_election.py by client/python/unasync.py. Edit that file instead.
 # ruff: noqa: I001, UP028
 # fmt: off
-"""Leader election. The leader holds a lock with its address in the note, and writes the key of that name.
+"""Leader election. The leader holds a lock with its address in the note, and appends nothing to the key of that name.
 
 A longer address is divided among the notes of further locks, `NAME/address/FENCE/N`, which the leader also holds.
 Unlike a key, they cannot be evicted. The main note then ends with `COUNT long-address`.
@@ -96,7 +96,8 @@ class _Campaign(Lock):
             for number, part in enumerate(self._parts):
                 name = _part_name(self.name, guard.fence, number)
                 guard._companions += (run(connection.acquire(name, 0, Options(note=part))),)
-            Cache(self._link).put(self.name, b"", under=guard)
+            # This wakes the observers, and leaves an existing value as it is.
+            Cache(self._link).append(self.name, b"")
         except BaseException as error:
             guard.__exit__(type(error))
             raise

@@ -1,4 +1,4 @@
-"""Leader election. The leader holds a lock with its address in the note, and writes the key of that name.
+"""Leader election. The leader holds a lock with its address in the note, and appends nothing to the key of that name.
 
 A longer address is divided among the notes of further locks, `NAME/address/FENCE/N`, which the leader also holds.
 Unlike a key, they cannot be evicted. The main note then ends with `COUNT long-address`.
@@ -93,7 +93,8 @@ class _Campaign(Lock):
             for number, part in enumerate(self._parts):
                 name = _part_name(self.name, guard.fence, number)
                 guard._companions += (await run(connection.acquire(name, 0, Options(note=part))),)
-            await Cache(self._link).put(self.name, b"", under=guard)
+            # This wakes the observers, and leaves an existing value as it is.
+            await Cache(self._link).append(self.name, b"")
         except BaseException as error:
             await guard.__aexit__(type(error))
             raise
