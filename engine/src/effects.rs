@@ -342,6 +342,11 @@ pub enum Note {
         /// The number of sessions that expired.
         sessions: u64,
     },
+    /// The leader has broken at least one deadlock in this loop iteration.
+    Deadlocks {
+        /// The Raft group in which a wait was refused.
+        group: GroupId,
+    },
     /// The result of a requested membership change.
     ChangeAnswered {
         /// The Raft group for which the change was requested.

@@ -168,6 +168,8 @@ impl Level {
     pub const JOINT_GROWTH: Level = Level(24);
     /// From this level on, a sole voter that may have lost the end of its log skips the numbers that it could have issued.
     pub const SKIPPED_NUMBERS: Level = Level(24);
+    /// From this level on, an outage counts towards the minimum hold times of locks.
+    pub const HOLDS_COUNT_OUTAGES: Level = Level(24);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

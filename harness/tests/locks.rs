@@ -238,6 +238,8 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock() {
         broken.extend(shard.wait().expect("the cluster answers"));
     }
     assert!(broken.iter().any(|it| Some(&it.circle) == detail.as_ref()), "{broken:?}");
+    let is_logged = |node: u32| cluster.log(node).contains("broke a deadlock");
+    wait::until("the leader logs it", || (1..).take(cluster.nodes().len()).any(is_logged));
 
     let is_told = |lock| documents(&tercet(&cluster, &["why", lock]))[0]["broken"].is_object();
     assert_eq!(["a/{z}", "b/{z}", "c/{z}"].map(is_told), [true, true, false]);

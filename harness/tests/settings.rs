@@ -75,6 +75,17 @@ fn five_replicas_survive_two_dead_nodes_and_shrink_to_one_under_load() {
 }
 
 #[test]
+fn the_log_names_a_new_leader_and_a_lost_majority() {
+    let mut cluster = start(3, &[]);
+    let leader = cluster.leader(0);
+    cluster.await_log(leader, "this node became the leader of ");
+
+    (1..=3).filter(|node| *node != leader).for_each(|node| cluster.kill(node).unwrap());
+
+    cluster.await_log(leader, "lost the majority of ");
+}
+
+#[test]
 fn the_loss_of_the_largest_zone_loses_no_majority_and_leaders_keep_to_their_zone() {
     let mut cluster = start(3, &["--zone", "a"]);
     let written_keys = WrittenKeys::put_many(&cluster.client(), 50);

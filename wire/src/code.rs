@@ -70,7 +70,7 @@ codes! {
     /// A subscriber read its notifications too slowly.
     17 PushesUnread "pushes-unread" "the subscription ended because its notifications were not read in time. Subscribe again with the cursor of the last notification that was read",
     /// The lock that guards a write is not held with this fencing token.
-    18 GuardStale "guard-stale" "the lock that guards the write is no longer held with this fencing token, and nothing was written. Stop the work that the lock protected",
+    18 GuardStale "guard-stale" "the lock that guards the write is not held exclusively with this fencing token, and nothing was written. A shared lock or a permit cannot guard a write. If the lock was exclusive, it has ended: stop the work that it protected",
     /// The lock that guards a write has no hash tag in common with the target.
     19 GuardApart "guard-apart" "the guarding lock and the target of the write have no {tag} in common, and nothing was written. Put the same {tag} in both names",
     /// The lock is held, and the acquire did not ask to wait.

@@ -477,6 +477,15 @@ pub enum Cluster {
     #[command(after_help = "Examples:\n  tercet cluster status\n  \
         tercet cluster status --json | jq '.groups[] | select(.settled | not)'")]
     Status,
+    /// Show the shard, the leader and the replicas of a lock, a queue or a cache key
+    ///
+    /// The name need not be in use. A topic's other partitions are in other shards.
+    #[command(after_help = "Examples:\n  tercet cluster locate reports/latest\n  \
+        tercet cluster locate 'mail/{order-7}' --json | jq -r .leader_address")]
+    Locate {
+        /// Name of the lock, queue or key
+        name: OsString,
+    },
     /// Show the replicas that are still to move, and recommend the next steps
     ///
     /// The steps are to add memory or nodes, to split shards, to restart nodes with more cores, and to use

@@ -11,6 +11,7 @@ mod config;
 mod cost;
 mod encryption;
 mod join;
+mod locate;
 mod plan;
 mod remove;
 mod resp_layout;
@@ -54,6 +55,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
     };
     let done = match command {
         Cluster::Status => return tool.status(),
+        Cluster::Locate { name } => tool.locate(name.as_encoded_bytes())?,
         Cluster::Plan => tool.plan()?,
         Cluster::Split(split) => tool.split(common, split)?,
         Cluster::RespLayout(command) => tool.resp_layout(command)?,

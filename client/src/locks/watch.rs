@@ -11,7 +11,7 @@ use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
 use crate::runtime::call::session::SharedLease;
 use crate::runtime::call::{Answer, Op, Outcome, OwnedReply, SlotId};
 use crate::runtime::clock::{Moment, millis};
-use crate::runtime::error::Error;
+use crate::runtime::error::{Error, LEASE_ENDED};
 use crate::runtime::handle::Handle;
 use crate::runtime::io::task::{Context, Task};
 use crate::runtime::pending::Pending;
@@ -85,7 +85,7 @@ impl Held {
         if let Some(error) = self.loss.get() {
             return Some(error.clone());
         }
-        let run_out = (now >= self.until()).then(|| String::from("the lease ran out"));
+        let run_out = (now >= self.until()).then(|| String::from(LEASE_ENDED));
         let why = self.session_lease.lost(now).or(run_out)?;
         let subject = format!("lock \"{}\"", self.name.readable());
         Some(Error::SessionLost { subject, why })

@@ -54,9 +54,9 @@ pub enum Error {
     },
     /// The call's session has ended, and the call was not applied. All locks and messages that the
     /// session held are lost. The next call opens a new session automatically.
-    #[error(
-        "{subject}: the session has ended ({why}); its locks and deliveries are lost. Acquire them again"
-    )]
+    ///
+    /// A lock's guard also reports the end of its own lease in this way. Only that lock is lost then.
+    #[error("{subject}: {}", describe_loss(why))]
     SessionLost {
         /// The operation, and the name of the lock, queue or key that it addressed.
         subject: String,
@@ -162,6 +162,18 @@ impl Error {
     /// Returns whether the call may have been applied despite the error.
     pub fn is_outcome_unknown(&self) -> bool {
         matches!(self, Error::OutcomeUnknown { .. })
+    }
+}
+
+/// The reason in an [`Error::SessionLost`] for a lock whose lease has ended.
+pub(crate) const LEASE_ENDED: &str = "the lease ran out";
+
+fn describe_loss(why: &str) -> String {
+    match why {
+        LEASE_ENDED => format!("{why}, so the lock is lost. Acquire it again, with a longer lease"),
+        _ => format!(
+            "the session has ended ({why}); its locks and deliveries are lost. Acquire them again"
+        ),
     }
 }
 

@@ -76,6 +76,7 @@ fn a_guard_hears_that_its_lease_ran_out_also_from_an_older_cluster() {
         let lost = guard.until_lost();
         assert!(guard.is_valid());
         assert!(matches!(lost.wait(), Ok(Error::SessionLost { why, .. }) if why.contains("lease")));
+        assert!(!guard.lost().expect("it has expired").to_string().contains("session"));
         assert!(!guard.is_valid());
     }
     let guard = client.lock("l").acquire().wait().unwrap();

@@ -538,6 +538,11 @@ impl Machine {
         self.registry.expired()
     }
 
+    /// The number of deadlocks that were broken since this state machine was created or restored.
+    pub fn deadlocks(&self) -> u64 {
+        self.locks.deadlocks
+    }
+
     /// The sizes and counters for a status report.
     pub fn status(&self) -> MachineStatus {
         let [lock_holds, lock_waits] = self.registry.lock_durations();

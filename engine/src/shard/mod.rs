@@ -470,7 +470,7 @@ impl Shard {
     fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
         assert!(step.shared.wakes.is_empty(), "the callers that an entry woke were answered");
         let (replica, mut leader) = (&mut self.replica, self.leader.as_deref_mut());
-        let expired = replica.state.sessions_expired();
+        let (expired, deadlocks) = replica.state.event_counts();
         while replica.applied < commit {
             match &mut leader {
                 Some(leader) => leader.apply_next(replica, step, commit),
@@ -481,10 +481,15 @@ impl Shard {
         assert_eq!(replica.applied, commit, "all of it is applied");
         replica.take_page_updates();
         replica.due = replica.state.next_deadline();
+
+        let (expired_now, deadlocks_now) = replica.state.event_counts();
         if let Some(leader) = leader {
             leader.on_batch_applied(replica, step);
+            if deadlocks_now > deadlocks {
+                step.effects.notes.push(Note::Deadlocks { group: replica.group });
+            }
         }
-        let sessions = replica.state.sessions_expired() - expired;
+        let sessions = expired_now - expired;
         if sessions > 0 {
             step.effects.notes.push(Note::SessionsExpired { group: replica.group, sessions });
         }

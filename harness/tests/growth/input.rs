@@ -101,6 +101,27 @@ fn settings_take_effect_while_the_node_serves_and_survive_a_restart() {
 }
 
 #[test]
+fn locate_names_the_shard_that_has_a_key_also_after_a_split() {
+    let cluster = start(1, 3);
+    succeed(&cluster, "split");
+    let cache = cluster.client().cache();
+
+    for key in ["a", "b", "c", "d", "e/{tag}", "f/{tag}"] {
+        cache.put(key, "value").wait().unwrap();
+        let found = succeed(&cluster, &format!("locate {key}"));
+
+        let shard = found["shard"].as_u64().unwrap() as u32;
+        let page = cache.list().prefix(key).shard(shard).page().wait().unwrap();
+        assert_eq!(page.lines.len(), 1, "{found}");
+        assert_eq!((&found["leader"], &found["voters"]), (&json!(1), &json!([1])));
+    }
+    assert!(
+        run(&cluster, "locate e/{tag}").1.contains("by the hash tag tag\nleader      node 1 at ")
+    );
+    fail(&cluster, &format!("locate {}", "x".repeat(600)), 2, "this one has 600");
+}
+
+#[test]
 fn status_and_plan_show_zones_idle_nodes_and_non_voting_replicas() {
     let mut cluster = start(1, 1);
     assert_eq!(succeed(&cluster, "plan")["next"][0]["step"], "add-node");

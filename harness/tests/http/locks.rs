@@ -55,7 +55,7 @@ fn a_refusal_names_the_holder(any: &Balancer) {
         let line = format!("POST /v1/locks/owned{query}");
         let refused = any.until(&line, |answer| answer.text("/holder/fence") == fence);
         assert_eq!((refused.status, &*refused.text("/title")), (409, code));
-        assert!(refused.text("/holder/note").ends_with("host-7"));
+        assert_eq!(refused.text("/holder/note"), "127.0.0.1 - http host-7");
     }
 }
 

@@ -47,6 +47,8 @@ mod streams;
 mod tests;
 mod throttle;
 
+pub use throttle::Throttle;
+
 pub use conn::Role;
 pub use output::{Overflow, code_of, write_error};
 pub use secure::Socket;

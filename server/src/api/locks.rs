@@ -234,15 +234,17 @@ impl Acquire {
             name: &self.name.0,
             note: note.as_bytes(),
         };
-        // Build the text that identifies the holder in the lock's note. A native client writes its host name and
-        // process ID there. For an HTTP caller, write the IP address (`?` if unknown), and `-` for the process ID.
-        let holder =
-            ctx.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()));
-        match ctx.gateway.delegate().await?.acquire_for(&holder, order, &acquire).await {
+        match ctx.gateway.delegate().await?.acquire_for(&caller(ctx), order, &acquire).await {
             Ok(granted) => Ok(granted),
             Err(error) => Err(inspect::refusal(ctx, &self.name, self.session, error).await),
         }
     }
+}
+
+/// The text that identifies the holder in a lock's note. A native client writes its host name and process ID there. An HTTP
+/// caller has its IP address, or `?` if that is unknown, and `-` for the process ID.
+fn caller(ctx: &RequestContext) -> String {
+    ctx.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()))
 }
 
 /// Converts a duration to `u32` milliseconds. The caller must have validated its range.

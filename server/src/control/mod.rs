@@ -17,6 +17,7 @@
 //!   deleted data directory, from which the node never restarts.
 
 mod headroom;
+mod leaders;
 mod notes;
 mod pages;
 mod queries;
@@ -36,6 +37,7 @@ use engine::cluster::{Halt, PeerAddresses};
 use engine::machine::meta::{Meta, Node, Standing};
 use engine::status::EngineStatus;
 use futures_lite::AsyncReadExt;
+use leaders::Leaders;
 use node::bootstrap::{Prober, RollCalls};
 use node::data_plane::DataPlane;
 use node::data_plane::counters::Counters;
@@ -43,7 +45,6 @@ use node::fatal::Fatal;
 use node::io::executor::{self, Async};
 use node::mailbox::{Inbox, Post, ToControl, ToCore};
 use node::storage::data_dir::{DataDir, Manifest};
-use notes::{Leaders, log_leaders};
 use pages::Pagers;
 use queries::Queries;
 use snapshots::{Job, SnapshotWriters};
@@ -220,9 +221,9 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let observer = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
     http::spawn(watch_files(cores.clone()));
+    http::spawn(leaders::watch(Rc::clone(&state)));
 
     let mut bell = doorbell(&inbox)?;
-    let mut leaders = Leaders::default();
     while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
         if stop.is_asked() && state.shutdown.replace(Shutdown::Resigning) == Shutdown::Running {
             http::spawn(resign(Rc::clone(&state), Arc::clone(site), stop.clone(), resign_within));
@@ -240,7 +241,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 ToControl::Page { engine, job } => pagers.send(engine, job),
                 ToControl::Note { engine, note } => {
                     state.count_note(&note);
-                    state.log_note(engine, note, &mut leaders);
+                    state.log_note(engine, note);
                 }
                 ToControl::Audit { event, .. } => site.guard.audit.record(&event),
                 ToControl::Nodes { nodes } => {
@@ -259,7 +260,7 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
                 ToControl::Status { ticket, status } => state.queries.answer(ticket, *status),
             }
         }
-        log_leaders(node, &mut leaders);
+        state.leaders.borrow_mut().log_changes(node);
         wait_for_message(&state, &mut bell).await;
     }
 
@@ -466,6 +467,7 @@ struct State {
     facts: Arc<Facts>,
     cores: Cores,
     notes: Cell<NoteCounts>,
+    leaders: RefCell<Leaders>,
     /// The number of WAL segments that the segment threads have created.
     segments_made: Arc<AtomicU64>,
     /// The number of times that the manifest was found damaged.
@@ -491,6 +493,7 @@ impl State {
             facts: Arc::new(facts),
             cores,
             notes: Cell::default(),
+            leaders: RefCell::default(),
             segments_made: Arc::default(),
             manifests_damaged: Arc::default(),
             spans: Arc::default(),

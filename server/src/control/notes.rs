@@ -3,9 +3,9 @@
 use super::State;
 use super::headroom::{log_shortage, log_split_waits};
 use engine::effects::{FileCheck, Note};
-use engine::ids::{GroupId, Index, NodeId, Term};
+use engine::ids::{GroupId, Index, NodeId};
 use engine::raft::{ChangeError, MemberChange};
-use std::collections::BTreeMap;
+use node::net::Throttle;
 use std::time::{Duration, Instant};
 use tracing::{debug, error, info, warn};
 
@@ -20,6 +20,7 @@ const WAL_FULL: &str = "the WAL has no free segment, so no write is acknowledged
 const DIVERGED: &str = "a replica's state differs from that of the others; see \"A replica has diverged\" in the troubleshooting guide";
 const CONFLICT: &str = "this replica has committed writes that its leader lacks. It keeps its data, and ignores that leader. Some nodes were reverted to older copies, and `tercet status` names them. Keep all data directories; see \"Reverted nodes\" in the manual";
 const SECOND_LEADER: &str = "a second node claims to lead, and is ignored. A copy of a node is running, or nodes were reverted; see \"Copies of a cluster\" in the manual";
+const DEADLOCK: &str = "broke a deadlock by refusing one of its waits. `tercet lock history --deadlocks` shows the cycle";
 const HALTED: &str = "some partitions have stopped delivering: a circuit breaker is open, or the dead-letter limit is reached. Run `tercet queue ls` to see which";
 
 fn reverted(is_replaced: bool) -> String {
@@ -75,23 +76,12 @@ fn log_damage(engine: u32, note: Note) {
     }
 }
 
-/// Maps each new leader (`None` for no leader) to the shards that changed to it, with their terms.
-pub(super) type Leaders = BTreeMap<Option<NodeId>, Vec<(GroupId, Term)>>;
-
-/// Logs and clears the collected leader changes. There is one line per leader, because many shards change leader
-/// together.
-pub(super) fn log_leaders(me: NodeId, leaders: &mut Leaders) {
-    while let Some((leader, changes)) = leaders.pop_first() {
-        let list = |name: fn(GroupId) -> String| {
-            Vec::from_iter(changes.iter().map(|(group, term)| format!("{}@{term}", name(*group))))
-                .join(" ")
-        };
-        let (groups, shards) = (list(|group| group.to_string()), list(GroupId::label));
-        match leader {
-            Some(leader) if leader == me => info!(groups, shards, "this node leads"),
-            Some(leader) => info!(groups, shards, "node {leader} leads"),
-            None => debug!(groups, shards, "no leader is known"),
-        }
+/// Logs a broken deadlock, unless too many have been logged lately.
+fn log_deadlock(group: GroupId) {
+    static THROTTLE: Throttle = Throttle::new();
+    if let Some(suppressed) = THROTTLE.admit() {
+        let suppressed = (suppressed > 0).then_some(suppressed);
+        info!(%group, shard = %group.label(), suppressed, "{DEADLOCK}");
     }
 }
 
@@ -110,10 +100,10 @@ fn log_change(
 
 impl State {
     /// Logs an event that an engine has reported.
-    pub(super) fn log_note(&self, engine: u32, note: Note, leaders: &mut Leaders) {
+    pub(super) fn log_note(&self, engine: u32, note: Note) {
         match note {
             Note::Leader { group, term, leader } => {
-                leaders.entry(leader).or_default().push((group, term));
+                self.leaders.borrow_mut().on_change(group, term, leader);
             }
             Note::Campaign { group, term } => {
                 debug!(%group, shard = %group.label(), %term, engine, "campaigning");
@@ -136,6 +126,7 @@ impl State {
             Note::SessionsExpired { group, sessions } => {
                 debug!(%group, shard = %group.label(), sessions, engine, "sessions expired");
             }
+            Note::Deadlocks { group } => log_deadlock(group),
             Note::Members { group, index } => {
                 info!(%group, shard = %group.label(), %index, engine, "applied a membership change");
             }
@@ -152,6 +143,7 @@ impl State {
                 info!(%group, shard = %group.label(), engine, "created a replica on this node")
             }
             Note::ReplicaRemoved { group } => {
+                self.leaders.borrow_mut().forget(group);
                 info!(%group, shard = %group.label(), engine, "removed a replica from this node")
             }
             Note::QueuesFull { group, bytes } => {

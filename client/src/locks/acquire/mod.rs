@@ -64,6 +64,8 @@ pub struct Lock {
     permits: u32,
     weight: u32,
     note: String,
+    /// The text that replaces this process's identity before the note.
+    holder: Option<String>,
 }
 
 impl Lock {
@@ -72,8 +74,9 @@ impl Lock {
         let (mode, lease, hold_min) = (Mode::Exclusive, None, Duration::ZERO);
         let (permits, weight, ahead_max, note) = (0, 0, u32::MAX, String::new());
         let grants = None;
+        let holder = None;
         #[rustfmt::skip]
-        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note };
+        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note, holder };
         lock
     }
 
@@ -170,6 +173,12 @@ impl Lock {
         self
     }
 
+    /// Shows `holder` in place of this host's name and process id, for a gateway that acts for another program.
+    #[doc(hidden)]
+    pub fn on_behalf_of(self, holder: String) -> Lock {
+        Lock { holder: Some(holder), ..self }
+    }
+
     /// Acquires the lock.
     ///
     /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` if another holder has
@@ -221,7 +230,7 @@ impl Lock {
         let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
         let Lock { hold_min, permits, weight, .. } = self;
         let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
-        let note = full_note(&handle.shared().whoami, &self.note);
+        let note = full_note(self.holder.as_ref().unwrap_or(&handle.shared().whoami), &self.note);
         let subject = || format!("acquire lock \"{}\"", name.readable());
         if wait_ms > WAIT_MS_MAX {
             let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
@@ -281,7 +290,7 @@ impl Lock {
         if let Some(what) = wrong_lease(lease) {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
-        let note = full_note(&handle.shared().whoami, &self.note);
+        let note = full_note(self.holder.as_ref().unwrap_or(&handle.shared().whoami), &self.note);
         let is_standalone = owner.is_none();
         let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| standalone_owner(&handle));
         let op = Op::new(LockResume {

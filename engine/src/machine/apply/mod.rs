@@ -197,7 +197,12 @@ impl Machine {
     /// Advances the expiry clock past an outage, and expires whatever is then due.
     #[cold]
     fn count_outage(&mut self, payload: &[u8], context: &mut ApplyContext<'_>) {
+        let before = self.registry.downtime();
         self.registry.count_outage(Elapsed(Reader::new(payload).u64().unwrap_or(0)));
+        if self.level() >= Level::HOLDS_COUNT_OUTAGES {
+            let outage = self.registry.downtime() - before;
+            self.locks.shorten_holds(&mut self.registry, outage);
+        }
         self.run_due_work(STEPS_PER_TICK_MAX, context);
     }
 }

@@ -14,6 +14,7 @@
 //!   advanced the replicated clock to the expiry time. A write removes the expired entry first.
 
 pub(super) mod adoption;
+mod ages;
 mod changes;
 mod codec;
 mod compat;
@@ -40,6 +41,7 @@ pub(super) use self::ops::{Fetch, List};
 pub(super) use self::show::keys_of;
 
 use self::adoption::AdoptionCursor;
+use self::ages::Ages;
 use self::changes::Changes;
 use self::compat::writes_evict;
 use self::entry::cost::Charge;
@@ -184,7 +186,9 @@ struct Pool {
     tolerated: u64,
     /// The leader's state for choosing which entries to evict. Not replicated.
     replacement: Replacement,
+    /// The record of the entries' uses under S3-FIFO, and under LRU.
     recency: Recency,
+    ages: Ages,
 }
 
 impl Pool {
@@ -205,13 +209,8 @@ impl Pool {
             tolerated: 0,
             replacement: Replacement::default(),
             recency: Recency::new(),
+            ages: Ages::new(),
         }
-    }
-
-    /// Records that an entry was read or overwritten.
-    #[inline]
-    fn note_read(&self, entry: &CacheEntry) {
-        self.recency.on_read(entry, self.by_version.len());
     }
 
     /// Adds an entry to this pool, whose index is `number`: charges its cost, arms its timer and puts it last in the

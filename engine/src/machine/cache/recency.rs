@@ -1,4 +1,4 @@
-//! Read tracking for eviction: how often each entry was read, and whether its last read is recent.
+//! Read tracking for S3-FIFO: how often each entry was read, and whether its last read is recent.
 //!
 //! Eviction uses the clock algorithm: a *hand* cycles over the entries, lowers their read counts, and evicts those at
 //! 0. Counts alone do not protect hot keys. If every entry was read, the hand clears all counts and comes round again

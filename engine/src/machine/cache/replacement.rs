@@ -10,7 +10,6 @@
 //! - A key that was evicted young is remembered for a while as a *ghost*. Writing it again counts as a read.
 //! - A *lap* of the hand covers the entries that were old when the lap began. Entries that become old meanwhile wait
 //!   for the next lap.
-//! - Under [`Eviction::Lru`], no entry is evicted young, and at most one read counts. That is the clock algorithm.
 //! - The hand spares [recent](super::recency) entries. It also spares entries that a near cache has a copy of, because
 //!   the leader does not see the reads of a copy.
 //! - If more than a quarter of a pool is spared because of near-cache copies, the next lap is a *probe*, which
@@ -19,6 +18,8 @@
 //!   evicted.
 //! - After several laps without a victim, the hand stops sparing copied entries, and then recent ones. So it always
 //!   finds a victim.
+//! - Under [`Eviction::Lru`], no entry is evicted young, and the hand never pauses. It evicts by [age](super::ages), and a
+//!   copy in a near cache counts as a use.
 //! - Each pool has its own hand and ghosts.
 //!
 //! None of this is replicated or stored in a snapshot. A leader that has seen no reads evicts the oldest entries.
@@ -32,6 +33,7 @@
 //!
 //! Yang, Zhang, Qiu, Yue, Rashmi: FIFO queues are all you need for cache eviction, 2023.
 
+use super::ages::Census;
 use super::budget::{EVICT_START_DIVISOR, EVICT_STOP_DIVISOR};
 use super::recency::READS_MAX;
 use super::shadow::Shadow;
@@ -124,6 +126,8 @@ pub(super) struct Replacement {
     /// The slot of the old entry that the eviction scan (the clock hand) inspects next.
     hand: Option<u32>,
     lap: Lap,
+    /// The ages that the hand has seen. It exists only under LRU.
+    census: Option<Census>,
     /// The ghosts of S3-FIFO: a direct-mapped table of fingerprints of keys that were evicted soon after being written.
     /// If such a key is written again, the write counts as a read. 0 marks a vacant slot. The table is empty until the
     /// pool first runs out of room.
@@ -147,6 +151,7 @@ impl Replacement {
         // Pause the eviction scan of old entries, because the leader has not yet seen which of them are read. `rests`
         // pauses the scan after a lap that has `probes` set, so pretend that such a lap has just ended.
         self.lap.probes = true;
+        self.census = self.is_lru.then(Census::new);
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
         let shadow = Shadow::new(other, entries, bytes_max - bytes_max / EVICT_STOP_DIVISOR);
         self.shadow = Some(Box::new(RefCell::new(shadow)));
@@ -198,7 +203,7 @@ impl Replacement {
 
     /// True if the eviction scan should pause, because it has just finished a lap that invalidated near-cache copies.
     fn rests(&self, entries: &EntryTable) -> bool {
-        self.lap.probes && self.is_lap_over(entries)
+        !self.is_lru && self.lap.probes && self.is_lap_over(entries)
     }
 
     fn ghost(&self, key: &Probe) -> (usize, u32) {
@@ -221,10 +226,22 @@ impl Replacement {
 }
 
 impl Pool {
+    /// Records that an entry was read or overwritten.
+    #[inline]
+    pub(super) fn note_read(&self, entry: &CacheEntry) {
+        match self.replacement.is_lru {
+            true => self.ages.on_used(entry),
+            false => self.recency.on_read(entry, self.by_version.len()),
+        }
+    }
+
     /// Records a new key in this pool. If the ghost table shows that the key was recently evicted, its entry counts as
     /// already read.
     #[inline]
     pub(super) fn note_added(&mut self, key: &Probe, entry: &CacheEntry) {
+        if self.replacement.is_lru {
+            return self.ages.on_added(entry, self.bytes_max.max(self.bytes));
+        }
         if !self.replacement.is_on() {
             return;
         }
@@ -248,6 +265,10 @@ impl Pool {
             let newest = self.by_version.last().map_or(0, |slot| entries[slot].version);
             self.replacement.begin(self.by_version.len(), newest, self.limit);
         }
+        if let Some(census) = &mut self.replacement.census {
+            census.update(&self.ages);
+        }
+
         let (mut freed, mut inspected) = (0, 0);
         while freed < wanted {
             if inspected >= inspected_max || choice.victims.len() >= EVICTED_KEYS_BYTES_MAX {
@@ -264,9 +285,8 @@ impl Pool {
             };
             let entry = &entries[slot];
             let stays = match is_young {
-                // Under LRU, keep a recently written entry and its read count. The scan of older entries decides later
-                // whether to evict it.
-                true if self.replacement.is_lru && !rests => true,
+                // Under LRU, only the hand evicts.
+                true if self.replacement.is_lru => true,
                 // Keep a recently written entry if it was read or is in a near cache. It joins the older entries, with
                 // its read count reset to 0.
                 true => self.recency.pass(entry, READS_MAX).0 > 0 || is_copied(entry.key()),
@@ -293,13 +313,25 @@ impl Pool {
         is_copied: bool,
         choice: &mut EvictionRound,
     ) -> bool {
-        let Replacement { is_lru, lap, .. } = &mut self.replacement;
-        let (reads, is_recent) = self.recency.pass(entry, if *is_lru { READS_MAX } else { 1 });
+        let Replacement { lap, census, .. } = &mut self.replacement;
         if is_copied {
             lap.copied_bytes += entry.cost();
             choice.probed.extend(lap.probes.then(|| entry.key().into()));
         }
-        reads > 0 || (is_copied && lap.spares_copies) || (is_recent && lap.spares_recent)
+        let spares_copy = is_copied && lap.spares_copies;
+
+        let Some(census) = census else {
+            let (reads, is_recent) = self.recency.pass(entry, 1);
+            return reads > 0 || spares_copy || (is_recent && lap.spares_recent);
+        };
+        if spares_copy {
+            self.ages.on_used(entry);
+        }
+        let spares = spares_copy || (lap.spares_recent && !census.is_due(&self.ages, entry));
+        if spares {
+            census.count(entry);
+        }
+        spares
     }
 
     /// Returns the slot of the next eviction candidate, and whether it comes from the young (recently written) entries.
@@ -330,6 +362,9 @@ impl Pool {
                 return None;
             }
             (it.hand, it.lap) = (old, it.lap.next(it.last_old_version, self.bytes));
+            if let Some(census) = &mut it.census {
+                census.end_lap(&self.ages);
+            }
         }
         let slot = it.hand?;
         it.hand = self.by_version.after(entries[slot].rank);

@@ -102,7 +102,7 @@ pub(super) struct Locks {
     suspects: Vec<Owner>,
     /// Metrics since this state was created or loaded: expired leases, and calls refused because of a deadlock.
     leases_expired: u64,
-    deadlocks: u64,
+    pub(super) deadlocks: u64,
     /// Three limits from the cluster's settings: the number of locks, the total number of grants and waiting calls, and
     /// the number of waiters per lock.
     locks_max: usize,

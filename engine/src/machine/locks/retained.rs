@@ -4,7 +4,8 @@
 //!   holder reads the same one for as long as it holds the lock.
 //! - **Minimum hold.** An exclusive grant may exclude other owners for a minimum time from its start. If the grant ends
 //!   sooner, by release, lease expiry or the end of its session, the lock is *closed* for the remaining time. A closed
-//!   lock is granted to nobody, unless an operator reopens it (`take.rs`).
+//!   lock is granted to nobody, unless an operator reopens it (`take.rs`). An outage counts towards that time, as it does
+//!   towards a TTL.
 //!
 //! A lock that has a value or is closed keeps its row in the table. Values, minimum holds and semaphore permits are
 //! rare, so they are boxed in `LockExtras` and cost other locks only one pointer.
@@ -13,8 +14,9 @@ use super::permits::Permits;
 use super::{Lock, Locks};
 use crate::machine::sessions::{SessionRegistry, Timer};
 use crate::machine::{ApplyContext, View};
-use crate::time::{Elapsed, millis};
+use crate::time::{Duration, Elapsed, millis};
 use alloc::boxed::Box;
+use alloc::vec::Vec;
 
 /// The rarely used fields of a lock.
 #[derive(Default)]
@@ -65,6 +67,33 @@ impl Locks {
         let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
         extras.closed = Some((until, fence));
         registry.arm(until, fence, Timer::LockOpens(lock));
+    }
+
+    /// Takes an outage off every minimum hold time that is still running. This visits all locks, but only once after an
+    /// outage, before the shard serves again.
+    pub(in crate::machine) fn shorten_holds(
+        &mut self,
+        registry: &mut SessionRegistry,
+        outage: Duration,
+    ) {
+        let now = registry.clock();
+        let shortened = |until: Elapsed| until.saturating_sub(outage).max(now);
+
+        let held = self.grants.iter().filter(|(_, grant)| grant.held_until() > now);
+        for slot in Vec::from_iter(held.map(|(slot, _)| slot)) {
+            self.save_lock(registry, self.grants[slot].lock);
+            let grant = &mut self.grants[slot];
+            let until = shortened(grant.held_until());
+            grant.forget_hold();
+            grant.hold_until(until);
+        }
+
+        let closed =
+            self.locks.iter().filter_map(|(lock, row)| Some((lock, row.extras.as_ref()?.closed?)));
+        for (lock, (until, fence)) in Vec::from_iter(closed.filter(|(_, it)| it.0 > now)) {
+            self.force_open(registry, lock);
+            self.close(registry, lock, shortened(until), fence);
+        }
     }
 
     /// Handles the expiry of a minimum hold time: makes the lock available again and serves its waiters.

@@ -1,4 +1,4 @@
-//! Tests that outage time counts towards TTLs and delays, and towards no other deadline.
+//! Tests that outage time counts towards TTLs and delays, and not towards leases or sessions.
 
 use super::kit::*;
 use crate::entry::kind;

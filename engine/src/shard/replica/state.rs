@@ -230,11 +230,11 @@ impl State {
         }
     }
 
-    /// The number of sessions that have expired since this state was created or restored.
-    pub fn sessions_expired(&self) -> u64 {
+    /// The numbers of expired sessions and of broken deadlocks, since this state was created or restored.
+    pub fn event_counts(&self) -> (u64, u64) {
         match self {
-            State::Meta(..) => 0,
-            State::Data(machine) => machine.sessions_expired(),
+            State::Meta(..) => (0, 0),
+            State::Data(machine) => (machine.sessions_expired(), machine.deadlocks()),
         }
     }
 

@@ -118,6 +118,20 @@ mod tests {
     }
 
     #[test]
+    fn the_policy_lru_is_within_one_point_of_exact_lru() {
+        for synthetic in Synthetic::ALL {
+            let trace = synthetic.keys(100_000);
+            let exact = policies::lru(&trace, 1_000 * 15 / 16);
+            let ours = serve(&trace, 1_000, Eviction::Lru).0;
+            assert!(
+                ours.abs_diff(exact) < trace.len() / 100,
+                "{}: {ours}, {exact}",
+                synthetic.name()
+            );
+        }
+    }
+
+    #[test]
     fn a_shadow_says_what_the_other_policy_would_gain_or_lose() {
         let trace = Synthetic::Flat.keys(150_000);
         let [fifo, lru] = [Eviction::S3Fifo, Eviction::Lru].map(|it| serve(&trace, 3_000, it));

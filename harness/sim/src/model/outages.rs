@@ -3,6 +3,7 @@
 //! outage instead.
 
 use super::{Model, NEVER, Place};
+use engine::level::Level;
 
 impl Model {
     /// Advances the expiry clock to at least `time`, and expires everything that is then due.
@@ -22,6 +23,13 @@ impl Model {
             // deadline order. Otherwise a long outage would saturate several deadlines to 0, and they could expire in
             // the wrong order.
             span.deadline = span.deadline.saturating_sub(outage).max(place);
+        }
+        if self.level >= Level::HOLDS_COUNT_OUTAGES.0 {
+            let held = self.grants.iter_mut().map(|grant| &mut grant.hold);
+            let holds = held.chain(self.closed.iter_mut().map(|closed| &mut closed.span));
+            for hold in holds.filter(|hold| hold.lasts_ms > 0 && hold.deadline > self.clock) {
+                hold.deadline = hold.deadline.saturating_sub(outage).max(self.clock);
+            }
         }
         while let Some(due) = self.first_due() {
             self.end_due(due)?;

@@ -1,7 +1,7 @@
 //! The implementation of the lock routes for a cluster below feature level 15. The gateway sends the lock requests in
 //! the caller's session. If the caller has no session, the gateway opens one for each lock.
 
-use super::{Acquire, Held, Holder, inspect};
+use super::{Acquire, Held, Holder, caller, inspect};
 use crate::api::route::RequestContext;
 use crate::api::sessions::{self, SessionId};
 use crate::gateway::Problem;
@@ -94,7 +94,7 @@ async fn wait(
     if let Some(time) = asked.hold_at_least {
         lock = lock.hold_at_least(time.0);
     }
-    match lock.note(asked.note()).wait(asked.wait()).acquire().await {
+    match lock.on_behalf_of(caller(ctx)).note(asked.note()).wait(asked.wait()).acquire().await {
         Ok(guard) => {
             let fence = guard.fence();
             guard.detach();

@@ -57,7 +57,7 @@ pub(super) struct CacheEntry<Room: ?Sized = [u8]> {
     /// The index of the entry's pool, derived from the key and version.
     pub(super) pool: u8,
     /// The entry's read count (low two bits), and a stamp that shows how [recently](crate::machine::cache::recency) it
-    /// was used. Not replicated.
+    /// was used. Under LRU, it is the [generation](crate::machine::cache::ages) of its last use. Not replicated.
     pub(super) reads: Cell<u8>,
     pub(super) charge: Charge,
     /// The number of inline bytes in use.

@@ -104,6 +104,25 @@ fn hot_keys_stay_in_a_warm_cache_although_nobody_reads_while_the_leader_chooses(
 }
 
 #[test]
+fn lru_evicts_idle_keys_before_those_that_were_just_written() {
+    let mut kit = kit_for(2_000, Level::NEWEST);
+    let policy = Policy { bytes_max: 1_000 * SMALL, eviction: Eviction::Lru, ..Policy::DEFAULT };
+    kit.ask(policy.request(CALL, b"n"));
+    let idle = keys("n/idle", 800);
+    write_all(&mut kit, &idle);
+    read_all(&kit, &idle);
+
+    let new = keys("n/new", 400);
+    for burst in new.chunks(10) {
+        write_all(&mut kit, burst);
+        lead(&mut kit);
+    }
+
+    assert_eq!(left(&kit, &new), new.len());
+    assert!(left(&kit, &idle) <= 600);
+}
+
+#[test]
 fn a_key_that_was_hot_once_is_evicted_in_the_end() {
     let mut kit = kit_for(400, Level::NEWEST);
     let policy = Policy { bytes_max: 200 * SMALL, eviction: Eviction::Lru, ..Policy::DEFAULT };

@@ -7,9 +7,11 @@ mod notices;
 mod show;
 
 use super::kit::*;
+use crate::entry::kind;
 use crate::level::Level;
 use crate::limits::{LOCK_PARTIES_SHOWN_MAX, REVOKED_GRANTS_REMEMBERED_MAX};
 use crate::machine::{Applied, Outcome};
+use crate::time::Duration;
 use wire::limits::{HOLD_MS_MAX, LEASE_MS_MAX};
 use wire::message::{LockAcquireFor, LockHandOver, LockResume, LockTake};
 use wire::{Call, Code, Request};
@@ -243,6 +245,34 @@ fn a_minimum_hold_of_over_twelve_hours_needs_its_level() {
     let level = |ms| Level(Request::from(held_at_least(Call::NONE, ms)).level());
     assert_eq!(level(LEASE_MS_MAX), Level::EXTENDED_LOCKS);
     assert_eq!([LEASE_MS_MAX + 1, HOLD_MS_MAX].map(level), [Level::MINIMUM_HOLDS; 2]);
+}
+
+#[test]
+fn an_outage_counts_towards_a_minimum_hold_from_its_level_on() {
+    let cases = [(Level::SUBSCRIPTIONS, 60_000), (Level::HOLDS_COUNT_OUTAGES, 20_000)];
+    for ((level, left_ms), releases_first) in
+        cases.into_iter().flat_map(|it| [(it, true), (it, false)])
+    {
+        let mut kit = Kit::at(level, CONFIG);
+        kit.open_for(1, 600_000);
+        let held = |call| body(LockAcquireFor::KIND, |b| held_at_least(call, 60_000).encode(b));
+        token(kit.call(1, held));
+        kit.open_for(2, 600_000);
+
+        let outage = (kit.now + Duration::from_secs(40)).0.to_le_bytes();
+        if releases_first {
+            kit.close(1);
+            kit.apply(kind::OUTAGE, &outage);
+        } else {
+            kit.apply(kind::OUTAGE, &outage);
+            kit.close(1);
+        }
+
+        kit.tick(left_ms - 1);
+        assert_eq!(refusal_code(kit.acquire(2, "l", EXCLUSIVE, 0, 0)), Code::LockHeld);
+        kit.tick(1);
+        token(kit.acquire(2, "l", EXCLUSIVE, 0, 0));
+    }
 }
 
 #[test]
