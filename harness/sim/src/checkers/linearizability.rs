@@ -8,11 +8,14 @@
 //! the search backtracks. Each combination of removed calls and state is tried only once. A call with an unknown outcome has its
 //! reply at the end of time, so it may take effect at any later point, or never.
 //!
+//! Such calls would multiply the search, so they are tried last. A state is also skipped if it was reached before by the same
+//! answered calls and only some of the same unknown ones, because the others could still follow.
+//!
 //! # Sources
 //!
 //! Wing and Gong, Testing and Verifying Concurrent Objects, 1993. Lowe, Testing for Linearizability, 2017.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 
@@ -44,35 +47,42 @@ pub struct Call<C> {
 /// A description of the call that no order explains.
 pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), String> {
     let mut list = List::new(calls);
-    let must = calls.iter().filter(|call| call.replied.is_some()).count();
-    let (mut state, mut taken, mut taken_must) = (start, Taken::new(calls.len()), 0);
+    let mut unexplained = calls.iter().filter(|call| call.replied.is_some()).count();
+    let mut visited = Visited::new(calls.len());
+    let mut state = start;
     let mut choices: Vec<(usize, M)> = Vec::new();
-    let mut tried: HashSet<(Taken, M)> = HashSet::new();
-    let (mut at, mut steps, mut farthest) = (list.first(), 0, None);
-    while taken_must < must {
-        steps += 1;
-        if steps > STEPS_MAX {
-            return Err(format!("no order was found in {STEPS_MAX} steps"));
+    let mut farthest = None;
+
+    // Each position has two passes over the calls that may come next: the answered ones, and then the others.
+    let mut at = list.first();
+    let mut wants_answered = true;
+    for _ in 0..STEPS_MAX {
+        if unexplained == 0 {
+            return Ok(());
         }
         let event = at.expect("before the last answer there is a call to take, or that answer");
         if let Event::Call(call) = list.event(event) {
-            let next = state.step(&calls[call].what).filter(|next| {
-                taken.insert(call);
-                let is_new = tried.insert((taken.clone(), next.clone()));
-                taken.remove(call);
-                is_new
-            });
-            let Some(next) = next else {
+            let is_answered = calls[call].replied.is_some();
+            let next = (is_answered == wants_answered).then(|| state.step(&calls[call].what));
+            let next =
+                next.flatten().filter(|it| is_answered || !hides_last(calls, &choices, call, it));
+            let Some(next) = next.filter(|it| visited.enter(call, is_answered, it)) else {
                 at = list.after(event);
                 continue;
             };
-            taken.insert(call);
-            taken_must += usize::from(calls[call].replied.is_some());
+            unexplained -= usize::from(is_answered);
             choices.push((call, std::mem::replace(&mut state, next)));
             list.take(call);
             at = list.first();
+            wants_answered = true;
             continue;
         }
+        if wants_answered {
+            at = list.first();
+            wants_answered = false;
+            continue;
+        }
+
         // This is the reply to a call that is not linearized yet. Backtrack, or fail if no choice is left.
         farthest = farthest.max(Some(event));
         let Some((call, before)) = choices.pop() else {
@@ -81,12 +91,58 @@ pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), Strin
             return Err(format!("no order explains {:?}", calls[call]));
         };
         state = before;
-        taken.remove(call);
-        taken_must -= usize::from(calls[call].replied.is_some());
+        wants_answered = calls[call].replied.is_some();
+        unexplained += usize::from(wants_answered);
+        visited.leave(call);
         list.put_back(call);
         at = list.after(list.call_at(call));
     }
-    Ok(())
+    Err(format!("no order was found in {STEPS_MAX} steps"))
+}
+
+/// True if the last choice has an unknown outcome, and `call` leads to `next` without it too. The search tries that anyway.
+fn hides_last<M: Spec>(
+    calls: &[Call<M::Call>],
+    choices: &[(usize, M)],
+    call: usize,
+    next: &M,
+) -> bool {
+    choices.last().is_some_and(|(last, before)| {
+        calls[*last].replied.is_none() && before.step(&calls[call].what).as_ref() == Some(next)
+    })
+}
+
+/// The calls that are linearized so far, and the combinations of calls and state that the search has reached.
+struct Visited<M> {
+    answered: Taken,
+    unknown: Taken,
+    /// Maps the answered calls and a state to the sets of unknown calls with which they were reached.
+    reached: HashMap<(Taken, M), Vec<Taken>>,
+}
+
+impl<M: Spec> Visited<M> {
+    fn new(calls: usize) -> Visited<M> {
+        Visited { answered: Taken::new(calls), unknown: Taken::new(calls), reached: HashMap::new() }
+    }
+
+    /// Adds a call that leads to `state`. Returns false, and adds nothing, if that cannot lead anywhere new.
+    fn enter(&mut self, call: usize, is_answered: bool, state: &M) -> bool {
+        let taken = if is_answered { &mut self.answered } else { &mut self.unknown };
+        taken.insert(call);
+
+        let earlier = self.reached.entry((self.answered.clone(), state.clone())).or_default();
+        if earlier.iter().any(|unknown| unknown.is_subset(&self.unknown)) {
+            self.leave(call);
+            return false;
+        }
+        earlier.push(self.unknown.clone());
+        true
+    }
+
+    fn leave(&mut self, call: usize) {
+        self.answered.remove(call);
+        self.unknown.remove(call);
+    }
 }
 
 /// A bit set of the calls that are linearized so far.
@@ -104,6 +160,10 @@ impl Taken {
 
     fn remove(&mut self, call: usize) {
         self.0[call / 64] &= !(1 << (call % 64));
+    }
+
+    fn is_subset(&self, other: &Taken) -> bool {
+        self.0.iter().zip(&other.0).all(|(own, others)| own & !others == 0)
     }
 }
 
@@ -253,6 +313,15 @@ mod tests {
             check(&[std::slice::from_ref(&unknown), &rest[..], &gone].concat()).is_err(),
             "it happens once"
         );
+    }
+
+    #[test]
+    fn many_unknown_outcomes_do_not_exhaust_the_search() {
+        let mut calls =
+            Vec::from_iter((1..=40).map(|n| Call { invoked: 0, replied: None, what: Write(n) }));
+        calls.extend((1..=40).rev().map(|n| call(Read(n), 200 - 2 * n, 200 - 2 * n)));
+
+        assert_eq!(check(&calls), Ok(()));
     }
 
     #[test]
