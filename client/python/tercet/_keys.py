@@ -8,7 +8,7 @@ import functools
 import hashlib
 import inspect
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import FunctionType
 from typing import Any, NamedTuple
@@ -100,7 +100,7 @@ def _by_position(values: tuple[object, ...]) -> dict[str, object]:
 
 
 def _refuse_collision(
-    name: str, captured: dict[str, object], wrappers: list[object], settings: dict[str, object]
+    name: str, captured: Mapping[str, object], wrappers: list[object], settings: dict[str, object]
 ) -> None:
     """Raises `TypeError` if this process has given the same keys to a function that is known to be another."""
     kinds = [it.__code__.co_name if isinstance(it, FunctionType) else type(it).__name__ for it in wrappers]

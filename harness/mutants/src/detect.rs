@@ -71,6 +71,7 @@ impl Detector {
                     "tests::cache::ops::",
                     "topics::subscriptions::",
                     "wal::tests::growth::",
+                    "wal::tests::scrub::",
                 ],
             ),
             Detector::Client => {

@@ -9,6 +9,7 @@ const LINES_MAX: u64 = 10;
 
 /// A rate limiter for log lines. It admits ten lines a minute across all threads, although a race between threads can
 /// admit a few more.
+#[derive(Default)]
 pub struct Throttle {
     window_ends: AtomicU64,
     /// The number of lines in the current one-minute window, including suppressed ones.

@@ -44,6 +44,8 @@ pub struct Borrowing {
     open_at: Time,
     /// The index of the grant that is proposed but not applied.
     proposed: Index,
+    /// The limits of that grant. A later write is applied under them, so it must wait if they may be too low.
+    proposed_limits: PerResource<u64>,
     /// The demands that were last reported ahead of the periodic report.
     reported: PerResource<Demand>,
     /// The bytes that unapplied and waiting writes may add.
@@ -68,6 +70,7 @@ impl Borrowing {
             credit: 0,
             open_at: Time::ZERO,
             proposed: NONE,
+            proposed_limits: [u64::MAX; 3],
             reported,
             incoming,
             wake_at: Time::MAX,
@@ -134,8 +137,9 @@ impl Borrowing {
         self.incoming = [cache + u64::from(pins) * 2 * bytes, rows, bodies + pushed];
         let credit = self.review(cx.replica, step).saturating_sub(bytes).min(CREDIT_BYTES_MAX);
         if self.wake_at == Time::MAX {
-            self.credit =
-                if critical.is_some() || is_slowed || lacks_sessions { 0 } else { credit as i64 };
+            let inspects_all =
+                critical.is_some() || is_slowed || lacks_sessions || self.proposed != NONE;
+            self.credit = if inspects_all { 0 } else { credit as i64 };
             self.incoming = [0; 3];
             return false;
         }
@@ -201,7 +205,10 @@ impl Borrowing {
     }
 
     fn awaits_loan(&self, machine: &Machine) -> bool {
-        let demands = machine.demands(self.incoming);
+        let mut demands = machine.demands(self.incoming);
+        for it in RESOURCES {
+            demands[it].limit = demands[it].limit.min(self.proposed_limits[it]);
+        }
         RESOURCES
             .into_iter()
             .any(|it| self.incoming[it] > 0 && self.denied[it].is_none() && is_tight(&demands[it]))
@@ -235,8 +242,11 @@ impl Borrowing {
     pub fn on_grant(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, grant: &Grant) {
         if self.proposed == NONE
             && matches!(&cx.replica.state, State::Data(it) if it.accepts(grant))
+            && let Some(index) = cx.propose_own(step, kind::BUDGET, &grant.encode())
         {
-            self.proposed = cx.propose_own(step, kind::BUDGET, &grant.encode()).unwrap_or(NONE);
+            self.proposed = index;
+            self.proposed_limits = grant.limits;
+            self.credit = 0;
         }
     }
 
@@ -250,6 +260,7 @@ impl Borrowing {
     #[cold]
     fn on_granted(&mut self, replica: &Replica, step: &mut Step<'_>) {
         (self.proposed, self.credit) = (NONE, 0);
+        self.proposed_limits = [u64::MAX; 3];
         self.report(replica, &mut step.shared.envelopes);
         if self.wake_at < Time::MAX && !self.awaits_loan(replica.state.machine()) {
             self.wake_at = step.now;

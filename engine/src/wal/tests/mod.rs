@@ -7,5 +7,6 @@ mod damage;
 mod growth;
 mod lost;
 mod salvage;
+mod scrub;
 mod torn;
 mod world;

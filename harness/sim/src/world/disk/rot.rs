@@ -23,6 +23,7 @@ impl Disk {
     /// Flips a bit, in place of any earlier one.
     pub fn rot(&mut self, rng: &mut Random) {
         let mut places = self.places();
+        places.retain(|it| it.length > 0);
         if rng.bool() {
             places.retain(|it| matches!(it.file, File::Snapshot(..)));
         }
