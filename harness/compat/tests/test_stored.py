@@ -13,6 +13,7 @@ from harness.compat.tools.stored import CENTURY_MS, COPIES, EVERY_BYTE, HOUR_MS,
 
 ARCHIVES = {int(re.search(r"\d+", it.name)[0]): it for it in stored.STORED.glob("level-*.tar.xz")}
 OUTAGES_LEVEL = 14
+HOLDS_COUNT_OUTAGES_LEVEL = 24
 SESSION_UNKNOWN, LOCK_HELD, QUEUE_EMPTY, TAKEN, KEY_UNKNOWN = 12, 20, 30, 34, 40
 STATE_FULL, NAMESPACE_FULL, CREDENTIAL_REVOKED, NOT_ALLOWED = 50, 85, 102, 103
 WAITERS_FULL = 24
@@ -216,7 +217,11 @@ class Opened:
         for copy, fences in self.each("transactions"):
             value = self.visitor.ask("LockValue", f"{copy}/valued")
             self.assertEqual(value, {"version": fences["valued"], "value": b"a value"})
-            self.assertEqual(self.visitor.refusal("LockAcquire", f"{copy}/closed", mode=EXCLUSIVE), LOCK_HELD)
+            counted_ms = self.outage_ms if self.level >= HOLDS_COUNT_OUTAGES_LEVEL else 0
+            # Near the end of the minimum hold, the lock may be either closed or open.
+            if abs(HOUR_MS - counted_ms) > HOUR_MS / 4:
+                refusal = self.visitor.refusal("LockAcquire", f"{copy}/closed", mode=EXCLUSIVE)
+                self.assertEqual(refusal, LOCK_HELD if counted_ms < HOUR_MS else None)
             if self.is_restored:
                 self.assertEqual(self.holders(f"{copy}/twice") + self.holders(f"{copy}/permits"), [])
                 continue

@@ -5,7 +5,7 @@
 //! - At the end of the run, no file remains for a page that is not in use.
 //!
 //! Permanent damage loses messages by design, which the other checkers forbid, so it is tested separately
-//! ([`super::page_damage`]).
+//! (`drills/pages.rs`).
 
 use super::World;
 use super::events::{Event, Incoming};
