@@ -1,7 +1,7 @@
 //! Tests of verifying and retiring segments. A busy WAL reuses its segments soon anyway, so random seeds rarely tell.
 
 use super::damage::long;
-use super::world::open;
+use super::world::{World, open};
 use crate::wal::SegmentVerifier;
 use crate::wal::batch::BATCH_HEADER_BYTES;
 
@@ -24,7 +24,10 @@ fn a_flipped_bit_in_a_batchs_records_is_found() {
 
 #[test]
 fn an_idle_wal_frees_a_retired_segment_and_still_opens() {
-    let (mut world, _) = long();
+    let mut world = World::new();
+    world.entries(0, 3, 10);
+    world.commit(0, 3);
+    world.turn();
     let newest = *world.wal.synced_segments().last().expect("a segment is in use");
 
     world.wal.retire(newest.number);
