@@ -35,7 +35,7 @@ pub struct Salvaged {
     pub sealed: BTreeMap<u64, Vec<u8>>,
 }
 
-/// What is known about the log that led to a state.
+/// The known facts about the log that led to a state.
 #[derive(Clone, Copy, Debug)]
 pub struct History<'a> {
     /// The term and the index of the last entry.

@@ -163,7 +163,8 @@ impl World {
     /// Gives an engine an empty disk.
     fn replace_disk(&mut self, at: EngineId) {
         self.invariants.on_disk_lost(at);
-        let (seed, segment_bytes) = (self.membership.u64(..), self.conditions.segment_bytes);
+        let seed = self.membership.u64(..);
+        let segment_bytes = self.conditions.segment_bytes;
         self.slot_mut(at).disk = Disk::new(seed, segment_bytes);
     }
 
