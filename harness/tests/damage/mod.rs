@@ -111,7 +111,8 @@ fn a_node_whose_directory_is_deleted_refuses_writes_and_can_be_backed_up() {
     let hasty = wait::until_ok("a client connects", || hasty.clone().connect());
     let dir = cluster.nodes()[0].data_dir.clone();
 
-    wait::until_ok("the directory is deleted", || fs::remove_dir_all(&dir));
+    // The deletion is slow: the node notices the missing WAL while its page files still exist.
+    wait::until_ok("the WAL is deleted", || fs::remove_dir_all(dir.join("engine-00/wal")));
 
     let status = cluster.await_status(1, "the node is not ready", |it| it["ready"] == false);
     assert!(status["not_ready_because"].to_string().contains("E209 "), "{status}");
@@ -119,6 +120,7 @@ fn a_node_whose_directory_is_deleted_refuses_writes_and_can_be_backed_up() {
     assert_eq!(status.status.code(), Some(4));
     assert!(String::from_utf8_lossy(&status.stdout).contains("node 1: E209 "), "{status:?}");
     wait::until("a write is refused", || hasty.cache().put("later", "lost").wait().is_err());
+    wait::until_ok("the directory is deleted", || fs::remove_dir_all(&dir));
     let file = cluster.data_dir().join("backup");
     let backup = cluster.tool().args(["cluster", "backup"]).arg(&file).output().unwrap();
     assert!(backup.status.success(), "{backup:?}");

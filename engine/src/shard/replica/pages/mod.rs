@@ -525,8 +525,14 @@ impl Replica {
             self.pages.note_unsaved(page);
             self.pages.save_below(page + 1);
         }
-        if is_resident || self.pages.fetches.begin(page) {
+        let is_newly_lacking = !is_resident && self.pages.fetches.begin(page);
+        if is_resident || is_newly_lacking {
             step.effects.notes.push(Note::PageDamaged { group: self.group, page });
+        }
+
+        // Deleting a directory takes time, so the last pass may have read files that are gone by now.
+        if is_newly_lacking && self.pages.may_be_deleted {
+            self.pages.scrub = self.pages.scrub.map(|(_, below)| (step.now, below));
         }
     }
 }
