@@ -98,7 +98,7 @@ run: $(if $(PROGRAMS),,release) ## Start three local nodes until Ctrl-C
 	$(BENCH) nodes
 
 .PHONY: demo
-demo: debug-programs ## Walk through failover, a deadlock, dead letters, a near cache and a rolling restart (QUICK=1: unattended)
+demo: debug-programs ## Walk through failover, a deadlock, dead letters, near caches and a rolling restart (QUICK=1: unattended)
 	$(call need,curl)
 	QUICK=$(QUICK) docs/demo.sh "$(TESTED)"
 

@@ -136,6 +136,18 @@ said 'writes 4: the map says 3, the near cache says 4'
 say 'A write waits until all near caches have invalidated the key. The tool checks the same of a live cluster.'
 run 'tercet cache check --count 2 --every 100ms'
 
+chapter 'One key through the MESI states'
+say 'Two near caches share a key, until one of them writes it (client/examples/mesi.rs).'
+run 'mesi'
+said 'A: Invalid +B: Invalid'
+said 'A: Shared +B: Shared'
+said 'A: Exclusive +B: Invalid'
+said 'A: Modified +B: Invalid'
+said 'B reads 2, .* A: Invalid +B: Shared'
+say 'The tool names the state of any key. It asks an owner without recalling the key.'
+run 'tercet cache why scores/ada'
+said '^Invalid'
+
 chapter 'A rolling restart under load'
 say 'One client holds a lock, and four count as fast as they can.'
 run "tercet lock run nightly -- sh -c 'until test -e over; do sleep 0.1; done' & holder=\$!"

@@ -105,7 +105,7 @@ pub use self::core::Lost;
 #[doc(inline)]
 pub use self::{
     admin::{Probe, probe},
-    cache::{Cache, Delete, Entry, Filled, Filler, NearCache, NearStats, Put},
+    cache::{Cache, Delete, Entry, Filled, Filler, MesiState, NearCache, NearStats, Put},
     client::{Batch, Client, gateway, proxy},
     locks::{Contention, Lock, LockGuard, Semaphore, Transaction},
     queues::{Message, PRIORITY, Queue},

@@ -28,6 +28,9 @@ pub const REPLICA_FARTHER_MAX: Duration = Duration::from_millis(20);
 pub const BACKOFF_MIN: Duration = Duration::from_millis(5);
 /// The maximum delay before a call is retried.
 pub const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// The shortest time for which a lock acquire is retried at a quota of locks or waiters, even if it does not wait. A
+/// release that is in flight still counts against the quota.
+pub const QUOTA_PATIENCE_MIN: Duration = Duration::from_millis(250);
 /// How long a call is retried while the cluster's feature level is too low for that call.
 pub const LEVEL_RISES_WITHIN: Duration = Duration::from_secs(3);
 /// The maximum delay before a failed address is tried again.

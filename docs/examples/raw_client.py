@@ -212,6 +212,8 @@ MESSAGES = {
     "CacheFetchIn": (0x7C, "epoch:u64 hold:u64 key:bytes more:bytes"),
     "CacheHold": (0x7D, CALL + "epoch:u64 hold:u64 step:u8 name:bytes ops:bytes"),
     "CacheUsage": (0x7E, "databases:u32"),
+    "CacheAskOwner": (0x62, "key:bytes"),
+    "CacheReport": (0x63, "agent:id modified:bytes"),
     "Status": (0x04, "reserved:u32"),
     "NodeAdd": (0x50, "incarnation:id node:u32 engines:u32 replaces:u8 address:bytes"),
     "NodeDrain": (0x51, "node:u32"),

@@ -170,6 +170,8 @@ impl Level {
     pub const SKIPPED_NUMBERS: Level = Level(24);
     /// From this level on, an outage counts towards the minimum hold times of locks.
     pub const HOLDS_COUNT_OUTAGES: Level = Level(24);
+    /// From this level on, a write to a cache key ends the grants of the key's fillers.
+    pub const CANCELLED_FILLS: Level = Level(24);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

@@ -1,10 +1,8 @@
-//! Cache counters, listings, watches, batches and fills, on real nodes.
+//! Cache counters, listings, watches and batches, on real nodes.
 
 use client::cache::{Change, ChangeKind, Watch};
-use client::{Code, Detail, Filled};
+use client::{Code, Detail};
 use fixture::{Nodes, Setup};
-use std::sync::Barrier;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use wait::TIMEOUT;
 
@@ -95,72 +93,4 @@ fn a_batch_is_atomic() {
     ship(state.version).expect("it is as it was");
     let apart = client.batch().push(&paid, "x").delete(cache.delete("one")).wait();
     assert_eq!(apart.expect_err("they live apart").code(), Some(Code::BatchApart));
-}
-
-#[test]
-fn concurrent_misses_fill_a_key_once() {
-    let cluster = start();
-    let client = &cluster.client();
-    let cache = client.cache();
-    let (made, begun) = (AtomicU32::new(0), Barrier::new(8));
-    let want = || {
-        begun.wait();
-        loop {
-            let filler =
-                match cache.get_or_fill("report", TIMEOUT).wait().expect("it is made in time") {
-                    Filled::Line(entry) => return entry,
-                    Filled::Missing(filler) => filler,
-                    Filled::Stale(_) | Filled::Absent => panic!("no filler left a note"),
-                };
-            let number = made.fetch_add(1, Ordering::SeqCst);
-            // The first thread that gets a `filler` (`number` 0) drops it without writing a value. This tests that the
-            // cache then hands out a new filler for the key.
-            if number > 0 {
-                return filler.put(number.to_string(), TIMEOUT).wait().expect("it is written");
-            }
-        }
-    };
-    let entries: Vec<_> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..8).map(|_| scope.spawn(want)).collect();
-        threads.into_iter().map(|thread| thread.join().expect("it has its line")).collect()
-    });
-    assert!(entries.iter().all(|entry| *entry == entries[0] && entry.value == "1"), "{entries:?}");
-    assert_eq!(made.load(Ordering::SeqCst), 2);
-}
-
-#[test]
-fn a_filler_leaves_a_stale_value_or_says_that_there_is_none() {
-    let cluster = start();
-    let client = &cluster.client();
-    let cache = client.cache();
-    let want = || cache.get_stale_or_fill("menu", TIMEOUT).wait().expect("it answers");
-    let Filled::Missing(first) = want() else { panic!("nobody made it") };
-    let made = first.keep_stale(TIMEOUT).put("soup", TIMEOUT).wait().expect("it is written");
-    cache.delete("menu").wait().expect("it was there");
-    let Filled::Missing(second) = want() else { panic!("nobody else makes it") };
-    assert!(matches!(want(), Filled::Stale(entry) if entry == made));
-    let strict = cache.get_or_fill("menu", Duration::ZERO).wait();
-    assert_eq!(strict.err().and_then(|error| error.code()), Some(Code::LockHeld));
-    second.put_absent(TIMEOUT).wait().expect("it is written");
-    assert!(matches!(want(), Filled::Absent));
-    cache.put("menu", "pie").wait().expect("it is written");
-    assert!(matches!(want(), Filled::Line(entry) if entry.value == "pie"));
-}
-
-#[test]
-fn a_stale_value_does_not_outlive_the_next_fill() {
-    let cluster = start();
-    let client = &cluster.client();
-    let cache = client.cache();
-    let filler = || match cache.get_or_fill("dish", TIMEOUT).wait() {
-        Ok(Filled::Missing(filler)) => filler,
-        _ => panic!("nobody else makes it"),
-    };
-    filler().keep_stale(TIMEOUT).put("soup", TIMEOUT).wait().expect("it is written");
-    cache.delete("dish").wait().expect("it was there");
-    filler().put("pie", TIMEOUT).wait().expect("it is written");
-    cache.delete("dish").wait().expect("it was there");
-    let _makes = filler();
-    let beside = cache.get_stale_or_fill("dish", Duration::ZERO).wait();
-    assert_eq!(beside.err().and_then(|error| error.code()), Some(Code::LockHeld));
 }

@@ -75,7 +75,7 @@ fn the_holders_of_a_key_are_explained_and_counted() {
 
     let near = client.near_cache(1 << 20).expect("there is a thread for it");
     let near_cache = format!("near cache {:016x}", near.id());
-    assert!(tool.text("why nothing", 3).contains("Not cached"));
+    assert!(tool.text("why nothing", 3).contains("Invalid"));
     await_cached(&near, "a{1}");
     assert!(tool.text("why a{1}", 0).contains(&format!("Shared: {near_cache}")));
     near.put("back/a", "x").expect("it is written");

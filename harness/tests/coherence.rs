@@ -4,7 +4,7 @@
 use crate::near::{await_cached, connect_near_cache};
 use client::cache::ChangeKind;
 use client::namespaces::{NearCacheMode, Policy};
-use client::{Cache, Code, Freshness, NearCache};
+use client::{Cache, Code, Freshness, MesiState, NearCache};
 use fixture::{Nodes, Setup, servers};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -21,6 +21,48 @@ fn start(setup: Setup) -> Nodes {
         namespaces.set(name, Policy { sharing, ..Policy::DEFAULT }).wait().expect("it is set");
     }
     cluster
+}
+
+#[test]
+fn a_key_is_seen_in_all_four_states_and_asking_does_not_recall_it() {
+    const KEY: &str = "back/seen";
+    let cluster = &start(Setup::one_node());
+    let cache = cluster.client().cache();
+    let (_client, near) = connect_near_cache(cluster);
+    let states = || (near.state(KEY), cache.show_state(KEY).wait().expect("it answers").1);
+    // An owner releases an idle key after 0.4 s, so a slow host may need several attempts.
+    let assert_reaches = |state: MesiState, step: &dyn Fn()| {
+        let attempt = || {
+            step();
+            states()
+        };
+        wait::until_eq(
+            "the near cache and the cluster name the state",
+            attempt,
+            (state, Some(state)),
+        );
+    };
+    let write = || near.put(KEY, "x").expect("it is written");
+
+    cache.put(KEY, "x").wait().expect("it is written");
+    assert_eq!(states(), (MesiState::Invalid, Some(MesiState::Invalid)));
+    assert_reaches(MesiState::Shared, &|| drop(near.get(KEY)));
+    assert_reaches(MesiState::Exclusive, &|| {
+        near.flush().expect("nothing is lost");
+        write();
+    });
+    assert_reaches(MesiState::Modified, &write);
+
+    let why = || {
+        write();
+        write();
+        let output =
+            cluster.tool().args(["--json", "cache", "why", KEY]).output().expect("it runs");
+        let why: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+        format!("{} {}", why["state"], why["mesi"])
+    };
+    wait::until_eq("the tool names the state", why, String::from(r#""owned" "modified""#));
+    assert_eq!(near.stats().writes_through, 0, "a recalled key would be written through");
 }
 
 #[test]

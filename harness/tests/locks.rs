@@ -484,3 +484,31 @@ fn a_cross_shard_deadlock_is_reported_even_after_a_leader_died() {
     let free = tercet(&cluster, &["show", "money/none"]);
     assert_eq!(free.status.code(), Some(3), "{free:?}");
 }
+
+#[test]
+fn a_long_wait_outlasts_a_full_wait_queue() {
+    let cluster = start();
+    let client = cluster.client();
+    let limit =
+        cluster.tool().args(["cluster", "config", "set", "waiters-max", "1"]).output().unwrap();
+    assert!(limit.status.success(), "{limit:?}");
+    let lock = || client.lock("full");
+    let held = lock().acquire().wait().expect("it is free");
+    let first = lock().wait(TIMEOUT).acquire();
+    await_parties(&client, "full", (1, 1));
+    let refusal = || code(lock().wait(SHORT).acquire().wait());
+    wait::until_eq("the queue is full", refusal, Some(Code::WaitersFull));
+
+    assert_eq!(code(lock().acquire_within(SHORT).wait()), Some(Code::LockTimeout));
+    assert_eq!(
+        code(lock().max_waiters_ahead(0).acquire_within(TIMEOUT).wait()),
+        Some(Code::WaitersFull)
+    );
+
+    std::thread::scope(|scope| {
+        let second = scope.spawn(|| lock().acquire_within(TIMEOUT).wait());
+        std::thread::sleep(SHORT);
+        drop((first, held));
+        drop(second.join().unwrap().expect("it has found a place"));
+    });
+}

@@ -29,7 +29,9 @@ fn clone() -> TestDir {
         std::os::unix::fs::symlink(what, clone.join(at)).expect("a link is made");
     };
     link(&built, "target/release");
-    link(&Path::new(ROOT).canonicalize().expect("a root").join("Makefile"), "Makefile");
+    for name in ["Makefile", "docs"] {
+        link(&Path::new(ROOT).canonicalize().expect("a root").join(name), name);
+    }
     clone
 }
 
@@ -108,6 +110,45 @@ fn the_first_example_of_the_cache_guide_works() {
 #[test]
 fn the_first_example_of_the_command_line_guide_works() {
     assert_example_prints("command-line", "holding nightly, fence ");
+}
+
+#[test]
+fn the_command_of_each_technique_shows_it() {
+    let expected = [
+        ("Raft", "node 2 leads shard 0"),
+        ("Wait-for graph", "refused as a deadlock"),
+        ("Consistent hashing", "by the hash tag 42"),
+        ("MESI", "A: Modified"),
+        ("LRU", "our lru"),
+        ("Phi-accrual detector", " phi "),
+        ("rkyv frames", "\n"),
+        ("io_uring", "io_uring"),
+        ("glommio", "tercet-core-0"),
+        ("Memory-mapped WAL", "WAL writer"),
+    ];
+    let page =
+        std::fs::read_to_string(Path::new(ROOT).join("docs/techniques.md")).expect("it is there");
+    let commands = page.lines().filter_map(|row| row.strip_suffix("` |")?.rsplit_once("| `"));
+
+    // The examples are built already.
+    let mut script = vec![
+        String::from("export PATH=$PWD/target/release:$PATH"),
+        String::from("cargo() { \"target/release/examples/${!#}\"; }"),
+    ];
+    script.extend(
+        commands.map(|(row, command)| format!("echo -n '@@'{:?}; {command}", technique_of(row))),
+    );
+    let out = beside_nodes(&script);
+
+    let shown: Vec<&str> = out.split("@@").skip(1).collect();
+    assert_eq!(shown.len(), expected.len(), "{out}");
+    for (shown, (technique, text)) in shown.into_iter().zip(expected) {
+        assert!(shown.strip_prefix(technique).is_some_and(|it| it.contains(text)), "{shown}");
+    }
+}
+
+fn technique_of(row: &str) -> &str {
+    row.split('|').nth(1).expect("a row has cells").trim()
 }
 
 #[track_caller]

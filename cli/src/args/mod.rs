@@ -218,7 +218,7 @@ pub enum Lock {
         /// Time until the lock expires, from 1s to 10m
         #[arg(long, default_value = "60s", value_parser = parse_duration)]
         ttl: Duration,
-        /// Maximum time to wait for the lock, up to 10m; 0 tries once
+        /// Maximum time to wait for the lock; 0 tries once
         #[arg(long, default_value = "0", value_parser = parse_duration)]
         wait: Duration,
         /// Acquire the lock in shared mode instead of exclusive mode

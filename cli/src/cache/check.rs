@@ -185,8 +185,8 @@ fn shown(entry: &Entry) -> String {
 /// Prints the history and the coherence state of a key that had a stale read.
 fn report_stale_read(cache: &Cache, checker: &KeyChecker, what: String, output: &Output) -> Done {
     let KeyChecker { key, events, .. } = checker;
-    let (why, sentences) = match cache.show(key).wait() {
-        Ok(entry) => explain(key.as_bytes(), &entry),
+    let (why, sentences) = match cache.show_state(key).wait() {
+        Ok((entry, mesi)) => explain(key.as_bytes(), &entry, mesi),
         Err(error) => (Value::Null, error.to_string()),
     };
     let document = json!({ "key": key, "stale": what, "events": events, "why": why });

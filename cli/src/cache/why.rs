@@ -4,6 +4,7 @@ use super::namespace::json_name;
 use crate::Done;
 use crate::args::Common;
 use crate::output::{Output, exit, name};
+use client::MesiState;
 use client::namespaces::NearCacheMode;
 use serde_json::{Value, json};
 use std::ffi::OsStr;
@@ -14,14 +15,14 @@ use wire::message::CacheState;
 use wire::text::Readable;
 
 pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
-    let entry = common.connect()?.cache().show(key.as_bytes()).wait()?;
-    let (document, text) = explain(key.as_bytes(), &entry);
+    let (entry, mesi) = common.connect()?.cache().show_state(key.as_bytes()).wait()?;
+    let (document, text) = explain(key.as_bytes(), &entry, mesi);
     output.result(&document, &text)?;
     Ok(if entry.version == 0 { exit::NOT_THERE.into() } else { ExitCode::SUCCESS })
 }
 
 /// Describes a key's coherence state, as JSON and as text.
-pub fn explain(key: &[u8], entry: &CacheState) -> (Value, String) {
+pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Value, String) {
     let &CacheState { version, left_ms, owned_ms, copies, .. } = entry;
     let (near_cache, left) = (format!("{:016x}", entry.agent), Duration::from_millis(left_ms));
     let is = match (version, left_ms) {
@@ -30,18 +31,22 @@ pub fn explain(key: &[u8], entry: &CacheState) -> (Value, String) {
         _ => format!("has version {version}, and expires in {left:.0?}"),
     };
     let (state, who) = match (owned_ms, copies) {
-        (0, 0) => ("invalid", String::from("Not cached: no near cache holds it from this leader")),
+        (0, 0) => (
+            "invalid",
+            String::from("Invalid (not cached): no near cache holds it from this leader"),
+        ),
         (0, 1) => ("shared", format!("Shared: near cache {near_cache} holds it")),
         (0, _) => {
             ("shared", format!("Shared: {copies} near caches hold it, including {near_cache}"))
         }
-        _ => ("owned", format!("Owned: near cache {near_cache} owns it")),
+        _ => ("owned", describe_owner(&near_cache, mesi)),
     };
     let document = json!({
         "key": name(key),
         "version": (version > 0).then_some(version),
         "left_ms": (left_ms > 0).then_some(left_ms),
         "state": state,
+        "mesi": mesi.map(MesiState::as_str),
         "agent": (entry.agent > 0).then_some(near_cache),
         "copies": copies,
         "owned_ms": owned_ms,
@@ -52,6 +57,15 @@ pub fn explain(key: &[u8], entry: &CacheState) -> (Value, String) {
     });
     let (key, copy, write) = (key.readable(), describe_caching(entry), describe_write(entry));
     (document, format!("\"{key}\" {is}.\n{who}.\n{copy}.\nA write {write}."))
+}
+
+fn describe_owner(near_cache: &str, mesi: Option<MesiState>) -> String {
+    let (state, detail) = match mesi {
+        Some(MesiState::Modified) => ("Modified", "has writes that the cluster does not have yet"),
+        Some(_) => ("Exclusive", "has the same value as the cluster"),
+        None => ("Modified or Exclusive", "did not say which"),
+    };
+    format!("{state}: near cache {near_cache} owns it, and {detail}")
 }
 
 fn describe_caching(entry: &CacheState) -> String {

@@ -119,8 +119,9 @@ fn acquire_and_print(
     share: Share,
     output: &Output,
 ) -> Result<(), Failure> {
-    let asked = share.apply(client.lock(lock.as_bytes())).wait(wait).lease(ttl);
-    let guard = asked.acquire().wait().map_err(|it| explain(client, lock, it.into(), output))?;
+    let asked = share.apply(client.lock(lock.as_bytes())).lease(ttl);
+    let guard =
+        asked.acquire_within(wait).wait().map_err(|it| explain(client, lock, it.into(), output))?;
     let (fence, session) = (guard.fence(), hex(&guard.session()));
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let document = json!({

@@ -40,6 +40,9 @@ const POLL_EVERY: Duration = Duration::from_millis(50);
 /// lock's grant and one for its loss. Senders block when it is full.
 const EVENTS_MAX: usize = 9;
 
+/// The environment variable that lists the owner numbers of the enclosing runs, outermost first.
+const OUTER_RUNS: &str = "TERCET_LOCK_OWNERS";
+
 /// The options of `tercet lock run`.
 #[derive(Clone)]
 pub struct RunOptions {
@@ -76,7 +79,7 @@ impl RunOptions {
     }
 
     fn acquire(&self, client: &Client) -> Result<LockGuard, Error> {
-        let lock = client.lock(self.name.as_bytes()).note(&self.note);
+        let lock = client.lock(self.name.as_bytes()).note(&self.note).inside(outer_runs());
         let lock = match self.permits {
             Some(permits) => lock.permits(1, permits),
             None => self.share.apply(lock).hold_at_least(self.min_hold),
@@ -92,6 +95,18 @@ impl RunOptions {
             None => Failure::Client(error),
         }
     }
+}
+
+/// Returns the owner numbers of the runs whose commands have started this one.
+fn outer_runs() -> Vec<u64> {
+    let owners = std::env::var(OUTER_RUNS).unwrap_or_default();
+    owners.split(',').filter_map(|owner| u64::from_str_radix(owner, 16).ok()).collect()
+}
+
+/// Returns the value of `OUTER_RUNS` for the command that runs under `guard`.
+fn runs_around_command(guard: &LockGuard) -> String {
+    let owners = outer_runs().into_iter().chain([client::locks::owner(guard.session())]);
+    owners.map(|owner| format!("{owner:016x}")).collect::<Vec<_>>().join(",")
 }
 
 enum Event {
@@ -259,6 +274,7 @@ fn supervise(
     let mut supervisor = Supervisor::start(terms, command, output, |process| {
         process.env("TERCET_LOCK_NAME", &options.name);
         process.env("TERCET_LOCK_FENCE", guard.fence().to_string());
+        process.env(OUTER_RUNS, runs_around_command(guard));
         if File::open("/dev/tty").is_err() {
             process.process_group(0);
         }

@@ -46,7 +46,11 @@ fn describe(found: &Finding, output: &Output) -> String {
         ),
         Finding::Upgrade(hop) => format!("  which waits to upgrade to exclusive{}", since(hop)),
         Finding::Wait(hop) => {
-            let who = if hop.is_same_transaction() { "which" } else { "whose client" };
+            let who = match (hop.is_nested(), hop.is_same_transaction()) {
+                (true, _) => format!("whose nested run {}", party_id(&hop.wait.party)),
+                (false, true) => String::from("which"),
+                (false, false) => String::from("whose client"),
+            };
             format!("  {who} waits for {}{}", hop.wait.name.readable(), since(hop))
         }
         Finding::Earlier(lock) => format!("{} is explained above", lock.readable()),
@@ -55,10 +59,10 @@ fn describe(found: &Finding, output: &Output) -> String {
         }
         Finding::Circle(cycle) => {
             let members: Vec<String> = cycle.hops.iter().map(|hop| party_id(&hop.holder)).collect();
-            output.paint(
-                &format!("a deadlock cycle: {}: {}", members.join(", "), cycle.description()),
-                RED,
-            )
+            let what = if cycle.is_certain() { "a" } else { "the probable cause is a" };
+            let text =
+                format!("{what} deadlock cycle: {}: {}", members.join(", "), cycle.description());
+            output.paint(&text, RED)
         }
         Finding::CircleGone => {
             String::from("which was part of a deadlock cycle that has since ended")
@@ -86,6 +90,7 @@ fn document(why: &Explanation) -> Value {
             "fence": hop.holder.number,
             "waits_for": name(&hop.wait.name),
             "same_transaction": hop.is_same_transaction(),
+            "nested": hop.is_nested(),
         })
     };
     let cycle = |cycle: &Cycle| cycle.hops.iter().map(hop).collect::<Vec<_>>();

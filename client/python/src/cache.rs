@@ -343,6 +343,10 @@ impl NearCache {
         Ok(Call::with_errors(async move { near.flush_async().await }, raise))
     }
 
+    fn state(&self, key: Data<'_>) -> PyResult<&'static str> {
+        Ok(self.0.get()?.state(key).as_str())
+    }
+
     /// Returns the numbers of hits and misses.
     fn stats(&self) -> PyResult<(u64, u64)> {
         let stats = self.0.get()?.stats();

@@ -106,7 +106,9 @@ def test_a_near_cache_hits_and_is_never_stale(client, other, name):
         assert near.get(name) == value
         return near.stats == (before.hits + 1, before.misses)
 
+    assert near.state(name) == "invalid"
     wait_for("a hit of a missing key", lambda: is_hit(None))
+    wait_for("the state", lambda: is_hit(None) and near.state(name) == "shared")
     for value in b"1", b"2":
         other.cache.put(name, value)
         wait_for("a hit", lambda value=value: is_hit(value))
@@ -242,6 +244,15 @@ def test_the_next_caller_fills_after_a_failure(other, name):
         other.cache.get_or_fill(name, lambda: str(1 / 0))
     assert other.cache.get_or_fill(name, lambda: "second", wait=10) == b"second"
     assert kept_traceback.tb is not None
+
+
+def test_a_write_during_a_fill_is_not_undone(client, other, name):
+    def compute():
+        other.cache.delete(name)
+        return "old"
+
+    assert other.cache.get_or_fill(name, compute, keep_stale=60) == b"old"
+    assert client.cache.get(name) is None
 
 
 def test_a_caller_waits_for_a_fill_beyond_the_longest_wait_of_a_lock(other, name, threads, monkeypatch):

@@ -6,15 +6,18 @@
 //! value. Only one more caller may queue for exclusive access, as a standby.
 //!
 //! All other callers wait for the lock in shared mode. They are admitted together once the value is written, and read
-//! it. If the filler writes no value, the standby computes it, and the others wait again.
+//! it. If the filler writes no value, the standby computes it. If the standby writes none either, all the others compute
+//! it at once, and one of them gets the lock to store it. They do so sooner if the filler's value could not be stored: the
+//! filler then leaves a short-lived *marker*, which makes the standby stand aside.
 //!
-//! The value is written under the lock, so a filler that took too long and lost the lock writes nothing.
+//! The value is written under the lock, so a filler that has lost the lock writes nothing. Any other write to the key
+//! ends the filler's grant ([`wire::cache::fill`]).
 //!
 //! A filler may also write a *note* under the same lock. A note is a separate cache entry that has the same `{tag}` as
 //! the key. Callers read it only if the key is missing. An empty note records that no value exists (a negative result).
 //! Any other note is a stale copy: the version as a u64, followed by the value.
 //!
-//! The names of the lock and the note start with `fill/`. A principal without permission for `fill/` uses names under
+//! The names of the lock, the note and the marker start with `fill/`. A principal without permission for `fill/` uses names under
 //! its own prefix instead; see `permitted`.
 
 use super::{Cache, Entry, checked_ttl_ms, invalid};
@@ -29,11 +32,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::auth::Verb;
 use wire::bytes::{Reader, u64_bytes};
+use wire::cache::fill::{NOTE, lock_of};
 use wire::limits::{NAME_BYTES_MAX, WAIT_MS_MAX};
 use wire::{Code, name};
 
 /// The maximum duration of one wait for the fill lock.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
+
+/// The time for which callers that compute a value at once try to get its lock. Those that were admitted with them still
+/// have to release it.
+const LAST_WAIT: Duration = Duration::from_millis(100);
+/// The lifetime of the marker that says that a value could not be stored.
+const MARKER_TTL: Duration = Duration::from_secs(2);
 
 /// The permission verbs that a caller needs in order to fill a key.
 const FILL: &[Verb] = &[Verb::LockUse, Verb::CacheRead, Verb::CacheWrite];
@@ -51,17 +61,29 @@ pub enum Filled {
     Missing(Filler),
 }
 
-/// The exclusive right to fill a missing key. Dropping it passes the right to the next waiting
+/// The duty to compute a missing key's value. Dropping it passes the duty to the next waiting
 /// caller.
+///
+/// The fill is *cancelled* if anybody writes or deletes the key meanwhile. Of several fills that run
+/// at once because earlier ones failed, all but one are cancelled too. A cancelled fill succeeds
+/// without storing anything.
 #[must_use = "other callers wait for this key: put its value, or drop the filler"]
 pub struct Filler {
-    cache: Cache,
-    key: Vec<u8>,
-    note: Vec<u8>,
+    fill: Fill,
     stale_ttl: Option<Duration>,
     /// True if an earlier filler stored a stale copy of the value.
     has_stale: bool,
-    guard: LockGuard,
+    /// The fill lock, unless another caller computes the value under it at the same time.
+    guard: Option<LockGuard>,
+}
+
+/// A key that is being filled, and the names that its callers share.
+struct Fill {
+    cache: Cache,
+    key: Vec<u8>,
+    lock: Lock,
+    note: Vec<u8>,
+    marker: Vec<u8>,
 }
 
 /// A caller's behaviour while another caller fills the key.
@@ -84,13 +106,14 @@ impl Filler {
     /// [`Filled::Absent`]. Fails like [`Filler::put`].
     pub fn put_absent(self, ttl: Duration) -> Operation<()> {
         Operation::new(async move {
-            let Filler { cache, note, guard, .. } = self;
-            cache.put(note, []).ttl(ttl).under(&guard).await.map(drop)
+            let Some(guard) = &self.guard else { return Ok(()) };
+            let written = self.fill.cache.put(&self.fill.note, []).ttl(ttl).under(guard).await;
+            self.fill.settle(guard, written).await.map(drop)
         })
     }
 
     /// Writes the value, and releases the callers that wait for it. With a `ttl` of `None`, the
-    /// namespace's default applies.
+    /// namespace's default applies. If the fill was cancelled, the returned entry has version 0.
     ///
     /// Fails with the code `GuardStale` if this client's session has ended in the meantime. Another
     /// caller then fills the key.
@@ -99,32 +122,49 @@ impl Filler {
         value: impl Into<Vec<u8>>,
         ttl: impl Into<Option<Duration>>,
     ) -> Operation<Entry> {
-        let (value, ttl) = (value.into(), ttl.into());
+        let value = value.into();
+        let ttl = ttl.into();
         Operation::new(async move {
-            let Filler { cache, key, note, stale_ttl, has_stale, guard } = self;
-            checked_ttl_ms(stale_ttl).map_err(|what| invalid("fill", &key, what))?;
-            if has_stale && stale_ttl.is_none() {
-                cache.delete(&note).under(&guard).await?;
+            checked_ttl_ms(self.stale_ttl).map_err(|what| invalid("fill", &self.fill.key, what))?;
+
+            let mut version = None;
+            if let Some(guard) = &self.guard {
+                let written = self.store(guard, &value, ttl).await;
+                version = self.fill.settle(guard, written).await?;
             }
-            let mut put = cache.put(key, value.clone()).under(&guard);
-            if let Some(ttl) = ttl {
-                put = put.ttl(ttl);
-            }
-            let version = put.await?;
-            if let Some(ttl) = stale_ttl {
-                let stale = [&u64_bytes(version)[..], &value].concat();
-                // Ignore a failure to store the stale copy, because the value itself is written. Without the copy,
-                // later callers just wait for the next filler, as they do if the copy is evicted.
-                let _unkept = cache.put(note, stale).ttl(ttl).under(&guard).await;
-            }
-            // Release the fill lock to wake the waiters. The value is already written, even if the release fails.
-            drop(guard);
-            Ok(Entry { version, value: Bytes::from(value) })
+            Ok(Entry { version: version.unwrap_or(0), value: Bytes::from(value) })
         })
+    }
+
+    /// Writes the value and its stale copy under the fill lock, and returns the value's version.
+    async fn store(
+        &self,
+        guard: &LockGuard,
+        value: &[u8],
+        ttl: Option<Duration>,
+    ) -> Result<u64, Error> {
+        let Fill { cache, key, note, .. } = &self.fill;
+        if self.has_stale && self.stale_ttl.is_none() {
+            cache.delete(note).under(guard).await?;
+        }
+
+        let mut put = cache.put(key, value).under(guard);
+        if let Some(ttl) = ttl {
+            put = put.ttl(ttl);
+        }
+        let version = put.await?;
+
+        if let Some(ttl) = self.stale_ttl {
+            let stale = [&u64_bytes(version)[..], value].concat();
+            // Ignore a failure to store the stale copy, because the value itself is written. Without the copy,
+            // later callers just wait for the next filler, as they do if the copy is evicted.
+            let _unkept = cache.put(note, stale).ttl(ttl).under(guard).await;
+        }
+        Ok(version)
     }
 }
 
-/// Reads a key. If it is missing, obtains the exclusive right to fill it, waiting at most `wait`.
+/// Reads a key. If it is missing, obtains the duty to fill it, waiting at most `wait` for another filler.
 pub(crate) fn get_or_fill(
     cache: Cache,
     handle: Arc<Handle>,
@@ -134,7 +174,6 @@ pub(crate) fn get_or_fill(
 ) -> Operation<Filled> {
     Operation::new(async move {
         let until = Moment::now() + wait;
-        let left = || until.since(Moment::now()).min(LOCK_WAIT_MAX);
         let Some((name, note)) = lock_of(&key).zip(note_of(&key)) else {
             let what = "a key to fill must have at most 505 bytes, and no } without a { before it";
             return Err(invalid("fill", &key, what.into()));
@@ -142,46 +181,113 @@ pub(crate) fn get_or_fill(
         if let Some(entry) = cache.get(&key).await? {
             return Ok(Filled::Line(entry));
         }
+
         let grants = Grants::of(&handle, &key).await?;
+        let unprefixed_bytes = name.len();
         let [name, note] = permitted(&grants, &key, [name, note])?;
-        let lock = Lock::new(handle, name, None);
-        let mut found = read_note(&cache, &note).await?;
-        loop {
-            let stale = match found {
-                Some(known @ (Filled::Line(_) | Filled::Absent)) => return Ok(known),
-                stale => stale.filter(|_| while_filling == WhileFilling::TakesStale),
-            };
-            let wait = if stale.is_some() { Duration::ZERO } else { left() };
-            let error = match lock.clone().max_waiters_ahead(0).wait(wait).acquire().await {
-                // Read the key again, because another caller may have filled it just before the lock was granted.
-                Ok(guard) => {
-                    return Ok(match read_key_or_note(&cache, &key, &note).await? {
-                        Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
-                        stale => {
-                            let (stale_ttl, has_stale) = (None, stale.is_some());
-                            Filled::Missing(Filler {
-                                cache,
-                                key,
-                                note,
-                                stale_ttl,
-                                has_stale,
-                                guard,
-                            })
-                        }
-                    });
-                }
-                Err(error) => error,
-            };
-            match (error.code(), stale) {
-                (Some(Code::LockHeld | Code::WaitersFull), Some(stale)) => return Ok(stale),
-                (Some(Code::WaitersFull), None) => {
-                    drop(lock.clone().shared().wait(left()).acquire().await?);
-                }
-                _ => return Err(error),
-            }
-            found = read_key_or_note(&cache, &key, &note).await?;
+        let marker = marker_of(&name, name.len() - unprefixed_bytes);
+        let fill = Fill { cache, key, lock: Lock::new(handle, name, None), note, marker };
+
+        let stale = match read_note(&fill.cache, &fill.note).await? {
+            Some(Filled::Absent) => return Ok(Filled::Absent),
+            stale => stale.filter(|_| while_filling == WhileFilling::TakesStale),
+        };
+        match (fill.lock_exclusively(Duration::ZERO).await, stale) {
+            (Ok(guard), _) => fill.begin(Some(guard)).await,
+            (Err(error), _) if !is_taken(&error) => Err(error),
+            (Err(_), Some(stale)) => Ok(stale),
+            (Err(error), None) if wait.is_zero() => fill.read_or(error).await,
+            (Err(_), None) => fill.await_filler(until).await,
         }
     })
+}
+
+impl Fill {
+    /// Waits for the running filler, and for its standby if it fails.
+    async fn await_filler(self, until: Moment) -> Result<Filled, Error> {
+        // A wait of zero would not end in a timeout.
+        let left = || until.since(Moment::now()).clamp(Duration::from_millis(1), LOCK_WAIT_MAX);
+        let admitted = match self.lock_exclusively(left()).await {
+            Ok(guard) if !self.is_marked().await => return self.begin(Some(guard)).await,
+            Err(error) if error.code() == Some(Code::WaitersFull) => {
+                self.lock.clone().shared().wait(left()).acquire_unexplained().await
+            }
+            admitted => admitted,
+        };
+        match admitted {
+            Ok(guard) => drop(guard),
+            Err(error) if is_taken(&error) => return self.read_or(error).await,
+            Err(error) => return Err(error),
+        }
+
+        if let Some(known @ (Filled::Line(_) | Filled::Absent)) = self.read().await? {
+            return Ok(known);
+        }
+        match self.lock_exclusively(LAST_WAIT).await {
+            Err(error) if !is_taken(&error) => Err(error),
+            granted => self.begin(granted.ok()).await,
+        }
+    }
+
+    async fn lock_exclusively(&self, wait: Duration) -> Result<LockGuard, Error> {
+        self.lock.clone().note(NOTE).max_waiters_ahead(0).wait(wait).acquire_unexplained().await
+    }
+
+    /// Makes this caller a filler, unless another one has filled the key meanwhile.
+    async fn begin(self, guard: Option<LockGuard>) -> Result<Filled, Error> {
+        Ok(match self.read().await? {
+            Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
+            stale => {
+                let has_stale = stale.is_some();
+                Filled::Missing(Filler { fill: self, stale_ttl: None, has_stale, guard })
+            }
+        })
+    }
+
+    /// Reads the key. If it is missing, reads the filler's note instead, which has a stale value or a negative result.
+    async fn read(&self) -> Result<Option<Filled>, Error> {
+        if let Some(entry) = self.cache.get(&self.key).await? {
+            return Ok(Some(Filled::Line(entry)));
+        }
+        read_note(&self.cache, &self.note).await
+    }
+
+    /// Returns the key's value if it has appeared, and otherwise the error of the wait for it.
+    async fn read_or(&self, error: Error) -> Result<Filled, Error> {
+        match self.read().await {
+            Ok(Some(known @ (Filled::Line(_) | Filled::Absent))) => Ok(known),
+            _ => Err(error),
+        }
+    }
+
+    /// True if the last filler's value could not be stored.
+    async fn is_marked(&self) -> bool {
+        matches!(self.cache.get(&self.marker).await, Ok(Some(_)))
+    }
+
+    /// Interprets the result of a filler's write. Returns `None` if the fill was cancelled. If the write was refused for
+    /// another reason, leaves the marker.
+    async fn settle(
+        &self,
+        guard: &LockGuard,
+        written: Result<u64, Error>,
+    ) -> Result<Option<u64>, Error> {
+        let has_session = !matches!(guard.lost(), Some(Error::SessionLost { .. }));
+        match written {
+            Err(Error::Refused { code: Code::GuardStale, .. }) if has_session => Ok(None),
+            Err(error @ (Error::Refused { .. } | Error::Invalid { .. })) => {
+                // Without the marker, the waiters compute at once after one more attempt.
+                let _unmarked = self.cache.put(&self.marker, []).ttl(MARKER_TTL).under(guard).await;
+                Err(error)
+            }
+            written => written.map(Some),
+        }
+    }
+}
+
+/// True if an acquire failed because others have the lock, or wait for it.
+fn is_taken(error: &Error) -> bool {
+    matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout | Code::WaitersFull))
 }
 
 /// Implements [`Cache::own_key`].
@@ -227,14 +333,6 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
     Err(invalid("fill", key, what))
 }
 
-/// Reads a key. If it is missing, reads the filler's note instead, which has a stale value or a negative result.
-async fn read_key_or_note(cache: &Cache, key: &[u8], note: &[u8]) -> Result<Option<Filled>, Error> {
-    if let Some(entry) = cache.get(key).await? {
-        return Ok(Some(Filled::Line(entry)));
-    }
-    read_note(cache, note).await
-}
-
 async fn read_note(cache: &Cache, note: &[u8]) -> Result<Option<Filled>, Error> {
     Ok(cache.get(note).await?.map(|note| match Reader::new(&note.value).u64() {
         Ok(version) => {
@@ -244,14 +342,11 @@ async fn read_note(cache: &Cache, note: &[u8]) -> Result<Option<Filled>, Error> 
     }))
 }
 
-/// Returns the name of a key's fill lock, which is in the key's shard.
-fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
-    let has_tag = name::tag(key).len() < key.len();
-    let lock = match has_tag {
-        true => [b"fill/", key].concat(),
-        false => [b"fill/{", key, b"}"].concat(),
-    };
-    (name::tag(&lock) == name::tag(key) && lock.len() <= NAME_BYTES_MAX).then_some(lock)
+/// Returns the key of a fill's marker: the name of its lock, with `fill/!` for the `fill/` that follows the first
+/// `prefix_bytes`. No note has such a name.
+fn marker_of(lock: &[u8], prefix_bytes: usize) -> Vec<u8> {
+    let (start, rest) = lock.split_at(prefix_bytes + "fill/".len());
+    [start, b"!", rest].concat()
 }
 
 /// Returns the name of a key's note: a separate cache entry that stores a negative result or a stale copy of the key's
@@ -270,12 +365,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fill_lock_is_in_its_keys_shard() {
-        for key in ["a", "a/{b}/c", "{b}"] {
-            let lock = lock_of(key.as_bytes()).expect("it has one");
-            assert_eq!(name::tag(&lock), name::tag(key.as_bytes()), "{key}");
-        }
-        assert_eq!(lock_of(b"a}b"), None);
+    fn keys_that_share_a_lock_have_their_own_notes() {
+        assert_eq!(lock_of(b"a"), lock_of(b"{a}"));
         assert_ne!(note_of(b"a"), note_of(b"{a}"));
     }
 }

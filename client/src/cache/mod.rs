@@ -26,12 +26,14 @@ mod list;
 pub mod namespaces;
 mod near;
 mod position;
+mod state;
 mod watch;
 
 pub use fill::{Filled, Filler};
 pub use list::{List, Listed, Page};
 pub use near::{NearCache, NearStats};
 pub use position::Position;
+pub use state::MesiState;
 pub use watch::{Change, Watch};
 pub use wire::cache::ChangeKind;
 
@@ -176,9 +178,10 @@ impl Cache {
     /// # }
     /// ```
     ///
-    /// If that caller fails or drops its filler, the next one takes over. A waiting caller fails
-    /// with the code `LockTimeout` if the key is not filled in time, or with `LockHeld` if `wait`
-    /// is zero.
+    /// If that caller fails or drops its filler, the next one takes over. After a second failure, or
+    /// a value that cannot be stored, all waiting callers get a filler at once. A waiting caller
+    /// fails with the code `LockTimeout` if the key is not filled in time, or with `LockHeld` if
+    /// `wait` is zero.
     pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
         let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
         fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::Waits)

@@ -15,7 +15,7 @@ use crate::core::gateway::Behalf;
 use crate::core::{SessionId, SessionKey, Watermarks};
 use crate::limits::DROP_LINGER;
 use std::any::Any;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use wire::layout::Layout;
@@ -38,6 +38,8 @@ pub(crate) struct Handle {
     /// low for the current one. The first acquire waits for the level to rise before it falls back. This flag lets
     /// later acquires skip that wait.
     pub has_fallen_back: AtomicBool,
+    /// The number of this handle's lock guards.
+    pub guards: AtomicUsize,
 }
 
 impl Drop for Handle {
@@ -68,6 +70,7 @@ impl Handle {
             buffers,
             extensions,
             has_fallen_back,
+            guards: AtomicUsize::new(0),
         })
     }
 

@@ -60,6 +60,19 @@ impl Machine {
         }
     }
 
+    /// True if a request is an acquire that the present state would grant without a wait.
+    pub fn grants_at_once(&self, request: &Request<'_>) -> bool {
+        let Request::Lock(request) = request else { return false };
+        match request {
+            LockRequest::LockAcquire(it) => self.locks.is_free_for(it.name, it.mode, 0),
+            LockRequest::LockAcquireIn(it) => self.locks.is_free_for(it.name, it.mode, 0),
+            LockRequest::LockAcquireFor(it) => self.locks.is_free_for(it.name, it.mode, it.weight),
+            LockRequest::LockAcquireAs(it) => LockAcquireFor::decode(it.request)
+                .is_ok_and(|inner| self.locks.is_free_for(it.name, inner.mode, inner.weight)),
+            _ => false,
+        }
+    }
+
     fn holds(&self, session: [u8; 16], id: u64, begun_ms: u64, name: &[u8]) -> bool {
         self.registry.find_session(SessionId(session)).is_some_and(|session| {
             self.locks.has_grant(name, Owner { session, transaction: Transaction { id, begun_ms } })

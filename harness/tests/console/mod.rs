@@ -55,7 +55,12 @@ const PAGES: [(&str, &[(&str, &str)]); 10] = [
     ),
     (
         "cache",
-        &[("#keys", "cached by"), ("#keys-by-near-cache dd", "W"), ("#namespaces", "write-back")],
+        &[
+            ("#keys", "Shared: cached by"),
+            ("#keys", "Modified: "),
+            ("#keys-by-near-cache dd", "S"),
+            ("#namespaces", "write-back"),
+        ],
     ),
     ("line?name=price/jam", &[("#value", "4.20"), ("#state", "write-through")]),
     ("performance", &[("#requests-by-kind", "Lock"), ("#frames-per-batch", "%")]),

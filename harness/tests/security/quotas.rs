@@ -147,3 +147,22 @@ fn a_quota_of_waiters_limits_only_its_tenant() {
     guard.release().wait().expect("the lock is released");
     assert_eq!(code_of(first.receive()), None);
 }
+
+#[test]
+fn a_wait_at_a_quota_of_locks_lasts_until_its_limit_and_names_the_quota() {
+    let secure = &Secure::start(Setup::one_node());
+    let client = secure.client(&tenant(secure, "waits", Quota { locks: 1, ..Quota::default() }));
+    let held = client.lock("quota/held").acquire().wait().expect("it is within the quota");
+    let next = || client.lock("quota/next");
+
+    for (wait, code) in [(Duration::ZERO, Code::Busy), (Duration::from_secs(1), Code::LockTimeout)]
+    {
+        let error = next().acquire_within(wait).wait().expect_err("it is beyond the quota");
+        assert_eq!(error.code(), Some(code), "{error}");
+        assert!(error.to_string().contains("quota of locks"), "{error}");
+    }
+
+    let waiting = next().wait(wait::TIMEOUT).acquire();
+    drop(held);
+    drop(waiting.wait().expect("the quota has room again"));
+}

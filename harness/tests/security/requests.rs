@@ -56,12 +56,12 @@ fn expectation(name: &str) -> Expectation {
         "QueueSubscribe" => Needs(&[QueueManage, QueuePop]),
         "QueueSchedule" => Needs(&[QueueManage, QueuePush]),
         "CacheGet" | "CacheRead" | "CacheFetch" | "CacheList" | "CacheWatch" | "CacheFill" | "CacheLookup" | "CacheCheck"
-        | "CacheShow" | "CacheFetchIn" => Needs(&[CacheRead]),
+        | "CacheShow" | "CacheAskOwner" | "CacheFetchIn" => Needs(&[CacheRead]),
         "CachePut" | "CacheDelete" | "CacheTouch" | "CacheIncrement" | "CacheAppend" | "CacheBatch" | "CacheOwn" | "CacheWriteBack"
         | "CacheUpdate" | "CacheOnce" | "CacheApply" => Needs(&[CacheWrite]),
         "CacheExecute" | "CacheHold" => Needs(&[CacheRead, CacheWrite]),
         "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
-        "CacheFollow" | "CacheAnnounce" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
+        "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
         "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
         "Status" | "ClusterRead" => Needs(&[ClusterRead]),
         "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),

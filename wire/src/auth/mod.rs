@@ -25,3 +25,8 @@ pub use policy::{
     Quota, Role, Token, TokenHash,
 };
 pub use rights::{Denial, Need, Rights, Scope};
+
+/// The text of the `busy` error for a principal that has its [`Quota`] of locks.
+pub const AT_LOCK_QUOTA: &str = "at the quota of locks in this shard";
+/// The text of the `busy` error for a principal that has its [`Quota`] of waiters.
+pub const AT_WAITER_QUOTA: &str = "at the quota of waiters in this shard";

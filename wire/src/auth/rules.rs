@@ -240,7 +240,9 @@ impl Checker<'_> {
             C::CacheCheck(CacheCheck { key, .. }) => {
                 self.need(CACHE_READ.union(CACHE_WRITE), Name(key))
             }
-            C::CacheShow(CacheShow { key }) => self.need(CACHE_READ.union(CACHE_MANAGE), Name(key)),
+            C::CacheShow(CacheShow { key }) | C::CacheAskOwner(CacheAskOwner { key }) => {
+                self.need(CACHE_READ.union(CACHE_MANAGE), Name(key))
+            }
             C::CacheList(CacheList { prefix, .. }) | C::CacheWatch(CacheWatch { prefix, .. }) => {
                 self.need(CACHE_READ, Listing(prefix))
             }
@@ -266,6 +268,7 @@ impl Checker<'_> {
             C::CacheOnce(CacheOnce { kind, request, .. }) => self.enclosed(Kind(kind), request),
             C::CacheFollow(_)
             | C::CacheAnnounce(_)
+            | C::CacheReport(_)
             | C::CacheNamespaces(_)
             | C::CacheNeverEvicting(_) => self.need(CACHE_VISIBLE, Listing(&[])),
             C::CacheConfigure(CacheConfigure { namespace, .. })

@@ -13,6 +13,7 @@
 //! `what` is the number of a [`ChangeKind`] value. A change includes the written value only if that is still the entry's value.
 //! [`namespaces`] has the policies of cache namespaces.
 
+pub mod fill;
 pub mod namespaces;
 pub mod ops;
 pub mod redis;
@@ -206,6 +207,22 @@ impl<'a> Fetched<'a> {
 /// because anyone who knows the id can act as that near cache.
 pub fn near_cache_number(id: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&id, 0).max(1)
+}
+
+/// Returns the digest by which a [`CacheReport`](crate::message::CacheReport) names a key.
+pub fn key_digest(key: &[u8]) -> [u8; 8] {
+    crate::bytes::u64_bytes(xxhash_rust::xxh64::xxh64(key, 0))
+}
+
+/// The answer to a [`CacheAskOwner`](crate::message::CacheAskOwner). Its number is the reply's token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum OwnerAnswer {
+    /// The entry has no owner, or its owner did not answer.
+    None = 0,
+    /// The shard has the owner's value.
+    Exclusive = 1,
+    /// The owner has a newer value.
+    Modified = 2,
 }
 
 /// Decodes the rows of a cache listing.

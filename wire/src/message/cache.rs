@@ -392,6 +392,22 @@ macro_rules! requests_first { ([$($first:tt)*]) => { super::admin::requests_befo
             /// The databases, as a bit set. With none, the request needs no permission.
             databases: u32 in (0..=0xffff) = 1,
         }
+
+        /// Asks the near cache that owns an entry whether it has modified it. It causes no write-back. Answered with [`Done`],
+        /// whose token is 1 for an unmodified entry, 2 for a modified one, and 0 if no owner has answered within 400 ms.
+        0x62 CacheAskOwner<'a> "ask owner": level 24, reads -> Done {
+            /// The entry's key.
+            key: name = b"user/1",
+        }
+
+        /// Reports a near cache's modified entries, when a [`CacheNews`] has asked for them. The header selects the shard.
+        /// Answered with [`Done`], whose token is 0.
+        0x63 CacheReport<'a> "report modified keys": level 24, reads -> Done {
+            /// The near cache's id, as in [`CacheFollow`].
+            agent: session = id(0x60),
+            /// For each entry with writes that the shard has not confirmed, the XXH64 of its key with seed 0, as a u64.
+            modified: bytes = &crate::cache::key_digest(b"user/1"),
+        }
     }
 ]}}}
 pub(super) use requests_first;

@@ -248,7 +248,8 @@ messages! { REPLIES:
         /// The sequence number of the last invalidation in this reply. If the reply has none, the previous sequence
         /// number is repeated.
         last: u64 = 18,
-        /// The invalidated keys, each preceded by its length as a u16.
+        /// The invalidated keys, each preceded by its length as a u16. The near cache's own id among them asks it for a
+        /// [`CacheReport`], which it need not send.
         keys: bytes = b"\x06\0user/1",
     }
 

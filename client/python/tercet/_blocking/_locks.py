@@ -14,34 +14,41 @@ from typing import NamedTuple, Self, TypeVar
 
 from .. import _native
 from .._values import Data, Duration, seconds
-from ..errors import Closed, LockLost, LockUnavailable, TercetError
+from ..errors import Closed, DeadlineExceeded, LockLost, LockUnavailable, TercetError
 from ._link import TRANSIENT, Link
-from ._runtime import as_callback, caller, pending_exit, run, spawn, tracked_exit
+from ._runtime import as_callback, caller, pending_exit, run, sleep, spawn, tracked_exit
 
 T = TypeVar("T")
 
 # The cluster's longest wait in seconds. A longer one joins the wait queue again after each such period.
 _WAIT_MAX = 600
+_WAIT_MIN = 0.001
+_FULL_QUEUE_PAUSE = 0.25
 
 
 def run_waiting(link: Link, attempt: Callable[[float], T], wait: Duration, resumes: bool) -> T:
     """Waits for a lock for up to `wait`, which may exceed the cluster's longest wait.
 
-    If it `resumes`, an outage ends the wait only when its time is over.
+    It waits for a place in a full wait queue. If it `resumes`, an outage ends the wait only when its time is over.
     """
     left = seconds(wait)
     until = time.monotonic() + left
     while True:
+        is_last = left <= _WAIT_MIN
         try:
             return attempt(min(left, _WAIT_MAX))
         except LockUnavailable as error:
-            if left <= _WAIT_MAX or error.code != "lock-timeout":
+            if error.code == "waiters-full" and not is_last:
+                sleep(min(left, _FULL_QUEUE_PAUSE))
+            elif left <= _WAIT_MAX or error.code != "lock-timeout":
                 raise
         except (*TRANSIENT, LockLost) as error:
-            if not resumes or time.monotonic() >= until:
+            # After a lost session or reply the outage may be over, and one more attempt tells if the lock is taken.
+            is_down = isinstance(error, DeadlineExceeded)
+            if not resumes or is_last or (is_down and time.monotonic() >= until):
                 raise
             link.pause_after(error)
-        left = max(until - time.monotonic(), 0.001)
+        left = max(until - time.monotonic(), _WAIT_MIN)
 
 
 class Options(NamedTuple):

@@ -5,7 +5,7 @@ import functools
 import json
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
-from typing import ParamSpec, TypeVar
+from typing import Literal, ParamSpec, TypeVar
 
 from .. import _native
 from .._keys import default_key
@@ -153,8 +153,10 @@ class Cache:
     ) -> bytes:
         """Returns a key's value. If it is missing, one caller in the cluster computes it, and the others wait.
 
-        If that caller fails, the next one takes over. A caller that waits for longer than `wait` gets
-        `LockUnavailable`. `keep_stale` keeps a copy for that many seconds, which callers get instead of waiting.
+        If that caller fails, the next one takes over, and after a second failure all compute at once. A caller that
+        waits for longer than `wait` gets `LockUnavailable`. `keep_stale` keeps a copy for that many seconds, which
+        callers get instead of waiting. If the key is written or deleted meanwhile, the computed value is returned but
+        not stored.
         """
         cache = (await self._link.open()).cache
         value, filler = await run_waiting(
@@ -266,6 +268,11 @@ class NearCache:
     async def flush(self) -> None:
         """Writes back all buffered writes. Raises `WritesLost` if some may have been lost since the last flush."""
         await run((await self._open()).flush())
+
+    def state(self, key: Data) -> Literal["modified", "exclusive", "shared", "invalid"]:
+        """Returns a key's MESI state in this process. It sends no request, and does not count as a read."""
+        near = self._native
+        return "invalid" if near is None or near.inherited else near.state(key)
 
     @property
     def stats(self) -> NearStats:

@@ -95,6 +95,7 @@ impl Near {
             unreachable!("a poll is answered with invalidations")
         };
         let (invalidations, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
+        self.report_if_asked(shard, keys);
         self.on_recalled(keys);
         let (is_leased, announcement) = self.with_entries(|entries, _| {
             // Do not accept the lease of a malformed reply, because its invalidations could not be applied.

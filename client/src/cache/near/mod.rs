@@ -17,9 +17,10 @@ pub use table::EntryTable;
 
 use self::ownership::Ownership;
 use self::reads::Fetches;
-use super::Entry;
+use super::{Entry, MesiState};
 use crate::core::SessionId;
 use crate::runtime::call::{Outcome, OwnedReply};
+use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
 use crate::runtime::handle::Handle;
 use crate::runtime::io::closing::WriteBuffer;
@@ -163,6 +164,18 @@ impl NearCache {
     #[inline]
     pub fn get_cached(&self, key: impl AsRef<[u8]>) -> Option<Entry> {
         self.near.table.get(key.as_ref())
+    }
+
+    /// Returns the key's state in this near cache. It sends no request, and does not count as a read.
+    pub fn state(&self, key: impl AsRef<[u8]>) -> MesiState {
+        let key = key.as_ref();
+        if self.near.table.is_forked() {
+            return MesiState::Invalid;
+        }
+
+        let is_cached = self.near.table.with(|entries| entries.has(Moment::now(), key));
+        let unowned = if is_cached { MesiState::Shared } else { MesiState::Invalid };
+        self.near.owned_state(key).unwrap_or(unowned)
     }
 
     #[inline(never)]

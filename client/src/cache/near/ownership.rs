@@ -7,7 +7,7 @@
 
 use super::stats::Counter;
 use super::{Near, WRITE_GRACE, token};
-use crate::cache::Entry;
+use crate::cache::{Entry, MesiState};
 use crate::core::mesi::State;
 use crate::core::{Access, LostWrites, OwnedEntries, WriteBackOutcome, WriteOutcome};
 use crate::runtime::background::spawn;
@@ -25,8 +25,9 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 use wire::Code;
-use wire::cache::read_keys;
+use wire::cache::{key_digest, read_keys};
 use wire::limits::VALUE_BYTES_MAX;
+use wire::message::CacheReport;
 use wire::text::Readable;
 
 /// The timer's minimum delay, which keeps a write-back that fails immediately from being retried in a tight loop.
@@ -218,6 +219,28 @@ impl Near {
         if is_due {
             self.send_due();
         }
+    }
+
+    /// Returns a key's state if this near cache owns it, or is still writing it back.
+    pub(super) fn owned_state(&self, key: &[u8]) -> Option<MesiState> {
+        let owned = &self.ownership().owned;
+        if owned.state(key).is_modified() {
+            return Some(MesiState::Modified);
+        }
+        owned.get(Moment::now(), key).map(|_| MesiState::Exclusive)
+    }
+
+    /// Reports the modified keys to a shard, if the encoded keys of its invalidation reply ask for that.
+    pub(super) fn report_if_asked(&self, shard: u32, keys: &[u8]) {
+        if !read_keys(keys).unwrap_or_default().contains(&&self.id[..]) {
+            return;
+        }
+
+        let modified: Vec<u8> = self.ownership().owned.modified().flat_map(key_digest).collect();
+        let report = Op::new(CacheReport { agent: self.id, modified: &modified });
+        let sent = self.shared.ask_shard(report, shard, Duration::ZERO, |_| Ok(()));
+        // Ignore a failure, because the shard then answers that the state is unknown.
+        spawn(async move { drop(sent.await) });
     }
 
     /// Changes the number of lease releases in flight.

@@ -338,6 +338,13 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.by_key.get(key)?.read(|| now)
     }
 
+    /// Returns whether a valid entry is cached. Unlike a read, this does not protect the entry from eviction.
+    pub fn has(&self, now: Moment, key: &[u8]) -> bool {
+        self.by_key.get(key).is_some_and(|entry| {
+            now.0 < entry.until.load(Ordering::Acquire) && self.has_lease(now, entry.shard)
+        })
+    }
+
     /// Returns the entries added or dropped since the last call. Call it after every change,
     /// because dropped entries occupy memory until then.
     pub fn drain_changes(&mut self) -> Drain<'_, Arc<CachedEntry<V>>> {

@@ -111,6 +111,14 @@ impl State {
             State::Exclusive | State::Modified | State::Renewing | State::RenewingModified
         )
     }
+
+    /// Returns whether the near cache has writes that the shard has not confirmed.
+    pub fn is_modified(self) -> bool {
+        matches!(
+            self,
+            State::Modified | State::Renewing | State::RenewingModified | State::LeavingModified
+        )
+    }
 }
 
 #[cfg(test)]

@@ -162,6 +162,11 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         self.entries.get(key).map_or(State::Unowned, |entry| entry.state)
     }
 
+    /// Returns the keys with writes that the shard has not confirmed.
+    pub fn modified(&self) -> impl Iterator<Item = &[u8]> {
+        self.entries.iter().filter(|(_, entry)| entry.state.is_modified()).map(|(key, _)| &key[..])
+    }
+
     /// Returns the last version that the shard confirmed and the local value, if the key is owned
     /// and its lease is valid.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {

@@ -20,12 +20,16 @@ use crate::core::types::request::ShardRequest;
 use crate::core::{CallId, Caller, Core, LinkId, Phase, SessionId, SessionKey, Submission};
 use crate::limits::{
     BACKOFF_MAX, BACKOFF_MIN, CALL_BYTES_MAX, CALLS_MAX, GIVE_BACKS_MAX, POLL_URGENT_FOR,
-    WAIT_AMONG_OTHERS_MS_MAX,
+    QUOTA_PATIENCE_MIN, WAIT_AMONG_OTHERS_MS_MAX,
 };
 use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Kind;
-use wire::message::{CacheAnnounce, CacheFollow, CacheWriteBack, QueuePop, SessionClose};
+use wire::auth::{AT_LOCK_QUOTA, AT_WAITER_QUOTA};
+use wire::message::{
+    CacheAnnounce, CacheFollow, CacheWriteBack, DetailedError as Refusal, LockAcquireFor, QueuePop,
+    SessionClose,
+};
 
 /// The dispatch state of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -126,6 +130,14 @@ impl<A: ShardRequest> Call<A> {
             let left = Duration::from_millis(wait_ms.into()).saturating_sub(pause);
             self.ask.set_wait_ms(crate::core::millis(left).max(1));
         }
+    }
+
+    /// True if a lock acquire has spent its whole wait at its principal's quota of locks or waiters, and was not applied.
+    pub fn gives_up_at_quota(&self, refusal: &Refusal<'_>, waited: Duration) -> bool {
+        let is_at_quota =
+            [AT_LOCK_QUOTA, AT_WAITER_QUOTA].map(str::as_bytes).contains(&refusal.text);
+        let is_over = self.ask.wait_ms() <= 1 && self.rest_ms == 0 && waited >= QUOTA_PATIENCE_MIN;
+        is_at_quota && is_over && !self.ambiguous && self.ask.facts().kind() == LockAcquireFor::KIND
     }
 
     /// Assigns a sequence number to the call.

@@ -259,7 +259,7 @@ impl<A: ShardRequest> Core<A> {
                 self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
-            Code::Busy => self.on_busy(now, id, asked_pause, why()),
+            Code::Busy => return self.on_busy(now, id, address, &refusal),
             // Retry for a while: the feature level rises shortly after bootstrap, or after the last node's upgrade.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
@@ -305,11 +305,24 @@ impl<A: ShardRequest> Core<A> {
         self.retry(now, id, pause, why);
     }
 
-    /// Like `back_off`, but the pause counts towards the call's wait.
-    fn on_busy(&mut self, now: Moment, id: CallId, at_least: Duration, why: Obstacle) {
-        let pause = self.pause(id).max(at_least);
+    /// Like `back_off`, but the pause counts towards the call's wait. An acquire that has spent its wait at a quota ends.
+    fn on_busy<'f>(
+        &mut self,
+        now: Moment,
+        id: CallId,
+        by: Arc<str>,
+        refusal: &Refusal<'f>,
+    ) -> Option<Finished<'f, A>> {
+        let call = &self.calls[id.0];
+        if call.gives_up_at_quota(refusal, now.since(call.begun)) {
+            let code = if call.ask.wait_ms() > 0 { Code::LockTimeout } else { Code::Busy };
+            return self.on_final_refusal(now, id, code, by, NodeError::of(refusal));
+        }
+
+        let pause = self.pause(id).max(Duration::from_millis(refusal.retry_ms.into()));
         self.calls.get_mut(id.0).expect("the caller found it").shorten_wait(pause);
-        self.retry(now, id, pause, why);
+        self.retry(now, id, pause, Obstacle::refused(&by, refusal));
+        None
     }
 
     /// Ends a call whose last attempt was denied access. If an earlier attempt may have been applied, the outcome is

@@ -9,16 +9,17 @@ pub(crate) mod multi;
 mod semaphore;
 mod token;
 mod transaction;
+mod waiting;
 
 pub use semaphore::Semaphore;
 pub use transaction::Transaction;
 
 pub(crate) use transaction::Owner;
 
+use super::inspect::nesting;
 use super::revocations;
 use super::watch::{Contention, Held, LockEvent};
 use crate::core::{CallId, Mode, SessionId, minus_drift};
-use crate::limits::BACKOFF_MAX;
 use crate::runtime::call::{Answer, Grant, Guard, Op, OwnedReply};
 use crate::runtime::clock::{Moment, millis};
 use crate::runtime::error::Error;
@@ -28,6 +29,7 @@ use crate::runtime::pending::Pending;
 use crate::runtime::text::out_of_range;
 use bytes::Bytes;
 use lease::Grants;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use token::Token;
@@ -66,6 +68,8 @@ pub struct Lock {
     note: String,
     /// The text that replaces this process's identity before the note.
     holder: Option<String>,
+    /// The owner numbers of the holders inside which this request runs, outermost first.
+    outer: Vec<u64>,
 }
 
 impl Lock {
@@ -75,8 +79,9 @@ impl Lock {
         let (permits, weight, ahead_max, note) = (0, 0, u32::MAX, String::new());
         let grants = None;
         let holder = None;
+        let outer = Vec::new();
         #[rustfmt::skip]
-        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note, holder };
+        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note, holder, outer };
         lock
     }
 
@@ -179,11 +184,38 @@ impl Lock {
         Lock { holder: Some(holder), ..self }
     }
 
+    /// Declares that other clients cannot release their locks before this request ends, as with a nested `lock run`.
+    /// `outer` has their owner numbers, outermost first. [`Lock::acquire_within`] then gives up if that breaks a deadlock.
+    #[doc(hidden)]
+    pub fn inside(self, outer: Vec<u64>) -> Lock {
+        Lock { outer, ..self }
+    }
+
     /// Acquires the lock.
     ///
     /// Fails with [`Error::Refused`] and the code `LockHeld` or `LockTimeout` if another holder has
     /// it. If the pending call is dropped, any grant that it obtains is released immediately.
+    ///
+    /// If this client holds a lock that the holder is waiting for, directly or through others, the
+    /// timeout of a wait of 0.5 s or more names that cycle.
     pub fn acquire(self) -> Pending<LockGuard> {
+        let may_be_in_cycle = self.wait >= waiting::EXPLAINED_WAIT_MIN
+            && self.handle.guards.load(Ordering::Relaxed) > 0
+            && !self.handle.is_proxied();
+        if !may_be_in_cycle {
+            return self.acquire_unexplained();
+        }
+
+        let handle = Arc::clone(&self.handle);
+        let name = self.name.clone();
+        let wait = self.wait;
+        let acquire = self.acquire_unexplained();
+        let explained = waiting::explain_timeout(handle, name, wait, Moment::now(), acquire);
+        Pending::of_steps(Operation::new(explained))
+    }
+
+    /// Like [`Lock::acquire`], but never searches for the cause of a timeout.
+    pub(crate) fn acquire_unexplained(self) -> Pending<LockGuard> {
         let owner = self.owner.unwrap_or_else(|| standalone_owner(&self.handle));
         let Some(lease) = self.lease.filter(|_| !self.wait.is_zero()) else {
             return self.send(owner);
@@ -197,32 +229,19 @@ impl Lock {
     /// Waits for the lock for up to `wait`, which has no upper limit and replaces [`Lock::wait`].
     ///
     /// The wait survives outages: if the session ends, the request joins the end of the wait queue in a new session.
-    /// The request also moves to the end of the queue every 10 min, the longest wait of a single request.
+    /// The request also moves to the end of the queue every 10 min, the longest wait of a single request. If the queue
+    /// is full, the request waits for a place in it, unless [`Lock::max_waiters_ahead`] is set.
     ///
     /// In a [`Transaction`], the call fails when the session ends, because the transaction's other locks are lost.
     pub fn acquire_within(self, wait: Duration) -> Operation<LockGuard> {
-        let (until, longest) = (Moment::now() + wait, Duration::from_millis(WAIT_MS_MAX.into()));
-        let may_resume = self.owner.is_none() && !self.handle.is_proxied();
-        Operation::new(async move {
-            let mut left = wait;
-            loop {
-                let result = self.clone().wait(left.min(longest)).acquire().await;
-                let continues = match &result {
-                    Ok(guard) => {
-                        may_resume && guard.held.session_lease.lost(Moment::now()).is_some()
-                    }
-                    Err(error) if error.code() == Some(Code::LockTimeout) => left > longest,
-                    Err(error) => may_resume && error.is_transient(),
-                };
-                let again_at = Moment::now() + BACKOFF_MAX;
-                left = until.since(again_at);
-                if !continues || left.is_zero() {
-                    return result;
-                }
-                drop(result);
-                self.handle.sleep(again_at).await?;
-            }
-        })
+        if self.outer.is_empty() {
+            return Operation::new(waiting::acquire_within(self, wait));
+        }
+
+        let handle = Arc::clone(&self.handle);
+        let name = self.name.clone();
+        let acquire = Operation::new(waiting::acquire_within(self, wait));
+        Operation::new(waiting::break_deadlocks(handle, name, acquire))
     }
 
     /// Sends the acquire request.
@@ -230,7 +249,9 @@ impl Lock {
         let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
         let Lock { hold_min, permits, weight, .. } = self;
         let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
-        let note = full_note(self.holder.as_ref().unwrap_or(&handle.shared().whoami), &self.note);
+        let mut note =
+            full_note(self.holder.as_ref().unwrap_or(&handle.shared().whoami), &self.note);
+        nesting::declare(&mut note, &self.outer);
         let subject = || format!("acquire lock \"{}\"", name.readable());
         if wait_ms > WAIT_MS_MAX {
             let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
@@ -378,6 +399,7 @@ impl LockGuard {
         let until = lease.map_or(Moment::MAX, |lease| granted_at + minus_drift(lease));
         let held = Held::new(name, fence, session_lease, until);
         revocations::register(&handle, &held);
+        handle.guards.fetch_add(1, Ordering::Relaxed);
         LockGuard {
             handle,
             held,
@@ -677,6 +699,7 @@ impl LockGuard {
 
 impl Drop for LockGuard {
     fn drop(&mut self) {
+        self.handle.guards.fetch_sub(1, Ordering::Relaxed);
         self.held.on_guard_dropped();
         if let Some(grants) = &self.grants {
             grants.remove(&self.held);

@@ -7,15 +7,16 @@
 //!   concurrently: the first grant is kept and the others are released. An unresponsive shard
 //!   delays the tries by at most [`TRIES_TIMEOUT`].
 
+use super::waiting::during;
 use super::{Lock, LockGuard, Transaction};
 use crate::core::MultiLock;
 use crate::limits::LOCKS_AT_ONCE_MAX;
 use crate::runtime::clock::Moment;
 use crate::runtime::error::Error;
-use crate::runtime::io::timer::Sleep;
 use crate::runtime::operation::Operation;
 use crate::runtime::pending::Pending;
 use std::future::{Future, poll_fn};
+use std::ops::ControlFlow;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
@@ -64,11 +65,11 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
         let mut tries = locks.iter().map(|lock| lock.clone().try_once().acquire());
         let (mut refused, mut open) = (None, Vec::new());
         for mut tried in tries.by_ref() {
-            match before(&mut timeout, &mut tried).await {
-                Some(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
+            match during(&mut tried, &mut timeout).await {
+                ControlFlow::Break(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
                 // Remember the error and try the next lock, which may be free.
-                Some(Err(error)) => refused = Some(error),
-                None => {
+                ControlFlow::Break(Err(error)) => refused = Some(error),
+                ControlFlow::Continue(_) => {
                     open.push(tried);
                     break;
                 }
@@ -86,18 +87,6 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
             false => first_of(open).await,
         }
     })
-}
-
-/// Waits for the result of `acquire`. Returns `None` if `timer` fires first.
-async fn before(
-    timer: &mut Sleep,
-    acquire: &mut Pending<LockGuard>,
-) -> Option<Result<LockGuard, Error>> {
-    poll_fn(|context| match Pin::new(&mut *acquire).poll(context) {
-        Poll::Ready(result) => Poll::Ready(Some(result)),
-        Poll::Pending => Pin::new(&mut *timer).poll(context).map(|_| None),
-    })
-    .await
 }
 
 /// Returns the first grant, or the last error if all acquires fail.

@@ -4,12 +4,15 @@
 //! existed. It therefore reads the locks of a cycle a second time. If all of the cycle's grants and waits still exist,
 //! they all existed at one instant between the two passes.
 
+use super::nesting::is_inside;
 use super::{Deadlock, Listed, LockInfo, Locks, Party};
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::fmt;
 use std::pin::Pin;
 use wire::Detail;
+use wire::text::Readable;
 
 /// The maximum number of locks that the search inspects.
 const LOCKS_MAX: usize = 32;
@@ -18,6 +21,17 @@ const HOLDERS_MAX: usize = 8;
 /// The maximum number of waits per holder that the search follows in other transactions of the holder's client. It
 /// follows them only if the transaction that holds the lock is not itself waiting.
 const OTHER_WAITS_MAX: usize = 4;
+/// The maximum number of waits that the search lists at its start. If there are more, it lists each holder's own waits
+/// separately, and may miss those of nested requests.
+const WAITS_LISTED_MAX: usize = 4_096;
+
+/// The waits that a search follows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Waits {
+    All,
+    /// Only those that keep a holder from releasing its lock, and that no other holder can end.
+    Certain,
+}
 
 /// An explanation of why a lock is unavailable: the chain of holders and the locks that they wait
 /// for.
@@ -52,7 +66,7 @@ pub enum Finding {
     NoWait,
     /// The holder is waiting to upgrade the same lock to exclusive mode.
     Upgrade(Hop),
-    /// The holder, or its client, is waiting for a lock.
+    /// The holder, its client, or a request nested inside it is waiting for a lock.
     Wait(Hop),
     /// The awaited lock was already inspected in an earlier step.
     Earlier(Vec<u8>),
@@ -88,12 +102,26 @@ impl Locks {
     pub fn explain(&self, name: impl AsRef<[u8]>) -> Operation<Explanation> {
         let (inspector, lock) = (self.clone(), name.as_ref().to_vec());
         Operation::new(async move {
-            let (steps, path, waits) = (Vec::new(), Vec::new(), BTreeMap::new());
-            let mut search = Search { inspector, steps, path, visited: BTreeSet::new(), waits };
-            search.follow(lock.clone()).await?;
-            let broken = last_broken(&search.inspector, &lock).await;
-            Ok(Explanation { steps: search.steps, broken })
+            let steps = Search::run(&inspector, &lock, Waits::All).await?;
+            let broken = last_broken(&inspector, &lock).await;
+            Ok(Explanation { steps, broken })
         })
+    }
+
+    /// Finds a cycle that contains the wait of `owner` for the lock `name`.
+    pub(crate) async fn find_cycle(
+        &self,
+        name: &[u8],
+        owner: u64,
+        follows: Waits,
+    ) -> Result<Option<Cycle>, Error> {
+        let is_own = |hop: &Hop| hop.wait.party.owner == owner && hop.wait.name == name;
+        let steps = Search::run(self, name, follows).await?;
+
+        Ok(steps.into_iter().find_map(|step| match step.found {
+            Finding::Circle(cycle) if cycle.hops.last().is_some_and(is_own) => Some(cycle),
+            _ => None,
+        }))
     }
 }
 
@@ -129,10 +157,20 @@ impl Explanation {
 }
 
 impl Hop {
-    /// Returns true if the holder and the waiter are the same transaction. If false, they are different transactions of
-    /// one client, which may or may not run on the same thread.
+    /// Returns true if the holder and the waiter are the same transaction. Otherwise the waiter is
+    /// [nested](Hop::is_nested), or another transaction of the same client, which may or may not run on the same thread.
     pub fn is_same_transaction(&self) -> bool {
-        self.holder.transaction == self.wait.party.transaction
+        self.holder.id() == self.wait.party.id()
+    }
+
+    /// Returns true if the waiter is a `tercet lock run` inside the command of the holder.
+    pub fn is_nested(&self) -> bool {
+        self.holder.owner != self.wait.party.owner
+    }
+
+    /// True if the holder keeps its lock until all holders of the awaited lock have released that one.
+    fn is_certain(&self) -> bool {
+        (self.is_same_transaction() || self.is_nested()) && !self.is_for_permits()
     }
 
     /// Returns whether the wait is for semaphore permits, so that any holder's release may end it.
@@ -144,31 +182,74 @@ impl Hop {
 impl Cycle {
     /// Returns a human-readable explanation of the cycle and of what can end it.
     pub fn description(&self) -> &'static str {
-        match (self.hops.len(), self.hops.iter().all(Hop::is_same_transaction)) {
+        match (self.hops.len(), self.is_certain()) {
             _ if self.hops.iter().any(Hop::is_for_permits) => {
                 "they wait for each other, unless another holder releases permits"
             }
-            (1, _) => "its own client waits for it, unless another of its threads releases it",
+            (1, true) => "a run inside it waits for its lock, until that run gives up",
+            (1, false) => "its own client waits for it, unless another of its threads releases it",
             (_, true) => "they wait for each other, until one is refused or times out",
             (_, false) => {
                 "their clients wait for each other, unless one of their other threads releases a lock"
             }
         }
     }
+
+    /// Returns true if the cycle lasts until one of its waits fails. Otherwise it is only a probable deadlock, because
+    /// another thread of a client, or another holder of a semaphore, may still end it.
+    pub fn is_certain(&self) -> bool {
+        self.hops.iter().all(Hop::is_certain)
+    }
+
+    /// The owner number of the nested request that gives up to break the cycle. All who see the cycle choose the same.
+    pub(crate) fn victim(&self) -> Option<u64> {
+        self.hops.iter().filter(|hop| hop.is_nested()).map(|hop| hop.wait.party.owner).max()
+    }
+}
+
+impl fmt::Display for Cycle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a deadlock cycle")?;
+        for (at, Hop { lock, holder, wait }) in self.hops.iter().enumerate() {
+            let separator = if at == 0 { ":" } else { ";" };
+            let holder = format!("{:016x}", holder.owner);
+            let awaited = wait.name.readable();
+            write!(
+                f,
+                "{separator} {holder} holds \"{}\" and waits for \"{awaited}\"",
+                lock.readable()
+            )?;
+        }
+        Ok(())
+    }
 }
 
 /// The state of the depth-first search along wait chains.
 struct Search {
     inspector: Locks,
+    follows: Waits,
     steps: Vec<Step>,
     /// The hops from the requested lock to the current one.
     path: Vec<Hop>,
     visited: BTreeSet<Vec<u8>>,
-    /// Maps an owner number to that owner's waiting requests, so that each owner is queried once.
-    waits: BTreeMap<u64, Vec<Listed>>,
+    /// The first `WAITS_LISTED_MAX` waits in the cluster, once a holder's waits were needed.
+    waits: Option<Vec<Listed>>,
 }
 
 impl Search {
+    async fn run(inspector: &Locks, lock: &[u8], follows: Waits) -> Result<Vec<Step>, Error> {
+        let mut search = Search {
+            inspector: inspector.clone(),
+            follows,
+            steps: Vec::new(),
+            path: Vec::new(),
+            visited: BTreeSet::new(),
+            waits: None,
+        };
+        search.follow(lock.to_vec()).await?;
+        Ok(search.steps)
+    }
+
     fn note(&mut self, found: Finding) {
         self.steps.push(Step { depth: self.path.len(), found });
     }
@@ -196,19 +277,18 @@ impl Search {
 
     /// Records and follows the waits of one holder.
     async fn follow_holder(&mut self, lock: &[u8], party: &Party) -> Result<(), Error> {
-        if !self.waits.contains_key(&party.owner) {
-            self.waits.insert(party.owner, waits_of(&self.inspector, party.owner).await?);
-        }
-        let all = self.waits[&party.owner].iter().cloned();
-        let (own, others): (Vec<Listed>, Vec<Listed>) =
-            all.partition(|wait| wait.party.transaction == party.transaction);
+        let hop = |wait| Hop { lock: lock.to_vec(), holder: party.clone(), wait };
+        let (own, others): (Vec<Hop>, Vec<Hop>) = (self.waits_for(party).await?.into_iter())
+            .map(hop)
+            .filter(|hop| self.follows == Waits::All || hop.is_certain())
+            .partition(|hop| hop.is_same_transaction() || hop.is_nested());
         let most = if own.is_empty() { OTHER_WAITS_MAX } else { 0 };
-        let waits: Vec<Listed> = own.into_iter().chain(others.into_iter().take(most)).collect();
-        if waits.is_empty() {
+        let hops: Vec<Hop> = own.into_iter().chain(others.into_iter().take(most)).collect();
+        if hops.is_empty() {
             self.note(Finding::NoWait);
         }
-        for wait in waits {
-            let hop = Hop { lock: lock.to_vec(), holder: party.clone(), wait };
+
+        for hop in hops {
             if hop.wait.name == lock && hop.is_same_transaction() {
                 self.note(Finding::Upgrade(hop));
                 continue;
@@ -219,6 +299,27 @@ impl Search {
             self.path.pop();
         }
         Ok(())
+    }
+
+    /// Lists the waits of a holder's client, at most one per lock and transaction, and those of the requests inside it.
+    async fn waits_for(&mut self, holder: &Party) -> Result<Vec<Listed>, Error> {
+        let listed = match self.waits.take() {
+            Some(listed) => listed,
+            None => self.inspector.list().waits().first(WAITS_LISTED_MAX).await?,
+        };
+
+        let mut waits = match listed.len() < WAITS_LISTED_MAX {
+            true => {
+                listed.iter().filter(|wait| wait.party.owner == holder.owner).cloned().collect()
+            }
+            false => waits_of(&self.inspector, holder.owner).await?,
+        };
+        waits.extend(listed.iter().filter(|wait| is_inside(&wait.party, holder)).cloned());
+        self.waits = Some(listed);
+
+        let mut seen = BTreeSet::new();
+        waits.retain(|wait| seen.insert((wait.name.clone(), wait.party.id())));
+        Ok(waits)
     }
 
     /// Continues the search at the lock that the last holder on the path is waiting for.
@@ -246,7 +347,7 @@ impl Search {
 async fn still_exists(inspector: &Locks, cycle: &Cycle) -> Result<bool, Error> {
     for Hop { lock, holder, wait } in &cycle.hops {
         let held = inspector.show(lock).await?.held;
-        let waits = waits_of(inspector, holder.owner).await?;
+        let waits = waits_of(inspector, wait.party.owner).await?;
         let waits =
             waits.iter().any(|now| now.party.number == wait.party.number && now.name == wait.name);
         if !waits || !held.iter().any(|now| now.number == holder.number) {
@@ -256,12 +357,8 @@ async fn still_exists(inspector: &Locks, cycle: &Cycle) -> Result<bool, Error> {
     Ok(true)
 }
 
-/// Lists an owner's waits, at most one per lock and transaction.
 async fn waits_of(inspector: &Locks, owner: u64) -> Result<Vec<Listed>, Error> {
-    let mut seen = BTreeSet::new();
-    let mut waits = inspector.list().waits().owner(owner).first(usize::MAX).await?;
-    waits.retain(|wait| seen.insert((wait.name.clone(), wait.party.transaction)));
-    Ok(waits)
+    inspector.list().waits().owner(owner).first(usize::MAX).await
 }
 
 /// Returns the most recent deadlock that involved a wait for `lock`.

@@ -3,6 +3,7 @@
 //! Each lock is read separately, so the graph is not a snapshot and may show a cycle that never
 //! existed.
 
+use super::nesting::{is_inside, is_nested};
 use super::{LockInfo, Locks, Party};
 use crate::runtime::operation::Operation;
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
@@ -154,7 +155,7 @@ fn is_needed(waits: &Party, holds: &Party) -> bool {
     waits.weight == 0 || holds.weight == 0
 }
 
-/// Maps each waiter to the holders that it waits for.
+/// Maps each waiter to the holders that it waits for, and each holder to the waiters that run inside it.
 fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<PartyId>> {
     let mut edges: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
     for lock in locks.values() {
@@ -162,6 +163,14 @@ fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<Part
             let needed = lock.held.iter().filter(|holds| is_needed(waits, holds));
             let others = needed.map(Party::id).filter(|holds| *holds != waits.id());
             edges.entry(waits.id()).or_default().extend(others);
+        }
+    }
+
+    let waiters = locks.values().flat_map(|lock| &lock.line);
+    for inner in waiters.filter(|waiter| is_nested(waiter)) {
+        let holders = locks.values().flat_map(|lock| &lock.held);
+        for outer in holders.filter(|holder| is_inside(inner, holder)) {
+            edges.entry(outer.id()).or_default().insert(inner.id());
         }
     }
     edges

@@ -3,9 +3,11 @@
 
 mod graph;
 mod history;
+pub(super) mod nesting;
 mod explain;
 
 pub use self::graph::{Graph, PartyId};
+pub(crate) use explain::Waits;
 pub use explain::{Cycle, Explanation, Finding, Hop, Step};
 pub use history::{Activity, Deadlock, History, HistoryRecord, Revocation};
 

@@ -89,7 +89,8 @@ impl Machine {
         self.run_command(context, |machine, context| machine.apply_in(kind, payload, context))
     }
 
-    /// Runs a command within its work budget, and breaks any deadlock cycle that it created.
+    /// Runs a command within its work budget, cancels the fills that it overtook, and breaks any deadlock cycle that it
+    /// created.
     #[inline(always)]
     fn run_command(
         &mut self,
@@ -100,6 +101,7 @@ impl Machine {
             context.steps = STEPS_PER_CALL_MAX;
         }
         let applied = command(self, context);
+        self.locks.cancel_fills(&mut self.registry, context);
         self.locks.break_cycles(&mut self.registry, context);
         self.registry.remove_unused_leases();
         #[cfg(test)]

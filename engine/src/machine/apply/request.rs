@@ -141,7 +141,11 @@ impl Machine {
             Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
                 Verdict::Now(Outcome::refused(Code::BadMessage))
             }
-            Ok(write) => self.serve(caller, &write, context),
+            Ok(write) => {
+                let verdict = self.serve(caller, &write, context);
+                self.locks.spare_fill(&mut self.registry, guarded.fence);
+                verdict
+            }
             Err(code @ Code::GuardStale) => {
                 Verdict::Now(self.registry.refused_under(caller.session, guarded.fence, code))
             }

@@ -21,7 +21,7 @@ const GENERATIONS: u64 = 96;
 const IDLE_AGE: u8 = 12;
 const USE_PART: u64 = 4;
 /// The victims come from the oldest `1 / OLDEST_PART` of the entries. The hand passes about that many entries for each.
-const OLDEST_PART: u64 = 8;
+const OLDEST_PART: u64 = 12;
 /// The age below which an entry is spared until the first census is complete.
 const FIRST_AGE_MIN: u8 = 2;
 

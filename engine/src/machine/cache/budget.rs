@@ -11,7 +11,7 @@
 //!
 //! | the pool holds | the leader |
 //! |---|---|
-//! | over 31/32 of what it may hold | evicts entries, down to 15/16 |
+//! | over 31/32 of what it may hold | evicts entries, down to 15/16, or 27/28 under LRU |
 //! | over 17/16 | also delays the shard's cache writes |
 //!
 //! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait only if they add bytes
@@ -32,6 +32,8 @@ use alloc::collections::BTreeMap;
 pub(super) const EVICT_START_DIVISOR: u64 = 32;
 /// Eviction stops when 1/16 of the budget is free. Writes wait once the budget is exceeded by the same fraction.
 pub(super) const EVICT_STOP_DIVISOR: u64 = 16;
+/// Under LRU, eviction stops sooner, because its hit rate depends more on the number of keys that stay.
+const LRU_STOP_DIVISOR: u64 = 28;
 
 /// The number of cache entries and bytes that the preceding writes of a batch add.
 #[derive(Default)]
@@ -216,10 +218,12 @@ impl Pool {
     /// The number of bytes to evict, given a size limit of `limit` bytes.
     #[inline]
     pub(super) fn surplus(&self, limit: u64) -> u64 {
-        match self.bytes > limit - limit / EVICT_START_DIVISOR {
-            true => self.bytes - (limit - limit / EVICT_STOP_DIVISOR),
-            false => 0,
+        if self.bytes <= limit - limit / EVICT_START_DIVISOR {
+            return 0;
         }
+
+        let divisor = if self.replacement.is_lru { LRU_STOP_DIVISOR } else { EVICT_STOP_DIVISOR };
+        self.bytes - (limit - limit / divisor)
     }
 
     /// The bytes that the pool has reserved or cannot evict, after it has grown by up to `more`.

@@ -434,6 +434,8 @@ impl Cache {
             | CacheRequest::CacheNamespaces(_)
             | CacheRequest::CacheNeverEvicting(_)
             | CacheRequest::CacheShow(_)
+            | CacheRequest::CacheAskOwner(_)
+            | CacheRequest::CacheReport(_)
             // `apply/` handles these.
             | CacheRequest::CacheApply(_)
             | CacheRequest::CacheExecute(_)
@@ -500,6 +502,7 @@ impl Cache {
         value: &[u8],
         deadline: Elapsed,
     ) -> u64 {
+        registry.fills.note_write(key);
         let version = registry.issue();
         let pool = self.pool_of(key, version);
         let length = key.len() + kept + value.len();
@@ -669,6 +672,7 @@ impl Cache {
         if let Some(refused) = self.refusal(registry, found, expect) {
             return refused;
         }
+        registry.fills.note_write(key);
         match found {
             Some(slot) => {
                 Outcome::Done { token: self.remove_entry(registry, slot, ChangeKind::Deleted) }

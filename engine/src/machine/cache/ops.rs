@@ -51,6 +51,15 @@ pub(super) struct Draft<'a> {
     probe: Probe,
     pub found: Option<u32>,
     entry: Entry<'a>,
+    /// True if an operation has deleted the key, even if it was absent.
+    is_deleted: bool,
+}
+
+impl<'a> Draft<'a> {
+    fn apply(&mut self, stored: &[u8], op: Op<&'a [u8]>) -> ops::Outcome {
+        self.is_deleted |= op == Op::Delete;
+        self.entry.apply(stored, op)
+    }
 }
 
 impl Cache {
@@ -138,7 +147,7 @@ impl Cache {
                     conditions = rest;
                     drafts[at].entry.apply_if(stored, op, *first, outcome)
                 }
-                _ => drafts[at].entry.apply(stored, op),
+                _ => drafts[at].apply(stored, op),
             };
             results.push(ops::to_receipt(outcome));
         }
@@ -158,7 +167,7 @@ impl Cache {
                 remaining_ms(cached.deadline, registry.expiry_clock()),
             )
         });
-        Draft { key, probe, found, entry }
+        Draft { key, probe, found, entry, is_deleted: false }
     }
 
     /// Evaluates a put or a deletion, whose effect does not depend on the stored value.
@@ -168,7 +177,7 @@ impl Cache {
         keyed: &Keyed<'a>,
     ) -> Draft<'a> {
         let mut draft = self.draft(registry, self.probe(keyed.key), keyed.key);
-        draft.entry.apply(&[], keyed.op).expect("only an addition or an append can fail");
+        draft.apply(&[], keyed.op).expect("only an addition or an append can fail");
         draft
     }
 
@@ -203,8 +212,12 @@ impl Cache {
     }
 
     pub(super) fn store(&mut self, registry: &mut SessionRegistry, draft: &Draft<'_>) {
-        let &Draft { key, probe, found, ref entry } = draft;
+        let &Draft { key, probe, found, ref entry, is_deleted } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
+        if !entry.exists() && (entry.is_changed || is_deleted) {
+            registry.fills.note_write(key);
+        }
+
         let deadline = match (found, entry.left_ms) {
             _ if !entry.is_changed => return,
             (None, 0) => return,

@@ -116,7 +116,7 @@ impl Lap {
 pub(super) struct Replacement {
     /// True if the policy is [`Eviction::Lru`], and false for S3-FIFO. Only S3-FIFO evicts a new entry early if it has
     /// not been read.
-    is_lru: bool,
+    pub(super) is_lru: bool,
     /// The highest version that counts as old. Entries with higher versions are young: they were written recently, and
     /// have not yet been considered for eviction.
     last_old_version: u64,

@@ -19,6 +19,7 @@
 //! - **Provisional grants** (`proxied.rs`) serve clients that wait by polling through a gateway. A grant that is made
 //!   between two polls lapses unless the next poll claims it.
 //! - **Revocation** (`take.rs`) ends another owner's grant by force.
+//! - **Fills** (`fills.rs`) are grants that a write to a cache key ends.
 //! - **Resuming** (`resume.rs`) moves a grant to the new session of a restarted client.
 //! - **Hand-over** (`hand_over.rs`) releases a lock to a chosen waiter.
 //! - **Reads** (`show.rs`) list locks, holders and waiters.
@@ -40,6 +41,7 @@
 mod grant;
 mod convert;
 mod deadlocks;
+mod fills;
 mod hand_over;
 mod permits;
 mod proxied;
@@ -61,7 +63,9 @@ use self::codec::PartialLock;
 use self::grant::Grant;
 use self::permits::Permits;
 use self::retained::{LockExtras, held_until};
-use self::rules::{lease_deadline, refusal_unless_exclusive};
+use self::rules::{
+    lease_deadline, refusal_unless_exclusive, with_default_options, without_transaction,
+};
 
 use self::expiry::LockLookup;
 use super::collections::slab::{List, Slab};
@@ -83,7 +87,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::locks::history::EndReason;
-use wire::message::{LockAcquire, LockAcquireFor, LockAcquireIn, LockMode, LockRequest};
+use wire::message::{LockAcquireFor, LockMode, LockRequest};
 use wire::{Code, Detail};
 
 /// The maximum number of a lock's grants that are searched linearly. A lock with more grants uses
@@ -298,8 +302,7 @@ impl Locks {
         if full {
             return Verdict::Now(Outcome::refused(Code::StateFull));
         }
-        let row = &self.locks[lock];
-        if row.waitlist.is_empty() && row.admits(&claim) && !self.is_closed(lock) {
+        if self.admits_newcomer(lock, &claim) {
             return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         }
         if wait_ms == 0 {
@@ -308,8 +311,8 @@ impl Locks {
                 _ => Verdict::Now(self.refusal(registry, lock, Code::LockHeld)),
             };
         }
-        let is_full =
-            row.waitlist.len() >= self.waiters_max.min((ahead_max as usize).saturating_add(1));
+        let is_full = self.locks[lock].waitlist.len()
+            >= self.waiters_max.min((ahead_max as usize).saturating_add(1));
         if is_full || registry.is_at_wait_limit(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }
@@ -322,6 +325,13 @@ impl Locks {
             context.now + millis(wait_ms),
             note,
         ))
+    }
+
+    /// True if nobody waits for a lock, and it can grant `claim` now.
+    #[inline]
+    fn admits_newcomer(&self, lock: u32, claim: &Claim) -> bool {
+        let row = &self.locks[lock];
+        row.waitlist.is_empty() && row.admits(claim) && !self.is_closed(lock)
     }
 
     /// Adds a call to a lock's waitlist, and marks its owner for the deadlock check. Returns the waiter's slot.
@@ -469,6 +479,9 @@ impl Locks {
         self.index_grant(lock, slot);
         registry.own(owner.session, fence, Owned::Grant(slot));
         registry.note_grant(owner);
+        if fills::is_fill_note(self.grants[slot].note()) {
+            self.index_fill(registry, slot);
+        }
     }
 
     /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant becomes claimed.
@@ -546,6 +559,9 @@ impl Locks {
         registry.disown(owner.session, grant.fence(), Owned::Grant(slot));
         registry.note_grant_over(owner);
         self.unindex_grant(lock, owner);
+        if fills::is_fill_note(grant.note()) {
+            self.unindex_fill(registry, lock, slot);
+        }
         grant
     }
 
@@ -749,37 +765,6 @@ impl Locks {
 fn owner_of(waiter: &Waiter) -> Owner {
     let owner = waiter.wait.ask.owner(waiter.wait.session);
     owner.expect("a lock's waiters ask for the lock")
-}
-
-/// Converts an acquire without a transaction to the general form. The session itself becomes the owner.
-#[inline(always)]
-fn without_transaction(
-    LockAcquire { call, wait_ms, lease_ms, mode, name }: LockAcquire<'_>,
-) -> LockAcquireFor<'_> {
-    let (transaction, begun_ms, ahead_max) = (0, 0, u32::MAX);
-    #[rustfmt::skip]
-    let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
-    with_default_options(acquire)
-}
-
-/// Converts an acquire to the general form, with defaults for the fields that `Level::EXTENDED_LOCKS` added.
-#[inline(always)]
-fn with_default_options(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
-    let LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, .. } = acquire;
-    LockAcquireFor {
-        call,
-        transaction,
-        begun_ms,
-        wait_ms,
-        lease_ms,
-        hold_min_ms: 0,
-        ahead_max: acquire.ahead_max,
-        permits: 0,
-        weight: 0,
-        mode: acquire.mode,
-        name: acquire.name,
-        note: &[],
-    }
 }
 
 fn note_length(note: &[u8]) -> u32 {

@@ -14,11 +14,11 @@
 
 use super::Locks;
 use crate::machine::context::{SessionCall, Verdict};
-use crate::machine::sessions::{Owner, SessionRegistry, Timer, Transaction};
+use crate::machine::sessions::{Claim, Owner, SessionRegistry, Timer, Transaction};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::Elapsed;
 use wire::locks::history::EndReason;
-use wire::message::{LockAcquireFor, LockReleaseAs, ReleaseScope};
+use wire::message::{LockAcquireFor, LockMode, LockReleaseAs, ReleaseScope};
 
 impl Locks {
     /// Acquires a lock. If the transaction already holds it, the call is a retry: it extends the grant's lease, but
@@ -136,6 +136,12 @@ impl Locks {
     /// True if an owner has a grant of the named lock.
     pub(in crate::machine) fn has_grant(&self, name: &[u8], owner: Owner) -> bool {
         self.locks.find(name).is_some_and(|lock| self.grant_of(lock, owner).is_some())
+    }
+
+    /// True if a new owner would get the named lock without waiting.
+    pub(in crate::machine) fn is_free_for(&self, name: &[u8], mode: LockMode, weight: u32) -> bool {
+        let claim = Claim { mode, weight, lease_ms: 0, hold_min_ms: 0 };
+        self.locks.find(name).is_none_or(|lock| self.admits_newcomer(lock, &claim))
     }
 
     /// The slot of an owner's unexpired grant of a lock, whether claimed or provisional.

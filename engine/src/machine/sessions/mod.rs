@@ -13,6 +13,7 @@
 
 mod codec;
 mod compat;
+mod fills;
 mod holdings;
 mod numbers;
 mod history;
@@ -48,6 +49,7 @@ pub(super) use self::waiters::{
 };
 pub(super) use self::window::CallState;
 
+use self::fills::Fills;
 use self::history::LockHistory;
 use self::idempotency::Records;
 use self::rows::Sessions;
@@ -99,6 +101,7 @@ pub(super) struct SessionRegistry {
     has_foreign_rows: bool,
     /// The kinds of state that must not grow.
     pub(super) shortage: Shortage,
+    pub(super) fills: Fills,
 }
 
 impl SessionRegistry {
@@ -122,6 +125,7 @@ impl SessionRegistry {
             range: None,
             has_foreign_rows: false,
             shortage: Shortage::NONE,
+            fills: Fills::default(),
         }
     }
 

@@ -208,10 +208,10 @@ fn request(
             let ahead_max = number(args, "ahead")?.unwrap_or(u32::MAX);
             let permits = number(args, "permits")?.unwrap_or(0);
             let hold_min_ms = number(args, "hold")?.unwrap_or(0);
-            if permits + hold_min_ms > 0 {
+            let note = args.take_key("note").unwrap_or_default().as_bytes();
+            if permits + hold_min_ms > 0 || !note.is_empty() {
                 let weight = number(args, "weight")?.unwrap_or(u32::from(permits > 0));
                 let mode = if permits > 0 { LockMode::Counted } else { mode };
-                let note = args.take_key("note").unwrap_or_default().as_bytes();
                 #[rustfmt::skip]
                 let acquire = LockAcquireFor {
                     call, transaction, begun_ms, wait_ms, lease_ms, hold_min_ms, ahead_max, permits, weight, mode, name, note,

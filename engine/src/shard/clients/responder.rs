@@ -256,8 +256,8 @@ impl Responder<'_> {
             Limit::Connections => (&mut counts.connections, "at the quota of connections"),
             Limit::Requests => (&mut counts.requests, "at the quota of requests a second"),
             Limit::Bytes => (&mut counts.bytes, "at the quota of bytes a second"),
-            Limit::Locks => (&mut counts.locks, "at the quota of locks in this shard"),
-            Limit::Waiters => (&mut counts.waiters, "at the quota of waiters in this shard"),
+            Limit::Locks => (&mut counts.locks, wire::auth::AT_LOCK_QUOTA),
+            Limit::Waiters => (&mut counts.waiters, wire::auth::AT_WAITER_QUOTA),
         };
         *count += 1;
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);

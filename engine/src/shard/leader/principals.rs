@@ -59,6 +59,16 @@ struct Pending {
     principal: PrincipalId,
     claim: Option<SessionId>,
     usage: Usage,
+    /// The checksum of the name of the lock that the entry acquires.
+    lock: Option<u32>,
+}
+
+impl Pending {
+    fn of(index: Index, principal: PrincipalId, request: &Request<'_>) -> Pending {
+        let usage = usage_of(request);
+        let lock = request.name().filter(|_| usage.locks > 0).map(wire::crc::sum);
+        Pending { index, principal, claim: claim_of(request), usage, lock }
+    }
 }
 
 impl Principals {
@@ -78,8 +88,7 @@ impl Principals {
                 }),
             };
             if let Some(principal) = principal.filter(|it| *it != PrincipalId::ANONYMOUS) {
-                let (claim, usage) = (claim_of(&request), usage_of(&request));
-                principals.note(Pending { index, principal, claim, usage });
+                principals.note(Pending::of(index, principal, &request));
             }
         }
         principals
@@ -145,7 +154,10 @@ impl Principals {
         used.add(in_flight.copied().unwrap_or_default());
         let limit = if wanted.locks > 0 && (1..=used.locks).contains(&sender.locks_max) {
             Limit::Locks
-        } else if wanted.waiters > 0 && (1..=used.waiters).contains(&sender.waiters_max) {
+        } else if wanted.waiters > 0
+            && (1..=used.waiters).contains(&sender.waiters_max)
+            && !self.finds_lock_free(machine, request)
+        {
             Limit::Waiters
         } else {
             return Ok(());
@@ -153,20 +165,26 @@ impl Principals {
         if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 
+    /// True if an acquire will not wait: the lock admits it now, and no unapplied entry acquires the same lock.
+    #[cold]
+    fn finds_lock_free(&self, machine: &Machine, request: &Request<'_>) -> bool {
+        let lock = request.name().map(wire::crc::sum);
+        machine.grants_at_once(request) && self.pending.iter().all(|it| it.lock != lock)
+    }
+
     /// Records an authenticated write that was proposed at `index`, so that checks of later writes can take it into
     /// account before it is applied. A sender without a quota is counted too, because it may get one before then.
     /// Cache requests need not be recorded, because they claim no session id and use no lock or waiter quota.
     #[inline(never)]
     pub fn on_proposed(&mut self, index: Index, principal: PrincipalId, request: &Request<'_>) {
-        let claim = claim_of(request);
-        let usage = usage_of(request);
-        if claim.is_some() || usage != Usage::default() {
-            self.note(Pending { index, principal, claim, usage });
+        let pending = Pending::of(index, principal, request);
+        if pending.claim.is_some() || pending.usage != Usage::default() {
+            self.note(pending);
         }
     }
 
     fn note(&mut self, pending: Pending) {
-        let Pending { index, principal, claim, usage } = pending;
+        let Pending { index, principal, claim, usage, .. } = pending;
         assert!(principal != PrincipalId::ANONYMOUS, "an anonymous client claims nothing");
         assert!(self.pending.back().is_none_or(|last| last.index <= index), "the log is in order");
         self.claims.extend(claim.map(|id| (id, (principal, index))));
@@ -177,7 +195,7 @@ impl Principals {
     #[inline(never)]
     fn forget_applied(&mut self, applied: Index) {
         while let Some(first) = self.pending.front().filter(|first| first.index <= applied) {
-            let Pending { index, principal, claim, usage } = *first;
+            let Pending { index, principal, claim, usage, .. } = *first;
             if let Some(id) = claim.filter(|id| self.claims.get(id).is_some_and(|it| it.1 == index))
             {
                 self.claims.remove(&id);

@@ -23,9 +23,9 @@ use crate::shard::step::Step;
 use crate::time::Time;
 use wire::auth::PrincipalId;
 use wire::message::{
-    CacheAnnounce, CacheFill, CacheFollow, CacheGet, CacheList, CacheLookup, CacheNamespaces,
-    CacheNeverEvicting, CacheRequest, CacheShow, CacheWatch, LockListOwned, LockWatch, QueueList,
-    QueuePeek, QueueShow, SubscriptionList,
+    CacheAnnounce, CacheAskOwner, CacheFill, CacheFollow, CacheGet, CacheList, CacheLookup,
+    CacheNamespaces, CacheNeverEvicting, CacheReport, CacheRequest, CacheShow, CacheWatch,
+    LockListOwned, LockWatch, QueueList, QueuePeek, QueueShow, SubscriptionList,
 };
 use wire::peer::PageMissing;
 use wire::{Code, Request};
@@ -73,6 +73,7 @@ impl Services {
             Request::Cache(CacheRequest::CacheLookup(it)) => it.agent,
             Request::Cache(CacheRequest::CacheFollow(it)) => it.agent,
             Request::Cache(CacheRequest::CacheAnnounce(it)) => it.agent,
+            Request::Cache(CacheRequest::CacheReport(it)) => it.agent,
             Request::Cache(CacheRequest::CacheOwn(it)) => it.agent,
             Request::Cache(CacheRequest::CacheUpdate(it)) => it.agent,
             _ => return false,
@@ -242,7 +243,11 @@ impl Services {
             return Served::Yes;
         }
         match ask.kind {
-            CacheFollow::KIND | CacheAnnounce::KIND | CacheShow::KIND => {
+            CacheFollow::KIND
+            | CacheAnnounce::KIND
+            | CacheShow::KIND
+            | CacheAskOwner::KIND
+            | CacheReport::KIND => {
                 self.near_caches.serve_by_directory(replica, step, caller, deadline, ask);
                 Served::Yes
             }

@@ -4,8 +4,8 @@ use super::driver::{Client, Held, Open, SESSION};
 use super::handoff::Offers;
 use super::lock_sets::acquires_set;
 use crate::workload::calls::{
-    Action, COUNTERS, Claim, Expect, KEYS, LOCKS, PAIRS, PERMITS_MAX, POLICY_KEYS, QUEUES, Second,
-    Seen, Transaction, queue_name,
+    Action, COUNTERS, Claim, Expect, FILL_LOCKS, KEYS, LOCKS, PAIRS, PERMITS_MAX, POLICY_KEYS,
+    QUEUES, Second, Seen, Transaction, queue_name,
 };
 use engine::time::Time;
 use std::collections::VecDeque;
@@ -25,6 +25,8 @@ const CROSS_SHARD_WAIT_MS: u32 = 12_000;
 const CONVERTS_PERMITS_ONE_IN: u32 = 10;
 /// On average, one call in this many is a write guarded by a lock.
 const GUARDED_PUTS_ONE_IN: u32 = 20;
+/// On average, one call in this many writes or deletes a key that another client may be filling.
+const OVERTAKES_ONE_IN: u32 = 25;
 /// On average, one call in this many watches a held lock. A client opens at most one such watch at a time.
 const WATCHES_ONE_IN: u32 = 8;
 /// On average, one call in this many force-releases a lock.
@@ -134,6 +136,10 @@ impl Client {
             && let Some((lock, fence)) = self.pick_grant()
         {
             return Some(Action::GuardedPut { lock, fence, value });
+        }
+        if self.rng.u32(..OVERTAKES_ONE_IN) == 0 {
+            let lock = FILL_LOCKS[self.rng.usize(..FILL_LOCKS.len())];
+            return Some(Action::Overtake { lock, value: self.rng.bool().then_some(value) });
         }
         if self.rng.u32(..WATCHES_ONE_IN) == 0
             && let Some(watch) = self.watch()

@@ -45,7 +45,9 @@ impl ClientRequest {
                 payload(value, self.value_bytes_max)
             }
             Action::Release { fence, leaves: true, .. } => payload(fence, 0),
-            Action::Own { value, .. } | Action::WriteBack { value, .. } => payload(value, 0),
+            Action::Own { value, .. }
+            | Action::WriteBack { value, .. }
+            | Action::Overtake { value: Some(value), .. } => payload(value, 0),
             Action::Read { key, .. } => {
                 let mut more = Vec::new();
                 other_keys(key).for_each(|key| wire::cache::put_key(&mut more, &key));

@@ -190,6 +190,7 @@ impl Model {
             block,
             span,
         });
+        self.written_keys.push(key.to_vec());
         self.note_written(key);
         self.lists.note_written(key);
         self.make_room();
@@ -271,7 +272,12 @@ impl Model {
     }
 
     pub(super) fn delete(&mut self, key: &[u8], expect: Expect) -> Answer {
-        match self.meets(key, expect) {
+        let found = self.meets(key, expect);
+        if found.is_ok() {
+            self.written_keys.push(key.to_vec());
+        }
+
+        match found {
             Err(refused) => refused,
             Ok(None) => Answer::Refused(Code::KeyUnknown, None),
             Ok(Some(at)) => {

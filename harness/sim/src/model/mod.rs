@@ -291,6 +291,8 @@ pub struct Model {
     pub waits: Vec<Wait>,
     /// The lock owners whose waits may have formed a deadlock cycle in the current log entry.
     suspects: Vec<Owner>,
+    /// The keys that the current log entry has written or deleted.
+    written_keys: Vec<Vec<u8>>,
     /// The calls that were aborted to break cross-shard deadlocks. The deadlock checker drains this list.
     pub deadlocks: Vec<(Id, u64)>,
     pub messages: Vec<Message>,
@@ -379,6 +381,7 @@ impl Model {
             values: BTreeMap::new(),
             waits: Vec::new(),
             suspects: Vec::new(),
+            written_keys: Vec::new(),
             deadlocks: Vec::new(),
             messages: Vec::new(),
             entries: Vec::new(),
@@ -450,6 +453,7 @@ impl Model {
         if origin == Origin::Modelled {
             self.entry(entry)?;
         }
+        self.cancel_fills(entry);
         self.break_cycles();
 
         self.note_locks();

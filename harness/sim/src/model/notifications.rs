@@ -23,7 +23,8 @@ impl Model {
             return Ok(());
         }
         let who = || format!("who holds {} under {fence}", name.escape_ascii());
-        if self.taken_at(name, fence).is_some() {
+        // A filler learns of its cancellation from its write.
+        if self.taken_at(name, fence).is_some() && !self.is_cancelled_fill(fence) {
             return Err(format!("{} is not told that it was taken away", who()));
         }
         let mut grants = self.grants.iter().filter(|grant| grant.lock == name);

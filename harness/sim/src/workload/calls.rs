@@ -22,6 +22,8 @@ use wire::{Call, Code, Detail, Kind, Request, batch};
 pub const KEYS: u8 = 5;
 pub const LOCKS: u8 = 4;
 pub const QUEUES: u8 = 2;
+/// The locks that are the fill locks of the keys that they guard, one with each form of name.
+pub const FILL_LOCKS: [u8; 2] = [1, 3];
 /// The key numbers of three additional keys. They share one shard, and are in `NAMESPACE`, whose policy the clients
 /// change.
 pub const POLICY_KEYS: std::ops::Range<u8> = KEYS..KEYS + 3;
@@ -41,6 +43,9 @@ const ROWS_MAX: u32 = 1;
 
 /// The most permits that a semaphore has.
 pub(crate) const PERMITS_MAX: u32 = 3;
+
+/// The note of a filler's grant. On a lock that is no fill lock, it has no effect.
+pub(crate) const FILL_NOTE: &[u8] = b"a cache fill";
 
 /// A message kind that the protocol does not define.
 pub(crate) const NO_KIND: Kind = Kind(0x7f);
@@ -187,6 +192,8 @@ pub enum Action {
     Resume { lock: u8, from: [u8; 16], fence: u64, by: Transaction, claim: Claim },
     /// Wrote a key, guarded by a lock and a fencing token; the value is unique in the run.
     GuardedPut { lock: u8, fence: u64, value: u64 },
+    /// Wrote the key that a lock guards without that lock, or deleted it if there is no value. This cancels a fill.
+    Overtake { lock: u8, value: Option<u64> },
     /// Read the key that a lock guards.
     GetGuarded { lock: u8 },
     /// Read the value stored with a lock.
@@ -328,9 +335,13 @@ pub fn lock_name(lock: u8) -> Vec<u8> {
     // The hash tags `{0}` and `{7}` put locks 0 and 1 in one shard, and locks 2 and 3 in another. Transactions can
     // therefore deadlock both within and across shards. Each doubling of the shard count moves locks 2 and 3 to a new
     // shard.
-    format!("locks/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
+    match lock {
+        1 => [b"fill/", &guarded_name(lock)[..]].concat(),
+        3 => [b"mark/.tercet/fill/", &guarded_name(lock)[..]].concat(),
+        _ => format!("locks/{{{}}}/l{lock}", lock / 2 * 7).into_bytes(),
+    }
 }
-/// The key that only a lock's exclusive holder may write. It needs the same hash tag as the lock.
+/// The key that a lock's exclusive holder writes. It needs the same hash tag as the lock.
 pub fn guarded_name(lock: u8) -> Vec<u8> {
     format!("mark/{{{}}}/l{lock}", lock / 2 * 7).into_bytes()
 }
@@ -368,7 +379,7 @@ impl Action {
             | Action::History { lock, .. }
             | Action::Watch { lock, .. }
             | Action::Show { lock } => lock_name(*lock),
-            Action::GetGuarded { lock } => guarded_name(*lock),
+            Action::GetGuarded { lock } | Action::Overtake { lock, .. } => guarded_name(*lock),
             Action::Push { queue, .. }
             | Action::Pop { queue, .. }
             | Action::Ack { queue, .. }
@@ -480,6 +491,12 @@ impl Action {
                 SessionOpen { session, ttl_ms: session_ttl_ms }.into()
             }
             Action::Close { .. } => SessionClose { session }.into(),
+            Action::Overtake { value, .. } => {
+                let delete = Action::Delete { key: 0, expect: Expect::Any };
+                value
+                    .map_or(delete, |value| Action::put(0, value))
+                    .cache_request(call, name, payload)
+            }
             _ => self.cache_request(call, name, payload),
         }
     }
@@ -584,7 +601,11 @@ fn acquire(call: Call, by: Transaction, wait_ms: u32, claim: Claim, name: &[u8])
         let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
         return acquire.into();
     }
-    let note = if transaction.is_multiple_of(2) { &b"even"[..] } else { b"" };
+    let note: &[u8] = match transaction % 4 {
+        0 => b"even",
+        1 => b"",
+        _ => FILL_NOTE,
+    };
     #[rustfmt::skip]
     let acquire = LockAcquireFor {
         call, transaction, begun_ms, wait_ms, lease_ms, hold_min_ms, ahead_max, permits, weight, mode, name, note,

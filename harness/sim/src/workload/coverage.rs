@@ -80,6 +80,8 @@ const CLIENTS: &[(&str, &[&str])] = &[
     ("resume a lock", &["done", "not-holder", "stale-fence", "taken", "held-again"]),
     ("value of a lock", &["line", "none"]),
     ("write under a lock", &["done", "guard-stale", "taken"]),
+    ("write without the lock", &["done"]),
+    ("delete without the lock", &["done", "key-unknown"]),
     ("read what a lock guards", &["line", "key-unknown"]),
     (
         "have alone",
@@ -149,7 +151,7 @@ const CLIENTS: &[(&str, &[&str])] = &[
     ("ran out", &["a session", "a lock's lease", "a wait", "a delay", "a visibility", "a line"]),
     ("ran out", &["the room for a line", "a hold", "a circle over several shards"]),
     ("ran out", &["the room that a leader keeps", "a namespace's budget", "an owner's lease"]),
-    ("ran out", &["a line's stay in the common budget"]),
+    ("ran out", &["a line's stay in the common budget", "an overtaken fill"]),
 ];
 
 /// The coverage table cells of a run with gateways.
@@ -453,6 +455,9 @@ fn cache_row(action: &Action) -> &'static str {
             (Expect::Version(_), false) => "put over a version",
             (Expect::Version(_), true) => "put over a version, for a time",
         },
+        Action::Overtake { value, .. } => {
+            with(value.is_some(), "write without the lock", "delete without the lock")
+        }
         Action::Get { .. } => "get",
         Action::Fill { keeps_absence: true, .. } => "look up for near cache",
         Action::Fill { .. } => "fill a copy",

@@ -17,7 +17,8 @@ pub(crate) const TIGHT_PINNED: &str = "tight-pinned";
 pub(crate) fn namespaces(feature: Feature) -> &'static [&'static str] {
     match feature {
         Feature::Clients => &[
-            "cache", "count", "locks", "mark", "pair", "queue", "r", "redis0", "redis1", "redis15",
+            "cache", "count", "fill", "locks", "mark", "pair", "queue", "r", "redis0", "redis1",
+            "redis15",
         ],
         Feature::Topics => &["topic"],
         Feature::Gateways => &[GATEWAYS],

@@ -76,6 +76,8 @@ struct Slot {
     first_use: Option<usize>,
     is_watched: bool,
     is_changed: bool,
+    /// True if a command has deleted the key. If it was absent, that changes nothing, but it still cancels a fill.
+    is_deleted: bool,
     has_new_value: bool,
     has_new_ttl: bool,
 }
@@ -146,7 +148,9 @@ impl Overlay {
     pub fn free_if_oversized(&mut self) -> bool {
         let is_oversized = self.written_bytes > APPLY_BYTES_MAX;
         for slot in self.slots.iter_mut().filter(|_| is_oversized) {
-            (slot.entry.value, slot.is_changed) = (Bytes::new(), false);
+            slot.entry.value = Bytes::new();
+            slot.is_changed = false;
+            slot.is_deleted = false;
         }
         is_oversized
     }
@@ -185,19 +189,19 @@ impl Overlay {
         slot.entry.version == version && !slot.is_changed
     }
 
-    /// Returns the operations that commit the changes atomically, or an empty list if nothing has changed.
+    /// Returns the operations that commit the changes atomically, or an empty list if nothing was written.
     ///
     /// `mark` is the point in the shard's history at which the entries were fetched, as given in the shard's reply. If
     /// a watched key was absent, the commit checks that the key has not existed since `mark`.
     pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
-        if !self.slots.iter().any(|slot| slot.is_changed) {
+        if !self.slots.iter().any(Slot::is_written) {
             return Vec::new();
         }
         let checks = self.used().map(|slot| match slot.entry.version {
             0 if slot.is_watched => (&slot.key, Op::AbsentSince(mark)),
             version => (&slot.key, Op::Check(version)),
         });
-        let changed = self.slots.iter().filter(|slot| slot.is_changed);
+        let changed = self.slots.iter().filter(|slot| slot.is_written());
         checks.chain(changed.map(|slot| (&slot.key, slot.write()))).collect()
     }
 
@@ -205,7 +209,7 @@ impl Overlay {
     pub(crate) fn overwrites(&self) -> impl Iterator<Item = (&[u8], Op<&[u8]>)> {
         self.slots
             .iter()
-            .filter(|slot| slot.is_changed)
+            .filter(|slot| slot.is_written())
             .map(|slot| (&slot.key[..], slot.entry.overwrite()))
     }
 
@@ -239,6 +243,7 @@ impl Overlay {
         }
         slot.entry.left_ms = entry.left_ms;
         slot.is_changed |= entry.is_changed;
+        slot.is_deleted |= op == Op::Delete;
         slot.has_new_ttl |= entry.has_new_ttl;
         let written = slot.written_bytes();
         self.written_bytes = self.written_bytes + written - written_before;
@@ -277,6 +282,10 @@ impl Overlay {
 }
 
 impl Slot {
+    fn is_written(&self) -> bool {
+        self.is_changed || self.is_deleted
+    }
+
     fn written_bytes(&self) -> usize {
         if self.has_new_value { self.entry.value.len() } else { 0 }
     }

@@ -6,6 +6,7 @@ use crate::console::overview::{Counted, Overview};
 use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
 use crate::console::show;
+use client::MesiState;
 use client::cache::{List, Listed};
 use client::namespaces::Namespace;
 use futures_lite::future::zip;
@@ -82,13 +83,13 @@ impl Value {
 pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
     let shard = cx.overview.layout.shard(key);
     let sheet = Sheet { kind: Some("Key"), ..Sheet::default() };
-    let entry = match cx.ask(async |client| client.cache().show(key).await).await {
-        Ok(entry) => entry,
+    let (entry, mesi) = match cx.ask(async |client| client.cache().show_state(key).await).await {
+        Ok(shown) => shown,
         Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
     };
     let time = |ms| Cell::text(show::millis(ms));
     let facts = vec![
-        ("State", state(&entry)),
+        ("State", state(&entry, mesi)),
         ("Owner, or one near cache that holds it", near_cache(&entry)),
         ("Ownership lease expires in", time(entry.owned_ms)),
         ("Write waiting for invalidations", time(entry.waited_ms)),
@@ -121,7 +122,8 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let mut states = Vec::new();
     let shown = cx.ask(async |client| {
         let entries = found.rows.iter().take(ROWS_MAX);
-        for asked in entries.map(|entry| client.cache().show(&entry.key)).collect::<Vec<_>>() {
+        for asked in entries.map(|entry| client.cache().show_state(&entry.key)).collect::<Vec<_>>()
+        {
             states.push(asked.await?);
         }
         Ok(())
@@ -129,7 +131,7 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let unknown = shown.await.err();
     let row = |(at, entry): (usize, &Listed)| {
         let [state, near_cache] = match states.get(at) {
-            Some(known) => [state(known), near_cache(known)],
+            Some((known, mesi)) => [state(known, *mesi), near_cache(known)],
             None => [Cell::badge("unknown", Tone::Plain), Cell::text(show::NOTHING)],
         };
         let bytes = Cell::number(show::bytes(entry.value_bytes.into()));
@@ -155,10 +157,10 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
 
 /// Builds a card with one row per near cache and one square per key. Each key appears in only one row: even if several
 /// near caches hold the key, its shard names just one of them.
-fn map(entries: &[Listed], states: &[CacheState]) -> Card {
+fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
-    for (entry, state) in entries.iter().zip(states) {
-        let ((symbol, class), what, _) = copies(state);
+    for (entry, (state, mesi)) in entries.iter().zip(states) {
+        let ((symbol, class), what, _) = copies(state, *mesi);
         let title = format!("{}: {what}", show::name(&entry.key));
         let square = Square {
             symbol,
@@ -186,20 +188,26 @@ fn map(entries: &[Listed], states: &[CacheState]) -> Card {
 
 /// Returns how to display a key's near-cache state: the symbol and CSS class of its square in `map`, a description, and
 /// the description's colour.
-fn copies(entry: &CacheState) -> ((&'static str, &'static str), String, Tone) {
-    match entry {
-        CacheState { owned_ms: 1.., .. } => {
-            (("W", "owned"), String::from("owned for write-back"), Tone::Warn)
+fn copies(
+    entry: &CacheState,
+    mesi: Option<MesiState>,
+) -> ((&'static str, &'static str), String, Tone) {
+    let owned = |symbol, what: &str| ((symbol, "owned"), String::from(what), Tone::Warn);
+    match mesi {
+        Some(MesiState::Modified) => owned("M", "Modified: its owner has a newer value"),
+        Some(MesiState::Exclusive) => owned("E", "Exclusive: owned for write-back"),
+        None => owned("?", "Modified or Exclusive: its owner did not say"),
+        Some(MesiState::Shared) => {
+            (("S", "shared"), format!("Shared: cached by {}", entry.copies), Tone::Info)
         }
-        CacheState { copies: 1.., .. } => {
-            (("R", "shared"), format!("cached by {}", entry.copies), Tone::Info)
+        Some(MesiState::Invalid) => {
+            (("", "none"), String::from("Invalid: only in the cluster"), Tone::Plain)
         }
-        _ => (("", "none"), String::from("only in the cluster"), Tone::Plain),
     }
 }
 
-fn state(entry: &CacheState) -> Cell {
-    let (_, what, tone) = copies(entry);
+fn state(entry: &CacheState, mesi: Option<MesiState>) -> Cell {
+    let (_, what, tone) = copies(entry, mesi);
     Cell::badge(what, tone)
 }
 

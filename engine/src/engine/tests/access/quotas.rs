@@ -145,6 +145,21 @@ fn waits_for_locks_and_messages_share_the_quota_of_waiters() {
 }
 
 #[test]
+fn a_tenant_at_its_quota_of_waiters_takes_a_free_lock() {
+    let mut site = Site::new();
+    site.limit("a", Quota { waiters: 1, ..Quota::default() });
+    site.ask(ADMIN, acquire(b"a/held", 0)).token();
+    site.send(A, acquire(b"a/held", 5000));
+
+    site.ask(A, acquire(b"a/free", 5000)).token();
+    assert_eq!(site.ask(A, acquire(b"a/held", 5000)).code, BUSY);
+
+    site.send(ADMIN, acquire(b"a/raced", 0));
+    site.send(A, acquire(b"a/raced", 5000));
+    assert!(site.node.codes().contains(&BUSY), "an acquire is in flight");
+}
+
+#[test]
 fn a_client_with_a_live_session_connects_beyond_the_quota() {
     let mut site = Site::new();
     site.limit("a", Quota { connections: 1, ..Quota::default() });

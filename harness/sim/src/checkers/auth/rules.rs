@@ -198,9 +198,9 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         }
         (Family::Queue, _) => &[Verb::QueuePop],
         (_, CacheCheck::KIND) => &[Verb::CacheRead, Verb::CacheWrite],
-        (_, CacheShow::KIND) => &[Verb::CacheRead, Verb::CacheManage],
+        (_, CacheShow::KIND | CacheAskOwner::KIND) => &[Verb::CacheRead, Verb::CacheManage],
         (_, CacheConfigure::KIND | CacheSetPolicy::KIND) => &[Verb::CacheManage],
-        (_, CacheFollow::KIND | CacheAnnounce::KIND) => ANY_CACHE,
+        (_, CacheFollow::KIND | CacheAnnounce::KIND | CacheReport::KIND) => ANY_CACHE,
         _ if lists_namespaces(request) => ANY_CACHE,
         (Family::Cache, _) if facts.reads => &[Verb::CacheRead],
         (Family::Cache, _) => &[Verb::CacheWrite],

@@ -19,7 +19,7 @@
 //! - A near cache that closes drops its entries and polls once more, with [`EPOCH_CLOSED`]. No write waits for it after
 //!   that, and it is removed from the log's list of lease holders.
 //! - A near cache may *own* a key, and then writes it in its own memory. Ownership is recorded in the state machine.
-//!   The directory only tells the owner that another client wants the key.
+//!   The directory only tells the owner that another client wants the key, or asks it for the key's state ([`questions`]).
 //! - The directory does not learn of entries that a near cache expires or evicts. So when the directory is almost full,
 //!   it invalidates an older entry for each new one, round-robin.
 //! - A key that is written more often than it is read is not cached ([`write_hot`]).
@@ -42,6 +42,7 @@
 //! for one short lease on all entries of a client.
 
 mod lease_holders;
+mod questions;
 mod write_hot;
 mod serve;
 
@@ -331,7 +332,7 @@ impl Directory {
             self.counts.recalls += 1;
             self.to_notify.push_back(owner);
         }
-        assert!(near_cache.recalls.len() <= OWNED_RECALLS_MAX, "recalls are bounded");
+        assert!(near_cache.recalls.len() <= OWNED_RECALLS_MAX + 1, "recalls and one report");
     }
 
     /// Handles a log entry, proposed at `index`, that forbids near caching in a namespace. Finding the affected keys

@@ -1,6 +1,7 @@
 //! Connects the [`Directory`] to the leader's request handling. This module delays writes of cached keys, answers near
 //! caches' polls and reads, and reports which near caches have a key.
 
+use super::questions::Questions;
 use super::write_hot::WriteHot;
 use super::{CachedContent, Directory, LEASE, PendingPoll};
 use crate::entry::kind;
@@ -43,6 +44,7 @@ pub struct NearCaches {
     write_hot: WriteHot,
     /// The lookups that wait for a write of their key, in the order of their arrival.
     parked: Vec<Parked>,
+    questions: Questions,
 }
 
 /// A lookup that is delayed until a write of its key is applied, so that its result can be cached. An immediate answer
@@ -77,7 +79,12 @@ impl NearCaches {
             directory.begin(may_be_cached.then(|| now + LEASE));
             directory.begin_roll_call(now, last, near_caches);
         }
-        NearCaches { directory, write_hot: WriteHot::new(secret), parked: Vec::new() }
+        NearCaches {
+            directory,
+            write_hot: WriteHot::new(secret),
+            parked: Vec::new(),
+            questions: Questions::default(),
+        }
     }
 
     /// Answers all waiting requests when the replica loses leadership. Returns the near-cache counters.
@@ -85,7 +92,8 @@ impl NearCaches {
         let Directory { near_caches, orphaned_polls, counts, .. } = self.directory;
         let pending_poll =
             near_caches.into_values().filter_map(|near_cache| near_cache.pending_poll);
-        let parked = self.parked.into_iter().map(|it| it.caller);
+        let parked =
+            self.parked.into_iter().map(|it| it.caller).chain(self.questions.into_callers());
         for caller in
             pending_poll.map(|pending_poll| pending_poll.caller).chain(orphaned_polls).chain(parked)
         {
@@ -327,6 +335,13 @@ impl NearCaches {
                 let shown = self.show_entry(replica, step.now, it.key);
                 step.responder().reply(caller, CacheState::KIND, |b| shown.encode(b));
             }
+            Ok(Request::Cache(CacheRequest::CacheAskOwner(it))) => {
+                self.questions.ask(&mut self.directory, replica, step, caller, it.key);
+            }
+            Ok(Request::Cache(CacheRequest::CacheReport(it))) => {
+                self.questions.on_report(replica, step, &it);
+                step.responder().done(caller, 0, replica.applied);
+            }
             _ => unreachable!("the request was validated, and is of one of these kinds"),
         }
     }
@@ -392,6 +407,9 @@ impl NearCaches {
         if !self.parked.is_empty() {
             self.serve_parked(cx.replica, step);
         }
+        if self.questions.wake_at() <= step.now {
+            self.questions.expire(cx.replica, step);
+        }
         if self.directory.wake_at() <= step.now {
             self.answer_due_polls(cx.replica, step);
         }
@@ -428,7 +446,8 @@ impl NearCaches {
     /// The next time at which timer-driven work is due.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        self.directory.wake_at().min(self.parked.first().map_or(Time::MAX, |it| it.until))
+        let parked = self.parked.first().map_or(Time::MAX, |it| it.until);
+        self.directory.wake_at().min(parked).min(self.questions.wake_at())
     }
 
     /// Delays a lookup if its key is being written and could be cached after the write. Returns true if the lookup was

@@ -1,5 +1,7 @@
 //! The model's locks: their holders, their waiters, and the wait-for relation between transactions.
 
+mod fills;
+
 use super::{
     Answer, Ask, Claim, DETAILS, DOWNGRADE_ENDS_HOLD, ErrorDetail, Grant, Id, Model, Owner, Span,
     Token, Wait, number,

@@ -1,0 +1,201 @@
+//! Long waits for a lock: going on through outages and full wait queues, and finding out why a wait does not end.
+
+use super::{Lock, LockGuard};
+use crate::limits::BACKOFF_MAX;
+use crate::locks::inspect::{Cycle, Locks, Waits, owner};
+use crate::runtime::clock::Moment;
+use crate::runtime::error::Error;
+use crate::runtime::handle::Handle;
+use crate::runtime::operation::Operation;
+use crate::runtime::pending::Pending;
+use std::future::{Future, poll_fn};
+use std::ops::ControlFlow;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use wire::Code;
+use wire::limits::WAIT_MS_MAX;
+use wire::text::Readable;
+
+/// The longest wait of one request, and the shortest one that ends in a timeout.
+const WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
+const WAIT_MIN: Duration = Duration::from_millis(1);
+
+/// The shortest wait whose timeout names a cycle.
+pub(super) const EXPLAINED_WAIT_MIN: Duration = Duration::from_millis(500);
+/// The longest time before its timeout at which a wait looks for a cycle. After the timeout the cycle would be gone.
+const SEARCH_LEAD_MAX: Duration = Duration::from_secs(1);
+/// The shortest interval between two such searches of one client.
+const SEARCHES_APART: Duration = Duration::from_millis(100);
+
+/// The pauses between a nested request's searches for a deadlock. They double from the first to the second.
+const NESTED_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
+/// The number of searches after which a nested request ends a deadlock that another one should have ended. That one may
+/// be suspended, or may not be allowed to see the whole cycle.
+const NESTED_SEARCHES_MAX: u32 = 5;
+
+type Acquired = Result<LockGuard, Error>;
+
+/// The time from which a client may search for the cause of a timeout again.
+#[derive(Default)]
+struct NextSearch(Option<Moment>);
+
+/// Implements [`Lock::acquire_within`].
+pub(super) async fn acquire_within(lock: Lock, wait: Duration) -> Acquired {
+    let until = Moment::now() + wait;
+    let may_resume = lock.owner.is_none() && !lock.handle.is_proxied();
+    let may_queue_later = lock.ahead_max == u32::MAX;
+    let is_full = |error: &Error| error.code() == Some(Code::WaitersFull) && may_queue_later;
+
+    let mut left = wait;
+    loop {
+        let result = lock.clone().wait(left.min(WAIT_MAX)).acquire().await;
+        let continues = match &result {
+            Ok(guard) => may_resume && guard.held.session_lease.lost(Moment::now()).is_some(),
+            Err(error) if error.code() == Some(Code::LockTimeout) => left > WAIT_MAX,
+            Err(error) => is_full(error) || (may_resume && error.is_transient()),
+        };
+        if !continues || wait.is_zero() {
+            return result;
+        }
+
+        let again_at = Moment::now() + BACKOFF_MAX;
+        left = until.since(again_at);
+        if left.is_zero() {
+            return match result {
+                Err(error) if is_full(&error) => Err(as_timeout(error)),
+                // The outage may be over, and then one more request tells whether the lock is still taken.
+                Err(Error::OutcomeUnknown { .. } | Error::SessionLost { .. }) => {
+                    lock.wait(WAIT_MIN).acquire().await
+                }
+                result => result,
+            };
+        }
+
+        drop(result);
+        lock.handle.sleep(again_at).await?;
+    }
+}
+
+fn as_timeout(mut error: Error) -> Error {
+    if let Error::Refused { code, .. } = &mut error {
+        *code = Code::LockTimeout;
+    }
+    error
+}
+
+/// Awaits `acquire`, which waits for up to `wait`. If it times out in a cycle of clients, the error names that cycle.
+pub(super) async fn explain_timeout(
+    handle: Arc<Handle>,
+    name: Vec<u8>,
+    wait: Duration,
+    begun: Moment,
+    mut acquire: Pending<LockGuard>,
+) -> Acquired {
+    let search_at = begun + (wait - SEARCH_LEAD_MAX.min(wait / 4));
+    // Most waits are short, and the client keeps a timer until it is due.
+    for at in [begun + EXPLAINED_WAIT_MIN / 4, search_at] {
+        if let ControlFlow::Break(acquired) = during(&mut acquire, handle.sleep(at)).await {
+            return acquired;
+        }
+    }
+
+    let search = async {
+        handle.sleep(take_turn(&handle)?).await.ok()?;
+        find_cycle(&handle, &name, Waits::All).await.ok()?
+    };
+    let cycle = match during(&mut acquire, search).await {
+        ControlFlow::Break(acquired) => return acquired,
+        ControlFlow::Continue(cycle) => cycle,
+    };
+
+    let mut acquired = acquire.await;
+    if let (Some(cycle), Err(Error::Refused { code: Code::LockTimeout, text, .. })) =
+        (cycle, &mut acquired)
+    {
+        *text = format!("the wait ran out. The probable cause is {cycle}");
+    }
+    acquired
+}
+
+/// Returns the time at which a search for the cause of a timeout may begin, or `None` if too many are due already.
+fn take_turn(handle: &Handle) -> Option<Moment> {
+    let now = Moment::now();
+    handle.with_extension(|next: &mut NextSearch| {
+        let turn = next.0.map_or(now, |next| next.max(now));
+        let is_in_time = turn.since(now) < SEARCH_LEAD_MAX / 2;
+        is_in_time.then(|| {
+            next.0 = Some(turn + SEARCHES_APART);
+            turn
+        })
+    })
+}
+
+/// Awaits `acquire`, the wait of a nested request, but ends it as a timeout if that breaks a deadlock.
+pub(super) async fn break_deadlocks(
+    handle: Arc<Handle>,
+    name: Vec<u8>,
+    mut acquire: Operation<LockGuard>,
+) -> Acquired {
+    match during(&mut acquire, until_victim(&handle, &name)).await {
+        ControlFlow::Break(acquired) => acquired,
+        ControlFlow::Continue(None) => acquire.await,
+        ControlFlow::Continue(Some(cycle)) => Err(Error::Refused {
+            code: Code::LockTimeout,
+            subject: format!("acquire lock \"{}\"", name.readable()),
+            node: String::from("this client"),
+            text: format!("gave up to break {cycle}"),
+            detail: None,
+        }),
+    }
+}
+
+/// Waits until this client's wait for `name` must end to break a deadlock, and returns the cycle. Returns `None` if the
+/// client may not inspect locks.
+async fn until_victim(handle: &Arc<Handle>, name: &[u8]) -> Option<Cycle> {
+    let [mut pause, pause_max] = NESTED_PAUSES;
+    let mut times_found = 0;
+    loop {
+        handle.sleep(Moment::now() + pause).await.ok()?;
+        pause = pause_max.min(pause * 2);
+
+        match find_cycle(handle, name, Waits::Certain).await {
+            Ok(Some(cycle)) => {
+                times_found += 1;
+                if cycle.victim() == Some(own_number(handle)) || times_found == NESTED_SEARCHES_MAX
+                {
+                    return Some(cycle);
+                }
+            }
+            Ok(None) => times_found = 0,
+            Err(error) if error.is_transient() => {}
+            Err(_) => return None,
+        }
+    }
+}
+
+async fn find_cycle(
+    handle: &Arc<Handle>,
+    name: &[u8],
+    waits: Waits,
+) -> Result<Option<Cycle>, Error> {
+    Locks::new(Arc::clone(handle)).find_cycle(name, own_number(handle), waits).await
+}
+
+fn own_number(handle: &Handle) -> u64 {
+    owner(handle.shared().with(|inner, _| inner.session()))
+}
+
+/// Runs `side` while `acquire` is pending. Breaks with the result of `acquire` if that comes first.
+pub(super) async fn during<T>(
+    acquire: &mut (impl Future<Output = Acquired> + Unpin),
+    side: impl Future<Output = T>,
+) -> ControlFlow<Acquired, T> {
+    let mut side = pin!(side);
+    poll_fn(|context| match Pin::new(&mut *acquire).poll(context) {
+        Poll::Ready(acquired) => Poll::Ready(ControlFlow::Break(acquired)),
+        Poll::Pending => side.as_mut().poll(context).map(ControlFlow::Continue),
+    })
+    .await
+}
