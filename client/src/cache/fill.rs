@@ -69,7 +69,7 @@ pub enum Filled {
 /// without storing anything.
 #[must_use = "other callers wait for this key: put its value, or drop the filler"]
 pub struct Filler {
-    fill: Fill,
+    fill: Box<Fill>,
     stale_ttl: Option<Duration>,
     /// True if an earlier filler stored a stale copy of the value.
     has_stale: bool,
@@ -143,7 +143,7 @@ impl Filler {
         value: &[u8],
         ttl: Option<Duration>,
     ) -> Result<u64, Error> {
-        let Fill { cache, key, note, .. } = &self.fill;
+        let Fill { cache, key, note, .. } = &*self.fill;
         if self.has_stale && self.stale_ttl.is_none() {
             cache.delete(note).under(guard).await?;
         }
@@ -239,7 +239,7 @@ impl Fill {
             Some(known @ (Filled::Line(_) | Filled::Absent)) => known,
             stale => {
                 let has_stale = stale.is_some();
-                Filled::Missing(Filler { fill: self, stale_ttl: None, has_stale, guard })
+                Filled::Missing(Filler { fill: Box::new(self), stale_ttl: None, has_stale, guard })
             }
         })
     }
