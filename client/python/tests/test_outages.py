@@ -75,3 +75,18 @@ def test_a_watch_with_a_timeout_reports_an_outage(new_client):
         node.process.wait()
         with pytest.raises(tercet.DeadlineExceeded):
             watch.next(1)
+
+
+def test_a_worker_waits_for_a_cluster_that_is_down_at_its_start(threads, caplog):
+    with build() as cluster:
+        (node,) = cluster.cluster(1)
+        with tercet.Client(cluster.servers) as client:
+            client.queue("jobs").push("job")
+        node.stop()
+
+        with contextlib.closing(tercet.Client(cluster.servers, deadline=1)) as client:
+            worker = client.queue("jobs").worker(lambda message: worker.stop())
+            running = threads.submit(worker.run)
+            wait_for("the warning", lambda: "the cluster is unavailable" in caplog.text)
+            wait_for("the node", Node(cluster, 1, node.address, f"--peers 1={node.address}").is_ready)
+            running.result(TIMEOUT)

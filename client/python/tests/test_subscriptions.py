@@ -100,6 +100,23 @@ def test_a_worker_runs_jobs_at_once_and_retries_errors_and_overdue_jobs(other, n
     assert (retried, topic.stats()) == ([b"raises", b"hangs"], (0, 0, 0, 0))
 
 
+def test_a_blocking_worker_fails_a_job_whose_handler_returns_a_coroutine(cluster, name, caplog):
+    async def never_runs():
+        raise AssertionError
+
+    def handle(message):
+        return never_runs() if message.delivery == 1 else worker.stop()
+
+    with tercet.Client(cluster.servers) as client:
+        topic = client.topic(name)
+        topic.declare(backoff=0.01)
+        topic.send("job")
+        worker = topic.worker(handle, idle=TIMEOUT)
+        worker.run()
+
+    assert "cannot await a callback" in caplog.text
+
+
 BLOCKING = """
     import time
     def handle(message):

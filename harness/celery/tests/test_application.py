@@ -187,6 +187,8 @@ def test_a_tenant_works_under_its_prefix_with_tls_and_through_a_rotation():
             it.worker()
             assert chord([add.s(1, 2), add.s(3, 4)], total.s())().get(TIMEOUT) == 10
             assert "tercets://**@" in it.logs() and token not in it.logs() + it.app.bugreport()
+            stats = str(wait_for("the statistics", it.app.control.inspect(limit=1).stats))
+            assert "tercets://**@" in stats and token not in stats
         with deployed(url.replace("/shop/", "/other/"), result_backend=None), pytest.raises(tercet.AccessDenied):
             add.apply_async([1, 2], declare=[])
 

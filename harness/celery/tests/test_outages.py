@@ -1,4 +1,4 @@
-"""Celery while no node answers."""
+"""Celery while no node answers, or the store is full."""
 
 import itertools
 import json
@@ -64,6 +64,38 @@ def test_a_task_waits_through_an_outage_in_a_process_that_has_never_connected():
             node.start()
         assert [result.get(TIMEOUT, propagate=False) for result in results] == [expected for _, expected in cases]
         wait_for("the other successors", lambda: it.runs()["delayed"] and it.runs()["errback"])
+
+
+def fill(cache, prefix):
+    """Fills the namespace's budget in every shard."""
+    numbers = itertools.count()
+    for size in 20_000, 1_000, 1:
+        refusals = 0
+        while refusals < 40:
+            try:
+                cache.put(f"{prefix}/{next(numbers)}", bytes(size))
+            except tercet.Refused:
+                refusals += 1
+
+
+def test_tasks_wait_for_room_in_a_full_result_store(cluster):
+    cluster.tool("cache namespace set full --budget 1MiB --eviction never")
+    url = f"tercet://{','.join(cluster.build.servers)}/full"
+    with deployed(url, task_track_started=True) as it, tercet.Client(cluster.build.servers) as client:
+        it.worker("--concurrency 3")
+        parts = chord([gated.s("part")], echo.s())()
+        wait_for("the part", it.runs)
+        fill(client.cache, "full/old")
+        with pytest.raises(tercet.Refused, match="state-full"):
+            it.app.backend.store_result("outside", "a task", "SUCCESS")
+
+        results = [work.delay("plain"), (work.s("chain") | echo.s())()]
+        (it.scratch / "go").touch()
+        wait_for("the warnings", lambda: it.logs().count("the store is full") >= 3)
+        cluster.tool("cache namespace set full --budget 8MiB")
+
+        assert [result.get(TIMEOUT) for result in [parts, *results]] == [["part"], "plain", "chain"]
+        assert it.runs() == {"part": 1, "plain": 1, "chain": 1}
 
 
 class Stalls:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from .._native import Connection
-from ..errors import Closed, DeadlineExceeded, OutcomeUnknown, SessionLost, TercetError
+from ..errors import Closed, ConnectError, DeadlineExceeded, OutcomeUnknown, SessionLost, TercetError
 from ._runtime import Mutex, mutex, run, sleep
 
 T = TypeVar("T")
@@ -85,6 +85,15 @@ class Link:
                 return attempt()
             except TRANSIENT as error:
                 self.pause_after(error)
+
+    def try_open(self) -> bool:
+        """Connects. If the cluster is down, logs that and returns false after a pause."""
+        try:
+            self.open()
+        except (*TRANSIENT, ConnectError) as error:
+            self.pause_after(error)
+            return False
+        return True
 
     def close(self) -> None:
         self._is_closed = True

@@ -44,9 +44,17 @@ def mutex() -> Mutex:
 
 
 def as_callback(function: Callable[[T], object]) -> Callable[[T], object]:
+    """Refuses a coroutine function at once, and any other function once it returns a coroutine."""
+    refusal = "a blocking client cannot await a callback. Pass a plain function, or use tercet.asyncio"
     if inspect.iscoroutinefunction(function):
-        raise TypeError("a blocking client cannot await a callback. Pass a plain function, or use tercet.asyncio")
-    return function
+        raise TypeError(refusal)
+
+    def callback(argument: T) -> None:
+        if inspect.iscoroutine(result := function(argument)):
+            result.close()
+            raise TypeError(refusal)
+
+    return callback
 
 
 def spawn(function: Callable[[], None]) -> None:

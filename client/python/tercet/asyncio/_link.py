@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from .._native import Connection
-from ..errors import Closed, DeadlineExceeded, OutcomeUnknown, SessionLost, TercetError
+from ..errors import Closed, ConnectError, DeadlineExceeded, OutcomeUnknown, SessionLost, TercetError
 from ._runtime import Mutex, mutex, run, sleep
 
 T = TypeVar("T")
@@ -82,6 +82,15 @@ class Link:
                 return await attempt()
             except TRANSIENT as error:
                 await self.pause_after(error)
+
+    async def try_open(self) -> bool:
+        """Connects. If the cluster is down, logs that and returns false after a pause."""
+        try:
+            await self.open()
+        except (*TRANSIENT, ConnectError) as error:
+            await self.pause_after(error)
+            return False
+        return True
 
     async def close(self) -> None:
         self._is_closed = True

@@ -1,4 +1,4 @@
-"""What the broker and the backend share: URLs, one client per process, the size limit, and waiting through outages."""
+"""What the broker and the backend share: URLs, one client per process, the size limit, and waiting for the cluster."""
 
 import functools
 import re
@@ -12,9 +12,9 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import EncodeError
 
 from .._blocking._client import Client
-from .._blocking._link import TRANSIENT
+from .._blocking._link import TRANSIENT, log
 from .._blocking._runtime import run
-from ..errors import AccessDenied, BulkError, ConnectError, TercetError
+from ..errors import AccessDenied, BulkError, ConnectError, Refused, TercetError
 from ._options import Options
 
 T = TypeVar("T")
@@ -30,6 +30,9 @@ _DEFAULT_PREFIX = "celery"
 _BYTES_MAX = (1 << 20) - 2048
 # The time in seconds for which a task waits for the cluster before it fails.
 _OUTAGE_WAIT = 300
+# The pause in seconds between a task's attempts to write to a full store, and between its warnings about that.
+_FULL_PAUSE = 1
+_FULL_WARNING_INTERVAL = 30
 
 
 class TooLarge(EncodeError):
@@ -58,6 +61,7 @@ class Cluster:
         self.link, self.cache = self.client._link, self.client.cache
         self.prefix, self.session_ttl = f"{prefix}/", session_ttl
         self._never_evicts = False
+        self._warn_at = 0.0
 
     @staticmethod
     def of(url: str, options: Options) -> "Cluster":
@@ -101,6 +105,7 @@ class Cluster:
             raise next(it for it in error.results if isinstance(it, TercetError)) from None
 
     def through_outages(self, attempt: Callable[[], T]) -> T:
+        """Repeats `attempt` through an outage. Within a task, it also waits without a limit for room in the store."""
         until = time.monotonic() + _OUTAGE_WAIT
         while True:
             try:
@@ -109,6 +114,17 @@ class Cluster:
                 if time.monotonic() > until:
                     raise
                 self.link.pause_after(error)
+            except Refused as error:
+                if error.code != "state-full" or not current_task:
+                    raise
+                self._pause_for_room(error)
+                until = time.monotonic() + _OUTAGE_WAIT
+
+    def _pause_for_room(self, error: Refused) -> None:
+        if (now := time.monotonic()) >= self._warn_at:
+            self._warn_at = now + _FULL_WARNING_INTERVAL
+            log.warning("the store is full, and a task waits for room: %s", error)
+        time.sleep(_FULL_PAUSE)
 
     def call(self, attempt: Callable[[], T]) -> T:
         """Waits through an outage within a task. Other callers, such as web requests, get the error."""

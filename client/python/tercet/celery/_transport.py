@@ -25,6 +25,23 @@ _VISIBILITY_TTLS = 0.95
 _router = functools.cache(Router)
 
 
+@functools.cache
+def _hide_token_in_stats(step: Any) -> None:
+    """Masks the token in `inspect stats`, which has the whole URL as the broker's host name.
+
+    `step` is the worker's bootstep for its connection. kombu's own `info` must keep the token, for pickling.
+    """
+    original = step.info
+
+    def info(self: object, consumer: object) -> Any:
+        stats = original(self, consumer)
+        if isinstance(broker := stats["broker"], dict) and "tercets://" in str(broker["hostname"]):
+            broker["hostname"] = masked(broker["hostname"])
+        return stats
+
+    step.info = info
+
+
 class Transport(base.Transport):
     """The transport for the URLs `tercet://` and `tercets://`."""
 
@@ -44,6 +61,8 @@ class Transport(base.Transport):
         # Celery lets a new worker ask the others for revoked tasks only on the transports that it lists.
         if mingle := sys.modules.get("celery.worker.consumer.mingle"):
             mingle.Mingle.compatible_transports.add(self.driver_type)
+        if steps := sys.modules.get("celery.worker.consumer.connection"):
+            _hide_token_in_stats(steps.Connection)
 
     def driver_version(self) -> str:
         return VERSION
