@@ -66,6 +66,20 @@ def test_a_task_waits_through_an_outage_in_a_process_that_has_never_connected():
         wait_for("the other successors", lambda: it.runs()["delayed"] and it.runs()["errback"])
 
 
+def test_an_idle_worker_logs_an_outage_and_stops_at_sigterm():
+    with running(2) as cluster, deployed(f"tercet://{','.join(cluster.build.servers)}") as it:
+        worker = it.worker("--concurrency 1")
+        for node in cluster.nodes:
+            node.kill()
+        wait_for("the warning", lambda: "the cluster is unavailable" in it.logs())
+
+        worker.terminate()
+
+        assert worker.wait(TIMEOUT) == 0
+        for node in cluster.nodes:
+            node.start()
+
+
 def fill(cache, prefix):
     """Fills the namespace's budget in every shard."""
     numbers = itertools.count()

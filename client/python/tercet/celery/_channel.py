@@ -145,10 +145,13 @@ class Channel(base.StdChannel):
 
     def basic_publish(self, message: Envelope, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         envelope = message._replace(exchange=exchange or "", routing_key=routing_key or "")
-        if envelope.properties.get("delivery_mode") == _TRANSIENT_MODE and "task" not in envelope.headers:
-            self._router.publish(envelope)
+        publish = functools.partial(self._router.publish, envelope)
+        if envelope.properties.get("delivery_mode") != _TRANSIENT_MODE or "task" in envelope.headers:
+            self._router.cluster.call(publish)
+        elif (outbox := self._transport.outbox) is not None:
+            outbox.add(publish)
         else:
-            self._router.cluster.call(lambda: self._router.publish(envelope))
+            publish()
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._window.limit = prefetch_count

@@ -5,7 +5,7 @@ import functools
 import os
 import sys
 import time
-from typing import Any, Self
+from typing import Any, ClassVar, Self
 
 from celery.exceptions import ImproperlyConfigured
 from kombu.transport import base
@@ -15,6 +15,7 @@ from ..errors import Refused, TercetError
 from ._channel import Channel, Declared
 from ._cluster import UNAVAILABLE, Cluster, masked
 from ._options import parse_options
+from ._outbox import Outbox
 from ._receiver import Receiver
 from ._routing import EXCHANGE_TYPES, Router
 
@@ -50,6 +51,8 @@ class Transport(base.Transport):
     implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
     connection_errors = recoverable_connection_errors = *base.Transport.connection_errors, *UNAVAILABLE
     channel_errors = *base.Transport.channel_errors, Refused
+    # A worker's connections share the outbox of its event loop.
+    _outbox: ClassVar[Outbox | None] = None
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
@@ -90,6 +93,11 @@ class Transport(base.Transport):
             self._receiver = Receiver(_VISIBILITY_TTLS * self.router.cluster.session_ttl)
         return self._receiver
 
+    @property
+    def outbox(self) -> Outbox | None:
+        """The outbox, if the calling thread runs a worker's event loop."""
+        return self._outbox if self._outbox is not None and self._outbox.is_for_this_thread() else None
+
     def is_inherited(self) -> bool:
         """True in a forked child, which must leave its parent's messages and subscriptions alone."""
         return self._process != os.getpid()
@@ -113,6 +121,8 @@ class Transport(base.Transport):
         receiver, self._receiver = self._receiver, None
         if self.is_inherited():
             return
+        if self.outbox is not None:
+            self.outbox.flush()
         for queue in list(self.queues):
             self.end_temporary(queue)
         if receiver is not None:
@@ -122,6 +132,8 @@ class Transport(base.Transport):
 
     def register_with_event_loop(self, connection: Self, loop: Any) -> None:
         self._hub = loop
+        if self.outbox is None and "celery.worker.consumer" in sys.modules:
+            Transport._outbox = Outbox(self.router.cluster)
         loop.add_reader(self.receiver.calls.fileno(), self.receiver.deliver)
 
     def drain_events(self, connection: Self, timeout: float | None = None, **_: Any) -> None:
