@@ -6,8 +6,9 @@
 //! - It ignores that leader, and takes no snapshot from any other.
 //! - The conflict ends once another leader is found to have its committed entries, or once it commits an entry itself.
 //!
-//! Reverted nodes can repeat a term, so equal terms do not prove that two entries are equal. After a rejection, the leader
-//! therefore sends the last entry that seems to match once more, and the replica compares it with its own.
+//! Reverted nodes can repeat a term, so equal terms do not prove that two entries are equal. After a rejection, and when a
+//! link to a silent follower comes up, the leader therefore sends the last entry that seems to match once more, and the
+//! replica compares it with its own.
 //!
 //! A snapshot shows only its last term. So a conflict goes unnoticed if the leader's log in memory begins after this
 //! replica's commit index. With equal terms, it also does if the repeated entry is lost or no longer in memory. The

@@ -256,7 +256,9 @@ impl Raft {
         let stamp = leader.stamp;
         if let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node) {
             follower.floor = stamp + core::time::Duration::from_nanos(1);
-            follower.probe(follower.next, Due::Now);
+            // Entries may have been lost with the link. A follower that has acknowledged none gets one to compare.
+            let due = if follower.matched == Index::ZERO { Due::NowWithEntry } else { Due::Now };
+            follower.probe(follower.next, due);
             follower.advanced_at = None;
         }
     }

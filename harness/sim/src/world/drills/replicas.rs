@@ -67,7 +67,9 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
         rig.open(at)?;
     }
     let mut after = acquire(&mut rig, 30)?;
-    rig.members[intact].is_cut_off = false;
+    if is_away {
+        rig.reconnect(intact);
+    }
     rig.pass(SETTLES)?;
     after.extend(acquire(&mut rig, 5)?);
     rig.pass(SETTLES)?;

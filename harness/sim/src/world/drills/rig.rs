@@ -184,13 +184,24 @@ impl Rig {
 
     /// Starts or restarts node `at` from the contents of its disk.
     pub(super) fn open(&mut self, at: usize) -> Result<(), String> {
+        self.members[at].open(self.now)?;
+        self.link(at);
+        Ok(())
+    }
+
+    /// Ends the isolation of node `at`. Its links are new, because a connection never loses frames without breaking.
+    pub(super) fn reconnect(&mut self, at: usize) {
+        self.frames.retain(|(from, to, _)| *from != at && *to != at);
+        self.members[at].is_cut_off = false;
+        self.link(at);
+    }
+
+    fn link(&mut self, at: usize) {
         let now = self.now;
-        self.members[at].open(now)?;
         for other in (0..self.members.len()).filter(|other| *other != at) {
             self.members[at].on(now, Input::PeerUp { peer: NodeId(other as u32 + 1) });
             self.members[other].on(now, Input::PeerUp { peer: NodeId(at as u32 + 1) });
         }
-        Ok(())
     }
 
     /// Collects a node's outgoing frames, replies and notes.
