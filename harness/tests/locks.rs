@@ -512,3 +512,19 @@ fn a_long_wait_outlasts_a_full_wait_queue() {
         drop(second.join().unwrap().expect("it has found a place"));
     });
 }
+
+#[test]
+fn a_run_with_a_wait_outlasts_a_cluster_that_is_down_at_its_start() {
+    let mut cluster = start();
+    let mut run = cluster.tool();
+    cluster.stop_node(1).expect("it stops");
+    run.args(["--deadline", "1s", "lock", "run", "late", "--wait", "10m", "--", "true"]);
+    let mut run = run.stderr(Stdio::piped()).spawn().expect("the tool starts");
+    let mut warnings = BufReader::new(run.stderr.take().expect("a pipe")).lines();
+    let warning = warnings.next().expect("it warns").expect("it is text");
+    assert!(warning.contains("keeps waiting"), "{warning}");
+
+    cluster.restart(1, &[]).expect("it starts");
+
+    assert!(run.wait().expect("it ends").success());
+}

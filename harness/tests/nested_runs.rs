@@ -1,4 +1,4 @@
-//! Tests of deadlocks outside transactions, on real nodes: among nested `tercet lock run`s, and among clients.
+//! Tests of nested `tercet lock run`s on real nodes, and of deadlocks outside transactions.
 
 use client::{Client, Code};
 use fixture::{Nodes, Setup, TestDir, program};
@@ -70,6 +70,23 @@ fn a_run_inside_its_own_lock_gives_up_with_its_conflict_status() {
 }
 
 #[test]
+fn a_cycle_is_found_behind_many_other_holders() {
+    let cluster = start();
+    let client = cluster.client();
+    let dir = TestDir::create();
+    let run = nest(&cluster, &dir, &["a"], "b");
+    await_parties(&client, "a", (1, 0));
+    let readers = Vec::from_iter((0..40).map(|_| client.transaction()));
+    let read = |reader: &client::Transaction| reader.lock("b").shared().acquire().wait();
+    let _guards = Vec::from_iter(readers.iter().map(read));
+    let _waits = readers[39].lock("a").wait(TIMEOUT).acquire();
+
+    go(&dir);
+
+    assert_eq!(finish(run).0, Some(3));
+}
+
+#[test]
 fn the_inner_run_is_the_victim_and_not_a_transaction() {
     let cluster = start();
     let client = cluster.client();
@@ -109,6 +126,24 @@ fn an_inner_run_waits_on_in_a_cycle_that_another_thread_may_end() {
     drop(b);
     assert_eq!(finish(run).0, Some(0));
     drop(a.wait().expect("the outer run has ended"));
+}
+
+#[test]
+fn an_inner_command_gets_one_sigterm_when_the_outer_lock_is_lost() {
+    let cluster = start();
+    let dir = TestDir::create();
+    let script = "trap 'echo term >> got' TERM; : > got; while :; do sleep 0.02; done";
+    let mut run = cluster.tool();
+    run.args(["lock", "run", "outer", "--grace", "3s", "--"]).arg(program("tercet"));
+    run.args(["lock", "run", "inner", "--", "sh", "-c", script]).current_dir(&*dir);
+    run.env("TERCET_SERVERS", fixture::servers(&cluster).join(",")).stderr(Stdio::null());
+    let mut run = run.spawn().expect("the tool starts");
+    wait::until("the command runs", || dir.join("got").exists());
+
+    cluster.client().locks().revoke("outer", None, "a test").wait().expect("it is held");
+
+    assert_eq!(run.wait().expect("it ends").code(), Some(124));
+    assert_eq!(std::fs::read_to_string(dir.join("got")).expect("it is there"), "term\n");
 }
 
 #[test]

@@ -268,9 +268,10 @@ pub enum Lock {
     Run {
         /// Lock name
         name: OsString,
-        /// Maximum time to wait for the lock; 0 tries once
-        #[arg(long, default_value = "10m", value_parser = parse_duration)]
-        wait: Duration,
+        /// Maximum time to wait for the lock; 0 tries once. If given, the tool also waits for a
+        /// cluster that is down at its start [default: 10m]
+        #[arg(long, value_parser = parse_duration)]
+        wait: Option<Duration>,
         /// Acquire the lock in shared mode instead of exclusive mode
         #[arg(long)]
         shared: bool,

@@ -74,7 +74,6 @@ fn describe_caching(entry: &CacheState) -> String {
             "its namespace disables near caching"
         }
         CacheState { owned_ms: 1.., .. } => "its owner may have a newer value",
-        CacheState { version: 0, .. } => "the key does not exist",
         CacheState { closed_ms: 1.., .. } => "the shard's leader is new",
         CacheState { waited_ms: 1.., .. } => "a write is waiting",
         CacheState { restless: 1.., .. } => {

@@ -17,8 +17,11 @@ use serde_json::json;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use wire::text::{Readable, shell_word};
+
+const WAIT_MIN: Duration = Duration::from_millis(1);
+const CONNECT_PAUSE: Duration = Duration::from_millis(250);
 
 pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
     match command {
@@ -88,6 +91,32 @@ impl Share {
     }
 }
 
+/// Connects with a session TTL, and tries again for up to `wait` while no node answers. Also returns the rest of the wait.
+fn connect_within(
+    common: &Common,
+    ttl: Duration,
+    wait: Duration,
+    output: &Output,
+) -> Result<(Client, Duration), Failure> {
+    let begun = Instant::now();
+    let mut has_warned = output.json;
+    loop {
+        match common.config(ttl).connect() {
+            // A wait must not become 0, which ends with another error.
+            Ok(client) => {
+                return Ok((client, wait.saturating_sub(begun.elapsed()).max(wait.min(WAIT_MIN))));
+            }
+            Err(error @ Error::Connect { .. }) if begun.elapsed() + CONNECT_PAUSE < wait => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    output.note(&format!("tercet: warning: {error}. The tool keeps waiting"))?;
+                }
+                std::thread::sleep(CONNECT_PAUSE);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+}
+
 /// Acquires a lock that stays held after this process exits, by leaving its session open.
 ///
 /// The session may live slightly longer than `ttl`, so the lock also gets a lease of `ttl`, which releases it on time.
@@ -99,7 +128,7 @@ fn acquire(
     share: Share,
     output: &Output,
 ) -> Done {
-    let client = common.config(ttl).connect()?;
+    let (client, wait) = connect_within(common, ttl, wait, output)?;
     signals::close_client(&client)?;
     let done = acquire_and_print(&client, lock, ttl, wait, share, output);
     signals::park_if_terminating();

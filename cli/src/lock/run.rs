@@ -9,7 +9,7 @@
 //! the kernel, except a hangup that only it receives, and forwards those from other processes. Without a terminal the command gets its own process group, so that a signal
 //! to the group of `tercet` does not reach it twice.
 
-use super::{Share, explain};
+use super::{Share, connect_within, explain};
 use crate::Done;
 use crate::args::{Common, ForwardTo, OnLost};
 use crate::output::{Failure, Output, exit, name};
@@ -34,6 +34,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use wire::text::Readable;
 
+const DEFAULT_WAIT: Duration = Duration::from_secs(600);
 /// The interval at which the lock's state is polled between events.
 const POLL_EVERY: Duration = Duration::from_millis(50);
 /// The capacity of the event channel. It fits one event for each kind of signal that this process handles, one for the
@@ -47,7 +48,8 @@ const OUTER_RUNS: &str = "TERCET_LOCK_OWNERS";
 #[derive(Clone)]
 pub struct RunOptions {
     pub name: OsString,
-    pub wait: Duration,
+    /// The time to wait for the cluster and the lock. Without it, only the lock is awaited, for `DEFAULT_WAIT`.
+    pub wait: Option<Duration>,
     pub share: Share,
     /// The number of permits, if the lock is a semaphore.
     pub permits: Option<u32>,
@@ -78,13 +80,13 @@ impl RunOptions {
         self.grace.min(crate::args::grace_max(self.ttl))
     }
 
-    fn acquire(&self, client: &Client) -> Result<LockGuard, Error> {
+    fn acquire(&self, client: &Client, wait: Duration) -> Result<LockGuard, Error> {
         let lock = client.lock(self.name.as_bytes()).note(&self.note).inside(outer_runs());
         let lock = match self.permits {
             Some(permits) => lock.permits(1, permits),
             None => self.share.apply(lock).hold_at_least(self.min_hold),
         };
-        lock.acquire_within(self.wait).wait()
+        lock.acquire_within(wait).wait()
     }
 
     fn not_acquired(&self, error: Error) -> Failure {
@@ -117,15 +119,18 @@ enum Event {
 
 /// Runs a command while holding a lock, and returns the command's exit status.
 pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: &Output) -> Done {
-    let (events, inbox) = sync_channel(EVENTS_MAX);
-    let interrupted = watch_signals(events.clone())?;
     // Check this first, so that a mistyped command fails without waiting for the lock.
     if !is_found(&command[0]) {
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
     }
-    let client = common.config(options.ttl).connect()?;
+    let (client, left) =
+        connect_within(common, options.ttl, options.wait.unwrap_or_default(), output)?;
+    let wait = options.wait.map_or(DEFAULT_WAIT, |_| left);
+
+    let (events, inbox) = sync_channel(EVENTS_MAX);
+    let interrupted = watch_signals(events.clone())?;
     let (asks, asked, reported) = (client.clone(), options.clone(), events.clone());
-    std::thread::spawn(move || reported.send(Event::Granted(asked.acquire(&asks))));
+    std::thread::spawn(move || reported.send(Event::Granted(asked.acquire(&asks, wait))));
     let guard = loop {
         match inbox.recv() {
             Ok(Event::Granted(Ok(guard))) => break guard,

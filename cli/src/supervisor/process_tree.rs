@@ -9,6 +9,7 @@ use rustix::process::{
 };
 use std::collections::BTreeMap;
 use std::io;
+use std::path::Path;
 
 /// Makes this process a subreaper, so that orphaned descendants become its children.
 pub fn adopt() -> io::Result<()> {
@@ -37,6 +38,29 @@ pub fn descendants(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Proce
         for process in below.into_iter().filter(|it| !is_skipped(*it)) {
             unvisited.push(process.pid);
             found.push(process);
+        }
+    }
+    Ok(found)
+}
+
+/// Like [`descendants`], but does not read all of `/proc` if the kernel lists children. That list can miss a child while
+/// another one exits.
+pub fn most_descendants() -> io::Result<Vec<Process>> {
+    if !Path::new("/proc/thread-self/children").exists() {
+        return descendants(|_| false);
+    }
+
+    let mut found = Vec::new();
+    let mut unvisited = vec![getpid().as_raw_pid()];
+    while let Some(parent) = unvisited.pop() {
+        let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten();
+        for thread in threads.flatten() {
+            let listed =
+                std::fs::read_to_string(thread.path().join("children")).unwrap_or_default();
+            for pid in listed.split_whitespace().flat_map(str::parse) {
+                unvisited.push(pid);
+                found.push(Process { pid, parent });
+            }
         }
     }
     Ok(found)

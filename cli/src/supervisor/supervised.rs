@@ -12,8 +12,8 @@ use std::time::Duration;
 const KILL_EVERY: Duration = Duration::from_millis(10);
 /// The longest wait between two checks of the deadline.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// The first and the longest pause between two searches for processes that may not be signalled. Each search reads all
-/// of `/proc`, so the pause doubles.
+/// The first and the longest pause between two searches for processes that may not be signalled. The pause doubles,
+/// because such a process usually starts early.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(250);
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(8);
 
@@ -165,7 +165,7 @@ impl Supervised {
         Ok(WAIT_MAX)
     }
 
-    /// Begins termination by sending SIGTERM to all descendants. Later calls do nothing.
+    /// Begins termination by sending SIGTERM. Later calls do nothing.
     ///
     /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. A SIGTERM sent just before the SIGKILL
     /// could let the command's handler exit with a success status.
@@ -177,7 +177,8 @@ impl Supervised {
         self.stopped = self.ended.is_none() && test_kill_process(self.child).is_ok();
 
         if now < self.terms.kill_at(self.until, now) {
-            signal_each(all_descendants()?, Signal::TERM);
+            // A nested tool passes the signal on to its own command.
+            signal_each(process_tree::descendants(Process::is_supervisor)?, Signal::TERM);
             // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the grace period.
             signal_each(all_descendants()?, Signal::CONT);
         }
@@ -193,7 +194,9 @@ impl Supervised {
         let pause = SEARCH_PAUSE_MAX.min(2 * pause);
         self.search = (now.after(pause), pause);
 
-        if let Some(process) = all_descendants()?.into_iter().find(|it| it.is_out_of_reach()) {
+        if let Some(process) =
+            process_tree::most_descendants()?.into_iter().find(|it| it.is_out_of_reach())
+        {
             self.search.0 = Moment::NEVER;
             warn(
                 output,

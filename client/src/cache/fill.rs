@@ -194,7 +194,7 @@ pub(crate) fn get_or_fill(
         };
         match (fill.lock_exclusively(Duration::ZERO).await, stale) {
             (Ok(guard), _) => fill.begin(Some(guard)).await,
-            (Err(error), _) if !is_taken(&error) => Err(error),
+            (Err(error), _) if !is_taken(&error) && !is_at_quota(&error) => Err(error),
             (Err(_), Some(stale)) => Ok(stale),
             (Err(error), None) if wait.is_zero() => fill.read_or(error).await,
             (Err(_), None) => fill.await_filler(until).await,
@@ -288,6 +288,10 @@ impl Fill {
 /// True if an acquire failed because others have the lock, or wait for it.
 fn is_taken(error: &Error) -> bool {
     matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout | Code::WaitersFull))
+}
+
+fn is_at_quota(error: &Error) -> bool {
+    matches!(error, Error::Refused { code: Code::Busy, .. })
 }
 
 /// Implements [`Cache::own_key`].

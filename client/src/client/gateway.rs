@@ -21,6 +21,7 @@ use crate::runtime::pending::Pending;
 use crate::{Cache, Client};
 use std::sync::Arc;
 use std::time::Duration;
+use wire::auth::{AT_LOCK_QUOTA, AT_WAITER_QUOTA};
 use wire::message::{
     LockAcquireFor, LockConvert, LockListOwned, LockReleaseAs, LockWatch, OwnerRenew, ReleaseScope,
     SessionClose, SessionOpen,
@@ -124,7 +125,7 @@ impl Delegate {
             let (op, name) = (Op::new(request), acquisition.name());
             let answer = self.handle.call_for(op, name, wait, |_, it| it.map(token)).await;
             match acquisition
-                .on_answer(Moment::now(), answer.as_ref().copied().map_err(Error::code))
+                .on_answer(Moment::now(), answer.as_ref().copied().map_err(code_for_wait))
             {
                 Progress::Next => {}
                 Progress::Granted(granted) => return Ok(granted),
@@ -227,6 +228,18 @@ impl Delegate {
 
 fn has_ended(error: &Error) -> bool {
     error.code() == Some(Code::OwnerUnknown)
+}
+
+/// Returns an error's code. A quota of locks or waiters counts as a held lock, so that an acquire goes on to its wait.
+fn code_for_wait(error: &Error) -> Option<Code> {
+    match error {
+        Error::Deadline { last, .. }
+            if last.ends_with(AT_LOCK_QUOTA) || last.ends_with(AT_WAITER_QUOTA) =>
+        {
+            Some(Code::LockHeld)
+        }
+        _ => error.code(),
+    }
 }
 
 fn token(answer: Answer) -> u64 {

@@ -162,6 +162,9 @@ fn a_wait_at_a_quota_of_locks_lasts_until_its_limit_and_names_the_quota() {
         assert!(error.to_string().contains("quota of locks"), "{error}");
     }
 
+    let fill = client.cache().get_or_fill("quota/key", Duration::from_secs(1)).wait();
+    assert_eq!(fill.err().and_then(|error| error.code()), Some(Code::LockTimeout));
+
     let waiting = next().wait(wait::TIMEOUT).acquire();
     drop(held);
     drop(waiting.wait().expect("the quota has room again"));

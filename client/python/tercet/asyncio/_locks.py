@@ -11,7 +11,7 @@ from typing import NamedTuple, Self, TypeVar
 
 from .. import _native
 from .._values import Data, Duration, seconds
-from ..errors import Closed, DeadlineExceeded, LockLost, LockUnavailable, TercetError
+from ..errors import Closed, ConnectError, DeadlineExceeded, LockLost, LockUnavailable, TercetError
 from ._link import TRANSIENT, Link
 from ._runtime import as_callback, caller, pending_exit, run, sleep, spawn, tracked_exit
 
@@ -37,11 +37,14 @@ async def run_waiting(link: Link, attempt: Callable[[float], Awaitable[T]], wait
         except LockUnavailable as error:
             if error.code == "waiters-full" and not is_last:
                 await sleep(min(left, _FULL_QUEUE_PAUSE))
+            elif error.code == "waiters-full":
+                error.code = "lock-timeout"
+                raise
             elif left <= _WAIT_MAX or error.code != "lock-timeout":
                 raise
-        except (*TRANSIENT, LockLost) as error:
+        except (*TRANSIENT, ConnectError, LockLost) as error:
             # After a lost session or reply the outage may be over, and one more attempt tells if the lock is taken.
-            is_down = isinstance(error, DeadlineExceeded)
+            is_down = isinstance(error, DeadlineExceeded | ConnectError)
             if not resumes or is_last or (is_down and time.monotonic() >= until):
                 raise
             await link.pause_after(error)
@@ -181,7 +184,9 @@ class Lock:
 
         Outside a transaction, the wait goes on after an outage, from the end of the wait queue.
         """
-        await self._owner()
+        # A wait beyond the deadline also covers a cluster that is down at the first call.
+        if not self._resumes or seconds(self._wait) <= self._link.deadline:
+            await self._owner()
         return await run_waiting(self._link, self._attempt, self._wait, self._resumes)
 
     async def _attempt(self, wait: float) -> Guard:

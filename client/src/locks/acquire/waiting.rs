@@ -21,6 +21,8 @@ use wire::text::Readable;
 /// The longest wait of one request, and the shortest one that ends in a timeout.
 const WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 const WAIT_MIN: Duration = Duration::from_millis(1);
+/// The time for which a wait whose limit has passed in an outage still awaits a definite answer.
+const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The shortest wait whose timeout names a cycle.
 pub(super) const EXPLAINED_WAIT_MIN: Duration = Duration::from_millis(500);
@@ -66,8 +68,10 @@ pub(super) async fn acquire_within(lock: Lock, wait: Duration) -> Acquired {
             return match result {
                 Err(error) if is_full(&error) => Err(as_timeout(error)),
                 // The outage may be over, and then one more request tells whether the lock is still taken.
-                Err(Error::OutcomeUnknown { .. } | Error::SessionLost { .. }) => {
-                    lock.wait(WAIT_MIN).acquire().await
+                Err(error @ (Error::OutcomeUnknown { .. } | Error::SessionLost { .. })) => {
+                    let timer = lock.handle.sleep(Moment::now() + LAST_ANSWER_MAX);
+                    let last = during(&mut lock.wait(WAIT_MIN).acquire(), timer).await;
+                    last.break_value().unwrap_or(Err(error))
                 }
                 result => result,
             };

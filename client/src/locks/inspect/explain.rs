@@ -16,7 +16,7 @@ use wire::text::Readable;
 
 /// The maximum number of locks that the search inspects.
 const LOCKS_MAX: usize = 32;
-/// The maximum number of holders per lock whose own waits the search follows.
+/// The number of holders per lock that the search reports even if they do not wait.
 const HOLDERS_MAX: usize = 8;
 /// The maximum number of waits per holder that the search follows in other transactions of the holder's client. It
 /// follows them only if the transaction that holds the lock is not itself waiting.
@@ -60,7 +60,7 @@ pub enum Finding {
     Lock(Vec<u8>, LockInfo),
     /// A holder of the lock that is being inspected.
     Holder(Party),
-    /// The number of remaining holders, whose waits the search does not follow.
+    /// The number of remaining holders. They do not wait, or come after the 64 that a lock shows.
     OtherHolders(usize),
     /// The holder is not waiting for any lock.
     NoWait,
@@ -212,7 +212,7 @@ impl fmt::Display for Cycle {
         f.write_str("a deadlock cycle")?;
         for (at, Hop { lock, holder, wait }) in self.hops.iter().enumerate() {
             let separator = if at == 0 { ":" } else { ";" };
-            let holder = format!("{:016x}", holder.owner);
+            let holder = format!("{:016x} [{}]", holder.owner, holder.note.readable());
             let awaited = wait.name.readable();
             write!(
                 f,
@@ -263,11 +263,15 @@ impl Search {
             let seen = self.inspector.show(&lock).await?;
             self.visited.insert(lock.clone());
             self.note(Finding::Lock(lock.clone(), seen.clone()));
-            for party in seen.held.iter().take(HOLDERS_MAX) {
-                self.note(Finding::Holder(party.clone()));
-                self.follow_holder(&lock, party).await?;
+            let mut others = seen.holders as usize;
+            for (at, party) in seen.held.iter().enumerate() {
+                let hops = self.hops_from(&lock, party).await?;
+                if at < HOLDERS_MAX || !hops.is_empty() {
+                    others -= 1;
+                    self.note(Finding::Holder(party.clone()));
+                    self.follow_hops(hops).await?;
+                }
             }
-            let others = (seen.holders as usize).saturating_sub(HOLDERS_MAX);
             if others > 0 {
                 self.note(Finding::OtherHolders(others));
             }
@@ -275,21 +279,25 @@ impl Search {
         })
     }
 
-    /// Records and follows the waits of one holder.
-    async fn follow_holder(&mut self, lock: &[u8], party: &Party) -> Result<(), Error> {
+    /// Returns the waits of one holder that the search follows.
+    async fn hops_from(&mut self, lock: &[u8], party: &Party) -> Result<Vec<Hop>, Error> {
         let hop = |wait| Hop { lock: lock.to_vec(), holder: party.clone(), wait };
         let (own, others): (Vec<Hop>, Vec<Hop>) = (self.waits_for(party).await?.into_iter())
             .map(hop)
             .filter(|hop| self.follows == Waits::All || hop.is_certain())
             .partition(|hop| hop.is_same_transaction() || hop.is_nested());
         let most = if own.is_empty() { OTHER_WAITS_MAX } else { 0 };
-        let hops: Vec<Hop> = own.into_iter().chain(others.into_iter().take(most)).collect();
+        Ok(own.into_iter().chain(others.into_iter().take(most)).collect())
+    }
+
+    /// Records and follows the waits of one holder.
+    async fn follow_hops(&mut self, hops: Vec<Hop>) -> Result<(), Error> {
         if hops.is_empty() {
             self.note(Finding::NoWait);
         }
 
         for hop in hops {
-            if hop.wait.name == lock && hop.is_same_transaction() {
+            if hop.wait.name == hop.lock && hop.is_same_transaction() {
                 self.note(Finding::Upgrade(hop));
                 continue;
             }
