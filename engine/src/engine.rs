@@ -31,6 +31,7 @@ use crate::effects::{Effects, PageJob};
 use crate::entry;
 use crate::ids::{ClusterId, GroupId, Incarnation, Index, NodeId, Position};
 use crate::level::{Kinds, Level};
+use crate::limits::PAUSE_MIN;
 use crate::machine::Slice;
 use crate::machine::meta::Meta;
 use crate::placement::{Replicas, place};
@@ -229,6 +230,8 @@ pub struct Engine {
     plan_at: Time,
     liveness: Liveness,
     wake_at: Time,
+    /// An input or a turn after this time shows that the process was paused.
+    late_at: Time,
     pacing: Pacing,
     scrub: Scrub,
     /// Replicas that are being removed.
@@ -313,6 +316,7 @@ impl Engine {
             plan_at: Time::MAX,
             liveness: Liveness::default(),
             wake_at: now,
+            late_at: now + PAUSE_MIN,
             pacing: Pacing::new(now),
             removals: Vec::new(),
             damaged: opened.damaged,
@@ -349,7 +353,7 @@ impl Engine {
 
     /// Handles one input that arrived at `now`. `now` must never decrease between calls.
     pub fn on(&mut self, now: Time, input: Input<'_>, effects: &mut Effects) {
-        self.shared.conns.latencies.now = now;
+        self.advance(now, effects);
         match input {
             Input::Opened { conn, request, version } => {
                 self.shared.conns.open(conn, version);
@@ -419,6 +423,23 @@ impl Engine {
         }
     }
 
+    #[inline]
+    fn advance(&mut self, now: Time, effects: &mut Effects) {
+        self.shared.conns.latencies.now = now;
+        if now > self.late_at {
+            self.on_resumed(now, effects);
+        }
+    }
+
+    /// Tells the shards that the process was paused, before they propose anything else.
+    #[cold]
+    fn on_resumed(&mut self, now: Time, effects: &mut Effects) {
+        let since = self.late_at.saturating_sub(PAUSE_MIN);
+        self.late_at = now + PAUSE_MIN;
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch_all().for_each(|shard| shard.on_resumed(step, since));
+    }
+
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
         let step = &mut Step { now, shared: &mut self.shared, effects };
         self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
@@ -427,7 +448,7 @@ impl Engine {
     /// Ends a loop iteration. All inputs since the previous one are batched into one message per peer and at most one
     /// WAL write.
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
-        self.shared.conns.latencies.now = now;
+        self.advance(now, effects);
         if now >= self.split_at {
             self.drive_split(now, effects);
         }
@@ -478,6 +499,7 @@ impl Engine {
             self.shards.wake_at().min(self.broadcast_at).min(self.shared.peers.wake_at());
         self.wake_at =
             self.wake_at.min(self.notifications.wake_at()).min(self.split_at).min(self.plan_at);
+        self.late_at = self.wake_at.max(now) + PAUSE_MIN;
         self.reclaim(now, effects);
         self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);

@@ -26,14 +26,19 @@ use wire::{Kind, Request};
 
 /// Size of an entry's header, in bytes.
 pub const ENTRY_HEADER_BYTES: usize = 48;
+/// The largest payload of a [`kind::NOOP`], in bytes.
+pub const NOOP_BYTES_MAX: usize = 16;
 /// The version of the entry format.
 pub const ENTRY_VERSION: u8 = 1;
 
 /// The kinds of log entries that are not one client request.
 pub mod kind {
     use wire::Kind;
-    /// The first entry of a leader's term. It has a payload only if a sole voter may have lost the end of its log: u64 number
-    /// of terms in which lost entries may have issued fences, versions and ids. Below level 24, the payload is ignored.
+    /// The first entry of a leader's term, or after a pause. Its payload has up to two fields, and those that are left out
+    /// are 0. Below level 24, they are ignored.
+    ///
+    /// 1. u64: the number of terms in which entries that a sole voter has lost may have issued fences, versions and ids.
+    /// 2. u64: the nanoseconds for which the group was paused. Sessions and deliveries are extended by that time.
     pub const NOOP: Kind = Kind(0x8000);
     /// Advances the group's clock, so that due timers fire. No payload.
     pub const TICK: Kind = Kind(0x8001);

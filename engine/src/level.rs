@@ -172,6 +172,8 @@ impl Level {
     pub const HOLDS_COUNT_OUTAGES: Level = Level(24);
     /// From this level on, a write to a cache key ends the grants of the key's fillers.
     pub const CANCELLED_FILLS: Level = Level(24);
+    /// From this level on, a pause of the shard extends its sessions and deliveries.
+    pub const PAUSES: Level = Level(24);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

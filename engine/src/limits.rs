@@ -420,5 +420,7 @@ const _: () = assert!(RENEWALS_PER_ENTRY_MAX * 16 <= ENTRY_PAYLOAD_BYTES_MAX);
 /// The time after the `Welcome` message within which a client must send `LayoutFollow`, to declare that it can reroute
 /// its requests after a shard split. A client that has not done so by then is listed as unable to follow splits.
 pub const FOLLOWS_WITHIN: crate::time::Duration = crate::time::Duration::from_secs(1);
+/// The shortest pause of a shard that extends its sessions and deliveries. An ordinary failover is shorter.
+pub const PAUSE_MIN: crate::time::Duration = crate::time::Duration::from_secs(1);
 /// The maximum number of clients that an engine's status lists as unable to follow a split.
 pub const FIXED_CLIENTS_LISTED_MAX: usize = 64;

@@ -27,6 +27,14 @@ macro_rules! moment {
             pub fn since(self, earlier: $ty) -> Duration {
                 Duration::from_nanos(self.0.saturating_sub(earlier.0))
             }
+
+            /// Subtracts `span`, stopping at zero. `MAX`, which means "never", is unchanged.
+            #[inline]
+            #[must_use]
+            pub fn saturating_sub(self, span: Duration) -> $ty {
+                let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
+                if self == $ty::MAX { self } else { $ty(self.0.saturating_sub(nanos)) }
+            }
         }
         impl Add<Duration> for $ty {
             type Output = $ty;
@@ -37,16 +45,6 @@ macro_rules! moment {
     )*};
 }
 moment!(Time Elapsed);
-
-impl Elapsed {
-    /// Subtracts `span`, stopping at zero. `MAX`, which means "never", is unchanged.
-    #[inline]
-    #[must_use]
-    pub fn saturating_sub(self, span: Duration) -> Elapsed {
-        let nanos = u64::try_from(span.as_nanos()).unwrap_or(u64::MAX);
-        if self == Elapsed::MAX { self } else { Elapsed(self.0.saturating_sub(nanos)) }
-    }
-}
 
 /// Converts a wire value in milliseconds to a duration.
 pub const fn millis(ms: u32) -> Duration {

@@ -203,6 +203,8 @@ pub struct Core<A> {
     /// The maximum time for which a connection may be silent while a reply is due.
     silence: Duration,
     half_silence: Duration,
+    /// How long a session outlasts its lease. See [`Core::outlast_outages`].
+    patience: Duration,
     phase: Phase,
     map: Option<ClusterMap>,
     layout: Layout,
@@ -268,6 +270,7 @@ impl<A: ShardRequest> Core<A> {
             lease,
             silence,
             half_silence: silence / 2,
+            patience: Duration::ZERO,
             phase: Phase::Running,
             layout,
             bootstrap_shards: None,

@@ -32,6 +32,7 @@ pub struct Config {
     pub(crate) zone: Option<String>,
     pub(crate) connections: u32,
     pub(crate) io_threads: u32,
+    pub(crate) outlasts_outages: bool,
     pub(crate) resume: Option<[u8; 16]>,
     pub(crate) transport: Transport,
     /// The error from parsing the connection string or reading its files. It is reported when the client connects.
@@ -76,6 +77,7 @@ impl Config {
             zone: None,
             connections: 1,
             io_threads: 1,
+            outlasts_outages: false,
             resume: None,
             problem: transport.as_ref().err().cloned(),
             transport: transport.unwrap_or_default(),
@@ -101,6 +103,17 @@ impl Config {
     #[must_use]
     pub fn session_ttl(mut self, ttl: Duration) -> Config {
         self.session_ttl = ttl;
+        self
+    }
+
+    /// Keeps the session, with its messages and temporary subscriptions, through a pause or an outage of the cluster that
+    /// is longer than the TTL, for up to 10 minutes. By default the client gives a session up once no heartbeat was
+    /// confirmed for a TTL.
+    ///
+    /// This ends with the client's first request for a lock, so take locks through another client.
+    #[must_use]
+    pub fn outlast_outages(mut self) -> Config {
+        self.outlasts_outages = true;
         self
     }
 

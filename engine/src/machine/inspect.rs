@@ -37,7 +37,7 @@ impl Machine {
     /// [`Machine::apply_rest`] must follow.
     pub fn apply_due(&mut self, time: Elapsed, kind: Kind, payload: &[u8], wakes: &mut Vec<Wake>) {
         if kind == crate::entry::kind::NOOP {
-            self.skip_lost_numbers(payload);
+            self.apply_noop(payload);
         }
         if self.is_paused() {
             // A shard that is paused for a split has no due work. But `SPLIT_RESUME` must be applied here, because it

@@ -23,6 +23,8 @@ impl Raft {
         assert!(self.installing.is_none(), "no campaign during a snapshot install");
         assert!(self.may_campaign() || self.is_learner(), "only an electable replica campaigns");
         assert!(!self.is_leader(), "a leader does not campaign");
+        let silence = self.now.since(self.campaign_at) + self.campaign_delay();
+        self.suspect_pause(self.now.saturating_sub(silence));
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
             // The preferred leader of a new group retries after one heartbeat interval, so that it wins before another

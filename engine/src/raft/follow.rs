@@ -91,6 +91,7 @@ impl Raft {
             }
         }
         self.renew_stickiness();
+        self.review_pause();
         let follower = self.follower();
         follower.echo = follower.echo.max(stamp);
         true

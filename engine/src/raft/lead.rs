@@ -4,12 +4,11 @@ use super::output::{Body, Hold, Output};
 use super::progress::{Due, Progress, ProgressState, Sending};
 use super::role::{Leader, Role, Transfer};
 use super::{Raft, Refused};
-use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader, kind};
+use crate::entry::{ENTRY_HEADER_BYTES, EntryHeader};
 use crate::ids::{Incarnation, Index, NodeId, Term};
 use crate::limits::LOG_FORKED_BYTES_MAX;
 use crate::time::{Duration, Elapsed, Time};
 use alloc::vec::Vec;
-use wire::bytes::u64_bytes;
 use wire::{Kind, peer};
 
 /// The in-memory log is trimmed once it exceeds its limit by `limit / LOG_SLACK_DIVISOR` bytes.
@@ -162,16 +161,16 @@ impl Raft {
 
     /// Appends the first entry of this leader's term.
     fn open_term(&mut self) {
+        let paused = self.take_pause();
         if self.log.last_index() == Index::ZERO {
             // Record the initial members, so that replicas that join later learn them from the log.
             self.append_members(&self.configuration().clone());
         } else if self.has_unrecorded_loss() {
             // This entry can be lost too, with the calls after it. The vote for each term is durable before its entries,
             // so the next start then counts one term more.
-            let terms = self.term.0 - self.log.last_term().0;
-            self.append_internal(kind::NOOP, &u64_bytes(terms));
+            self.append_noop(self.term.0 - self.log.last_term().0, paused);
         } else {
-            self.append_internal(kind::NOOP, &[]);
+            self.append_noop(0, paused);
         }
         self.may_have_lost = false;
     }
@@ -185,6 +184,7 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return };
         if !self.is_sole_voter() && now >= self.quorum_lost_at(leader) {
             // The quorum is lost, and a new leader may be elected. Step down so that clients look for it.
+            self.suspect_pause(self.heard_majority_at(leader));
             self.become_follower(self.term, None);
             self.report_leader(out);
             return;

@@ -76,6 +76,7 @@ mod fork;
 mod lead;
 mod log;
 mod output;
+mod pauses;
 mod persistent;
 pub mod progress;
 mod quiet;
@@ -107,6 +108,7 @@ use alloc::vec::Vec;
 use clock::Clock;
 use configuration::VoterSet;
 use durability::Durability;
+use pauses::Pause;
 use role::{Follower, Role};
 use wire::peer;
 use wire::random::Random;
@@ -241,6 +243,8 @@ pub struct Raft {
     pinned: Option<Index>,
     /// True if the log may have lost its last entries, and no entry records that yet. See [`Raft::suspect_loss`].
     may_have_lost: bool,
+    /// The pause that this replica suspects, and that no entry records yet. See `pauses.rs`.
+    pause: Option<Pause>,
     /// The leader that lacks committed entries of this replica. See `conflict.rs`.
     conflict: Option<NodeId>,
     /// The last term in which a second leader was reported.
@@ -389,6 +393,7 @@ impl Raft {
             installing: None,
             pinned: None,
             may_have_lost: false,
+            pause: Some(Pause::from_start(now)),
             conflict: None,
             second_leader_term: Term::ZERO,
             is_barred: false,

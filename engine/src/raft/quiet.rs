@@ -190,7 +190,7 @@ impl Raft {
             End { group: self.group, term: self.term, index, index_term: self.log.last_term() };
         let at_rest = [self.commit, self.applied, self.durability.durable()] == [index; 3];
         let is_busy = self.durability.awaits_sync() || self.installing.is_some();
-        if !at_rest || is_busy || self.conflict.is_some() {
+        if !at_rest || is_busy || self.conflict.is_some() || self.pause.is_some() {
             return None;
         }
         match &self.role {

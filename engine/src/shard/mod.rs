@@ -37,6 +37,7 @@ pub(crate) use replica::{codec, snapshots};
 pub use step::{Shared, Step};
 
 use crate::effects::Note;
+use crate::entry::NOOP_BYTES_MAX;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Position, SessionId, Term};
 use crate::level::Level;
 use crate::machine::{self, Phase};
@@ -52,6 +53,7 @@ use replica::balance::Balance;
 use replica::moves::Moves;
 use replica::state::State;
 use replica::status::Counters;
+use step::ENTRY_ROOM_BYTES;
 use wire::layout::Range;
 use wire::message::CacheRequest;
 use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Rebuild, Stray};
@@ -272,6 +274,17 @@ impl Shard {
         self.replica.raft.on_synced(step.now, position, &mut step.shared.out);
         self.process_output(step);
         self.replica.on_recorded(step, position);
+    }
+
+    /// Handles the end of a pause of this process, which began at `since`.
+    pub fn on_resumed(&mut self, step: &mut Step<'_>, since: Time) {
+        let bytes = step.shared.proposed + NOOP_BYTES_MAX + ENTRY_ROOM_BYTES;
+        let has_room = step.shared.wal.has_internal_room(bytes);
+        let before = self.raft().last_index();
+        self.replica.raft.on_resumed(step.now, since, has_room);
+        if self.raft().last_index() > before {
+            step.take_room(NOOP_BYTES_MAX);
+        }
     }
 
     /// Fires Raft's timers if they are due.

@@ -26,6 +26,7 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Kind;
 use wire::auth::{AT_LOCK_QUOTA, AT_WAITER_QUOTA};
+use wire::request::{Facts, Family};
 use wire::message::{
     CacheAnnounce, CacheFollow, CacheWriteBack, DetailedError as Refusal, LockAcquireFor, QueuePop,
     SessionClose,
@@ -233,6 +234,9 @@ impl<A: ShardRequest> Core<A> {
             return none;
         }
         assert!(self.map.is_some(), "calls are made once the topology is known");
+        if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
+            self.end_patience(now);
+        }
         let shard = match order.shard {
             Some(shard) => self.present_shard(shard, order.ask.name()),
             None => self.layout.shard(order.ask.name()),
@@ -661,4 +665,8 @@ impl<A: ShardRequest> Core<A> {
             self.fail(now, id, unknown);
         }
     }
+}
+
+fn asks_for_lock(facts: &Facts) -> bool {
+    facts.grants && facts.family == Family::Lock
 }

@@ -22,6 +22,9 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// A heartbeat that could not be sent or was not confirmed is retried after the lease duration
 /// divided by this number.
 const BEAT_AGAIN_DIVISOR: u32 = 20;
+/// How long a session outlasts its lease, after [`Core::outlast_outages`]. A shard remembers an ended session for twice as
+/// long, so that a late request cannot open it again.
+const PATIENCE: Duration = Duration::from_millis(wire::limits::SESSION_ENDED_MS as u64 / 2);
 
 /// The action to take for an unfinished call when its session ends.
 enum Recovery {
@@ -133,6 +136,10 @@ impl<A: ShardRequest> Core<A> {
             Opening::Sent { since, .. } => since,
         };
         in_shard.opening = Opening::Sent { since, on: link };
+        if !self.patience.is_zero() {
+            // The session outlasts the call that opens it here, so it must repeat a lost request by itself.
+            in_shard.beat_at = now + self.lease;
+        }
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
         let ttl_ms = millis(self.ttl_of(key));
         let what = Purpose::Open { session: key, incarnation, shard };
@@ -222,17 +229,39 @@ impl<A: ShardRequest> Core<A> {
             return self.due(self.sessions_due);
         }
         self.close_idle_wait_sessions(now);
+        self.end_expired_sessions(now);
+        self.send_heartbeats(now);
+        self.sessions_due = Moment::MAX;
+        let wake_at = |key: SessionKey| self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.patience);
+        let next = self.session_keys().map(wake_at).min();
+        self.session_due(next.unwrap_or(Moment::MAX));
+    }
+
+    fn end_expired_sessions(&mut self, now: Moment) {
         for key in self.session_keys() {
             let lease = self.lease_of(key);
-            if let Some(shard) = self.sessions[key.0 as usize].expired_shard(now, lease) {
+            let session = &self.sessions[key.0 as usize];
+            if let Some(shard) = session.expired_shard(now, lease, self.patience) {
                 self.end_session(now, key, SessionEnd::Silent { shard, tenure: lease });
             }
         }
-        self.send_heartbeats(now);
-        self.sessions_due = Moment::MAX;
-        let wake_at = |key: SessionKey| self.sessions[key.0 as usize].wake_at(self.lease_of(key));
-        let next = self.session_keys().map(wake_at).min();
-        self.session_due(next.unwrap_or(Moment::MAX));
+    }
+
+    /// Lets the sessions outlast their leases, until the first request for a lock. Call it before any request.
+    ///
+    /// A shard that was paused or down extends its sessions and deliveries. So such a session keeps its messages, and its
+    /// open calls are still applied exactly once. It ends when a shard refuses it, or 10 minutes after its lease.
+    pub fn outlast_outages(&mut self) {
+        assert!(self.accepted == 0, "no session has a lock");
+        self.patience = PATIENCE;
+    }
+
+    /// Makes the sessions end with their leases from now on, because the guard of a lock must not become valid again.
+    #[cold]
+    pub(in crate::core) fn end_patience(&mut self, now: Moment) {
+        self.patience = Duration::ZERO;
+        self.end_expired_sessions(now);
+        self.session_due(now);
     }
 
     fn own_sessions(&self) -> &[Session] {
@@ -315,6 +344,7 @@ impl<A: ShardRequest> Core<A> {
         alive: &[[u8; 4]],
     ) {
         let lease = self.lease_of(key);
+        let patience = self.patience;
         let Some(session) = self.current_session(key, incarnation) else { return };
         let (mut late, mut renewed) = (None, Vec::with_capacity(alive.len()));
         for shard in alive {
@@ -323,7 +353,7 @@ impl<A: ShardRequest> Core<A> {
             else {
                 continue;
             };
-            match in_shard.renew(now, sent, lease) {
+            match in_shard.renew(now, sent, lease, patience) {
                 Renewal::Renewed => {
                     in_shard.beat_at = in_shard.beat_at.max(sent + lease / HEARTBEATS_PER_TTL);
                     renewed.push(shard);
@@ -338,7 +368,7 @@ impl<A: ShardRequest> Core<A> {
             }
             missing = true;
         }
-        let wake_at = session.wake_at(lease);
+        let wake_at = session.wake_at(lease, patience);
         for shard in renewed {
             self.report_lease(key, shard);
         }

@@ -6,7 +6,8 @@
 //! - Each sequence number belongs to one call. `answered_below`, which tells the shard that all lower numbers are
 //!   answered, never passes an open call.
 //! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts from when that
-//!   heartbeat was sent, and is never extended after it has expired.
+//!   heartbeat was sent. Once it has expired, it is extended only within the client's *patience*, which is zero if the
+//!   client has ever asked for a lock.
 
 use super::window::Window;
 use crate::core::base::time::Moment;
@@ -254,11 +255,11 @@ impl ShardSession {
 
     /// Extends the lease after the shard's leader has confirmed a heartbeat that was sent at
     /// `sent`.
-    pub fn renew(&mut self, now: Moment, sent: Moment, lease: Duration) -> Renewal {
+    pub fn renew(&mut self, now: Moment, sent: Moment, lease: Duration, patience: Duration) -> Renewal {
         if let Opening::Resumed { .. } = self.opening {
             self.confirm(sent, lease);
         }
-        if now >= self.until {
+        if now >= self.until + patience {
             return Renewal::TooLate;
         }
         self.until = self.until.max(sent + lease);
@@ -400,27 +401,27 @@ impl Session {
             .collect()
     }
 
-    /// Returns a shard in which the session's lease has expired, if there is one.
-    pub fn expired_shard(&self, now: Moment, lease: Duration) -> Option<u32> {
+    /// Returns a shard in which the session's lease expired at least `patience` ago, if there is one.
+    pub fn expired_shard(&self, now: Moment, lease: Duration, patience: Duration) -> Option<u32> {
         let out = |in_shard: &ShardSession| match in_shard.opening {
-            Opening::Confirmed => now >= in_shard.until,
+            Opening::Confirmed => now >= in_shard.until + patience,
             // The shard has not confirmed the session, but may have opened it, so its TTL may be running. Count the
             // lease from `since`: when `SessionOpen` was first sent, or when the session was resumed.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
-            | Opening::Resumed { since } => now >= since + lease,
+            | Opening::Resumed { since } => now >= since + lease + patience,
             Opening::Due { since: None } => false,
         };
         self.by_shard().find(|(_, in_shard)| out(in_shard)).map(|(shard, _)| shard)
     }
 
-    /// Returns the time of the next heartbeat or lease expiry.
-    pub fn wake_at(&self, lease: Duration) -> Moment {
+    /// Returns the time of the next heartbeat, or at which the session ends without one.
+    pub fn wake_at(&self, lease: Duration, patience: Duration) -> Moment {
         let of = |in_shard: &ShardSession| match in_shard.opening {
-            Opening::Confirmed => in_shard.beat_at.min(in_shard.until),
+            Opening::Confirmed => in_shard.beat_at.min(in_shard.until + patience),
             Opening::Resumed { since }
             | Opening::Due { since: Some(since) }
-            | Opening::Sent { since, .. } => in_shard.beat_at.min(since + lease),
+            | Opening::Sent { since, .. } => in_shard.beat_at.min(since + lease + patience),
             Opening::Due { since: None } => Moment::MAX,
         };
         self.by_shard().map(|(_, in_shard)| of(in_shard)).min().unwrap_or(Moment::MAX)

@@ -259,6 +259,21 @@ fn a_grant_in_an_unconfirmed_session_lasts_at_most_one_ttl() {
 }
 
 #[test]
+fn a_session_outlasts_its_lease_until_the_client_asks_for_a_lock() {
+    let mut world = World::new(1);
+    world.core.outlast_outages();
+    world.open(ONE, 0);
+    let session = world.core.session_id(ONE);
+
+    world.now = world.now + Duration::from_secs(60);
+    world.core.tick(world.now);
+    assert_eq!(world.core.session_id(ONE), session);
+
+    world.ask(ONE, 0, acquire(0));
+    assert_ne!(world.core.session_id(ONE), session);
+}
+
+#[test]
 fn a_call_keeps_its_sequence_across_connections_and_ignores_a_late_reply() {
     let mut world = World::new(1);
     world.open(ONE, 0);

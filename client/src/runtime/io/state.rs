@@ -118,6 +118,9 @@ impl Inner {
         if let Some(zone) = &config.zone {
             core.set_zone(zone);
         }
+        if config.outlasts_outages {
+            core.outlast_outages();
+        }
         let slots = Arc::<Slots>::default();
         let ready = slots.open();
         let inner = Inner {

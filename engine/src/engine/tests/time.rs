@@ -98,6 +98,52 @@ fn the_clock_is_logged_periodically_while_a_timer_is_pending() {
 
 // ---- Sessions ----
 
+/// Pauses `paused` nodes of a cluster of `nodes` for 30 s, the leader last. Returns how long a session with a TTL of 10 s
+/// then lives without a heartbeat.
+fn life_after_pause(nodes: usize, paused: usize) -> Duration {
+    let mut trio = Trio::started_with(nodes, |config| config);
+    trio.pass(4_000);
+    let leader = trio.leader();
+    let open = SessionOpen { session: SESSION, ttl_ms: 10_000 };
+    trio.send(leader, SessionOpen::KIND, |b| open.encode(b));
+    trio.pass(2_000);
+
+    trio.paused = (1..=paused).map(|after| (leader + after) % nodes).collect();
+    trio.pass(30_000);
+    trio.paused.clear();
+    let resumed = trio.now;
+
+    trio.until(60_000, |trio| !trio.expired.is_empty());
+    trio.expired[0].since(resumed)
+}
+
+#[test]
+fn a_pause_of_a_majority_extends_a_session_by_its_length() {
+    for (nodes, paused) in [(1, 1), (3, 3), (3, 2)] {
+        let lived = life_after_pause(nodes, paused);
+        assert!(lived >= 10 * SECOND, "{paused} of {nodes}: it lived {lived:?}");
+        assert!(lived <= 12 * SECOND, "{paused} of {nodes}: it lived {lived:?}");
+    }
+}
+
+#[test]
+fn a_follower_that_was_paused_alone_extends_nothing_as_a_later_leader() {
+    let mut trio = Trio::new(20_000);
+    let leader = trio.leader();
+    let before = deadline(trio.shard(leader));
+    let [follower, _] = trio.others(leader);
+
+    trio.paused.insert(follower);
+    trio.pass(3_000);
+    trio.paused.clear();
+    trio.pass(2_000);
+    assert_eq!(trio.transfer_leadership(follower), None);
+    trio.pass(100);
+
+    assert!(trio.leads(follower));
+    assert_eq!(deadline(trio.shard(follower)), before);
+}
+
 #[test]
 fn a_leader_confirms_no_session_before_it_has_committed_in_its_term() {
     let mut trio = Trio::new(3_000);

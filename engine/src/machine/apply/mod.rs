@@ -24,7 +24,7 @@ use crate::entry::kind;
 use crate::ids::SessionId;
 use crate::level::{Kinds, Level};
 use crate::limits::{STEPS_PER_CALL_MAX, STEPS_PER_ENTRY_MAX, STEPS_PER_TICK_MAX};
-use crate::time::Elapsed;
+use crate::time::{Duration, Elapsed};
 use alloc::vec::Vec;
 use wire::bytes::Reader;
 use wire::{Kind, Request};
@@ -44,7 +44,7 @@ impl Machine {
             return Applied::Nothing;
         }
         if kind == kind::NOOP {
-            self.skip_lost_numbers(payload);
+            self.apply_noop(payload);
         }
         if self.is_paused() {
             return self.apply_paused(time, kind, payload);
@@ -55,14 +55,26 @@ impl Machine {
         self.end_entry(kind, payload, context)
     }
 
-    /// Moves the counter past the fences, versions and ids that lost entries may have issued. This comes before any timer
-    /// fires, and also applies during a split's pause, whose end may be among those entries.
+    /// Applies the payload of a [`kind::NOOP`], which comes before any timer fires.
     #[cold]
-    pub(super) fn skip_lost_numbers(&mut self, payload: &[u8]) {
-        if self.registry.level() < Level::SKIPPED_NUMBERS {
-            return;
+    pub(super) fn apply_noop(&mut self, payload: &[u8]) {
+        let mut fields = Reader::new(payload);
+        let lost_terms = fields.u64().unwrap_or(0);
+        let paused = Duration::from_nanos(fields.u64().unwrap_or(0));
+
+        if self.level() >= Level::SKIPPED_NUMBERS {
+            self.skip_lost_numbers(lost_terms);
         }
-        let terms = Reader::new(payload).u64().unwrap_or(0);
+        // A shard that is frozen for a split must not change. It renews its sessions when it resumes.
+        if self.level() >= Level::PAUSES && !paused.is_zero() && !self.is_paused() {
+            self.registry.extend_sessions(paused);
+            self.queues.extend_deliveries(&mut self.registry, paused);
+        }
+    }
+
+    /// Moves the counter past the fences, versions and ids that lost entries may have issued. This also applies during a
+    /// split's pause, whose end may be among those entries.
+    fn skip_lost_numbers(&mut self, terms: u64) {
         let issued = self.registry.issued();
         let above = issued.saturating_add(terms.saturating_mul(TOKENS_SKIPPED));
         self.registry.skip_to(above.min(TOKENS_BEGUN_MAX).max(issued));

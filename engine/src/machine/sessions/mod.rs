@@ -29,6 +29,7 @@ mod window;
 mod deliveries;
 mod idempotency;
 mod leases;
+mod pauses;
 mod principals;
 mod proxied;
 mod range;

@@ -67,3 +67,20 @@ fn an_outage_that_is_reported_twice_counts_once_and_survives_a_snapshot() {
     assert_eq!(restored.downtime(), Duration::from_secs(30));
     assert_eq!(restored.next_deadline(), Some(at(20_000)));
 }
+
+#[test]
+fn a_pause_extends_sessions_and_deliveries_and_neither_a_lock_s_lease_nor_a_ttl() {
+    let mut kit = kit();
+    token(kit.acquire(1, "lock", LockMode::Exclusive, 0, 5_000));
+    token(kit.put_if(1, "key", b"v", 5_000, (0, 0)));
+    token(kit.push(1, "jobs", 0, b"in flight"));
+    delivered(kit.pop(1, "jobs", 0, 5_000));
+
+    kit.now = at(110_000);
+    kit.apply(kind::NOOP, [u64_bytes(0), u64_bytes(at(100_000).0)].as_flattened());
+
+    let status = kit.machine.status();
+    assert_eq!((status.sessions, status.messages_in_flight), (2, 1));
+    assert_eq!((status.locks, status.cache_entries), (0, 0));
+    assert_eq!(kit.machine.next_deadline(), Some(at(115_000)));
+}

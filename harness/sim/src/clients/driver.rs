@@ -181,9 +181,13 @@ impl Client {
         };
         let mut conns = Connections::new(id);
         conns.is_fixed = id == FIXED_CLIENT && layout.target > layout.shards;
+        let mut core = Core::new(moment(Time(0)), settings);
+        if id.is_multiple_of(2) {
+            core.outlast_outages();
+        }
         Client {
             id,
-            core: Core::new(moment(Time(0)), settings),
+            core,
             conns,
             ready: false,
             open: Vec::new(),

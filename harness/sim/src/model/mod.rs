@@ -272,6 +272,8 @@ pub struct Model {
     /// The total duration of all cluster outages, which `clock` does not include. TTLs and message delays keep running
     /// during an outage, so the state machine measures them on `clock + downtime`, its *expiry clock*.
     downtime: u64,
+    /// The total duration of the pauses that the log records.
+    pub paused: u64,
     made: u64,
     tokens: u32,
     /// The group's feature level.
@@ -368,6 +370,7 @@ impl Model {
             index: Index::ZERO,
             clock: 0,
             downtime: 0,
+            paused: 0,
             made: 0,
             tokens: 0,
             level: 1,
@@ -446,6 +449,7 @@ impl Model {
         self.note_sharing(entry, origin);
         self.topics.step(entry)?;
 
+        self.count_pause(outages::pause_in(entry, self.level));
         self.clock = self.clock.max(entry.header.time.0);
         while let Some(due) = self.first_due() {
             self.end_due(due)?;

@@ -3,9 +3,31 @@
 //! outage instead.
 
 use super::{Model, NEVER, Place};
+use engine::entry::{Entry, kind};
 use engine::level::Level;
+use wire::bytes::Reader;
+
+/// The length of the pause that an entry records, in nanoseconds, or 0.
+pub(super) fn pause_in(entry: &Entry<'_>, level: u32) -> u64 {
+    if entry.header.kind != kind::NOOP || level < Level::PAUSES.0 {
+        return 0;
+    }
+    Reader::new(entry.payload.get(8..).unwrap_or_default()).u64().unwrap_or(0)
+}
 
 impl Model {
+    /// Extends the sessions and the deliveries by a pause of `nanos`.
+    pub(super) fn count_pause(&mut self, nanos: u64) {
+        self.paused += nanos;
+        let deliveries = self.messages.iter_mut().filter_map(|message| match &mut message.place {
+            Place::InFlight { span, .. } => Some(span),
+            Place::Ready | Place::Delayed(_) => None,
+        });
+        for span in self.sessions.iter_mut().map(|it| &mut it.span).chain(deliveries) {
+            span.deadline += nanos;
+        }
+    }
+
     /// Advances the expiry clock to at least `time`, and expires everything that is then due.
     pub(super) fn count_outage(&mut self, time: u64) -> Result<(), String> {
         let outage = time.saturating_sub(self.clock + self.downtime);

@@ -3,12 +3,14 @@
 //! Every simulated start is a reboot, which resets the node's monotonic clock. So a node can measure an outage only by
 //! comparing its wall clock with a timestamp that it persisted. A crash may lose the latest timestamp.
 //!
-//! Some seeds add two tests:
+//! Some seeds add these tests:
 //!
 //! - While clients work, all nodes go down for seconds, and one node's wall clock jumps ahead at each boot. The usual
 //!   checkers verify that nothing expires early.
 //! - The run ends with one long outage. Each shard's ordinary clock must stand still during it. The shard's *expiry
 //!   clock*, which measures TTLs and message delays, must advance by the length of the outage.
+//! - Other seeds pause all nodes instead, while clients work and at the end. Each shard must extend its sessions and
+//!   deliveries by the time that its clock counted meanwhile.
 
 use super::World;
 use super::events::Event;
@@ -44,6 +46,8 @@ const SLACK: Duration = Duration::from_millis(500);
 pub(super) struct Outages {
     rng: Random,
     are_long: bool,
+    /// True if this seed pauses all nodes at once.
+    has_pauses: bool,
     /// The node whose wall clock the simulator makes jump, and the sum of those jumps so far.
     wrong: (u32, u64),
     engines: BTreeMap<(u32, u32), Stamps>,
@@ -63,7 +67,9 @@ impl Outages {
     pub(super) fn new(seed: u64) -> Outages {
         let mut rng = Random::new(seed ^ 0x6f75_7461_6765_7300);
         let wrong = (rng.u32(..INITIAL_MEMBERS), 0);
-        Outages { rng, are_long: seed % OUTAGES_ONE_IN == 6, wrong, engines: BTreeMap::new() }
+        let are_long = seed % OUTAGES_ONE_IN == 6;
+        let has_pauses = seed % OUTAGES_ONE_IN == 7;
+        Outages { rng, are_long, has_pauses, wrong, engines: BTreeMap::new() }
     }
 
     fn stamps(&mut self, at: EngineId) -> &mut Stamps {
@@ -154,6 +160,55 @@ impl World {
             let lasts = Duration::from_millis(self.outages.rng.u64(600..2_500));
             self.schedule_power_failure(at, lasts);
         }
+        if self.has_pauses() {
+            let at = Duration::from_millis(self.outages.rng.u64(2_000..5_000));
+            let lasts = Duration::from_millis(self.outages.rng.u64(1_100..3_000));
+            self.schedule_pause(at, lasts);
+        }
+    }
+
+    fn has_pauses(&self) -> bool {
+        self.outages.has_pauses && self.options.shape != Shape::Steady
+    }
+
+    fn schedule_pause(&mut self, at: Duration, lasts: Duration) {
+        for node in self.all() {
+            self.schedule(at, Event::Pause { node, until: self.now + at + lasts });
+        }
+    }
+
+    /// Pauses the converged cluster for a long time, and checks that each shard has logged that.
+    pub(super) fn check_pause(&mut self) -> Result<(), Failure> {
+        if !self.has_pauses() {
+            return Ok(());
+        }
+        self.until(self.now + CONVERGES_WITHIN)?;
+        let before = self.shard_clocks();
+        let logged_before = self.logged_pauses();
+
+        let lasts = Duration::from_secs(self.outages.rng.u64(10..40));
+        self.schedule_pause(Duration::ZERO, lasts);
+        self.until(self.now + lasts + CONVERGES_WITHIN)?;
+
+        let logged_after = self.logged_pauses();
+        for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
+            let (Some([before, _]), Some([after, _])) = pair else {
+                return Err(Failure::Liveness(format!("shard {shard} has no leader around a pause")));
+            };
+            let counted = after.saturating_sub(before);
+            let logged = logged_after[shard] - logged_before[shard];
+            if logged > counted || logged + CONVERGES_WITHIN + SLACK < counted {
+                return Err(Failure::Safety(format!(
+                    "shard {shard}: its clock counted {counted:?} around a pause of {lasts:?}, and it logged a pause of {logged:?}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The total length of the pauses in each shard's log.
+    fn logged_pauses(&self) -> Vec<Duration> {
+        self.invariants.models.iter().map(|model| Duration::from_nanos(model.paused)).collect()
     }
 
     fn schedule_power_failure(&mut self, at: Duration, lasts: Duration) {

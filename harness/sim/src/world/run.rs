@@ -48,6 +48,7 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     if options.features.are_modelled() && !options.has(Feature::Splits) && world.layout.is_small() {
         world.check_memory()?;
         world.check_outage()?;
+        world.check_pause()?;
         world.drill(&mut report.cells)?;
     }
     Ok(world.complete(report))

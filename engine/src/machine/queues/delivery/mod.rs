@@ -2,6 +2,7 @@
 
 mod ack;
 pub(in crate::machine) mod receipts;
+mod pauses;
 mod restore;
 
 use super::messages::{ID_BITS, MessageState, QueueMessage};

@@ -59,6 +59,7 @@ pub fn node(node: &Node, to: &Renaming) -> String {
         conflict,
         second_leader_term,
         is_barred: _,
+        pause: _,
     } = &node.raft;
     assert!(conflict.is_none(), "every leader has the committed entries");
     assert!(second_leader_term.0 == 0, "a term has one leader");

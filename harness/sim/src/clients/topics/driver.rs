@@ -60,12 +60,16 @@ impl TopicClient {
             seed: rng.id(),
         };
         let now = Time(0);
+        let mut core = Core::new(moment(now), settings);
+        if id.is_multiple_of(2) {
+            core.outlast_outages();
+        }
         TopicClient {
             id,
             role,
             parameters,
             state: ClientState::default(),
-            core: Core::new(moment(now), settings),
+            core,
             conns: Connections::new(id),
             rng,
             now,

@@ -147,7 +147,12 @@ impl TopicModel {
     /// partition's capacity as it is before the entry's request. `sessions` lists the sessions that were alive before
     /// the entry.
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
-        let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| at.0);
+        let paused = super::outages::pause_in(entry, self.shadow.level().0);
+        let clock = self.shadow.clock().0;
+        self.partitions.values_mut().for_each(|it| it.count_pause(clock, paused));
+
+        let extended = |at: u64| if at > clock { at + paused } else { at };
+        let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| extended(at.0));
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
         self.woken.clear();
         self.shadow.set_index(entry.header.index.0);

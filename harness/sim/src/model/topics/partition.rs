@@ -240,6 +240,17 @@ impl Partition {
         }
     }
 
+    /// Extends the deliveries that have not timed out by `clock`, by a pause of `nanos`.
+    pub fn count_pause(&mut self, clock: u64, nanos: u64) {
+        for it in &mut self.messages {
+            if let State::InFlight { until, .. } = &mut it.state
+                && *until > clock
+            {
+                *until += nanos;
+            }
+        }
+    }
+
     /// Moves the deadlines of delays and TTLs earlier by `outage` nanoseconds.
     pub fn count_outage(&mut self, outage: u64) {
         for it in &mut self.messages {
