@@ -180,11 +180,12 @@ python-test: debug-programs ## Install the Python wheel, and test it against rea
 	client/python/run "$(TARGET)" $(if $(GIT),git,test) "$(TESTED)" $(ARGS)
 
 celery-test.test = harness/celery/run "$(TARGET)" test "$(TESTED)"
+celery-test.oldest = harness/celery/run "$(TARGET)" oldest "$(TESTED)"
 celery-test.chaos = harness/celery/run "$(TARGET)" chaos "$(TESTED)"
 celery-test.suites = $(call need,ip unshare valkey-server)harness/celery/run "$(TARGET)" suites "$(TESTED)"
 
 .PHONY: celery-test
-celery-test: debug-programs ## Test Celery and kombu on real nodes (WHAT=chaos: 10,000 tasks under kills; WHAT=suites: Celery's own tests, also on Valkey; ARGS=)
+celery-test: debug-programs ## Test Celery and kombu on real nodes (WHAT=oldest: with Celery 5.3; WHAT=chaos: 10,000 tasks under kills and stalls; WHAT=suites: Celery's own tests, also on Valkey; ARGS=)
 	$(call need,cargo cc python3)
 	$(call choose,test) $(ARGS)
 

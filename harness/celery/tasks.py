@@ -3,6 +3,7 @@
 import json
 import os
 import time
+from collections.abc import Sized
 from typing import Any
 
 from celery import Celery, shared_task
@@ -35,6 +36,11 @@ def add(a: int, b: int) -> int:
 @shared_task(name="total")
 def total(numbers: list[int]) -> int:
     return sum(numbers)
+
+
+@shared_task(name="length")
+def length(value: Sized) -> int:
+    return len(value)
 
 
 @shared_task(name="echo")

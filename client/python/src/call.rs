@@ -25,6 +25,7 @@ type Steps = Pin<Box<dyn Future<Output = Finish> + Send>>;
 pub struct Call {
     /// The mutex is never locked. It only makes the future `Sync`.
     steps: Mutex<Local<Steps>>,
+    is_kept: bool,
 }
 
 /// A list of tokens that identify the calls that an event loop should poll again. Its file descriptor is readable while
@@ -63,7 +64,7 @@ impl Call {
             let result = future.await;
             Box::new(move |py: Python<'_>| result.map_err(raise)?.into_py_any(py)) as Finish
         });
-        Call { steps: Mutex::new(Local::new(steps)) }
+        Call { steps: Mutex::new(Local::new(steps)), is_kept: false }
     }
 
     /// Polls once. Returns the result if the call is complete.
@@ -72,7 +73,7 @@ impl Call {
         let Poll::Ready(finish) = steps.as_mut().poll(&mut Context::from_waker(waker)) else {
             return Ok(None);
         };
-        self.abandon();
+        self.steps().clear();
         finish(py).map(Some)
     }
 
@@ -124,8 +125,15 @@ impl Call {
         Ok(self.advance(py, &Waker::from(Arc::new(wakeup)))?.map(|result| (result,)))
     }
 
+    /// Lets the call go on after a wait has timed out, until it is dropped.
+    fn keep(&mut self) {
+        self.is_kept = true;
+    }
+
     fn abandon(&mut self) {
-        self.steps().clear();
+        if !self.is_kept {
+            self.steps().clear();
+        }
     }
 }
 

@@ -39,9 +39,11 @@ impl Connection {
         name: String,
         session_ttl: Seconds,
         deadline: Seconds,
+        outlast_outages: bool,
     ) -> PyResult<Call> {
         let config = servers.map_or_else(Config::from_env, |it| Ok(Config::new(it)));
         let config = config.map_err(failure)?.name(name);
+        let config = if outlast_outages { config.outlast_outages() } else { config };
         let started = config.session_ttl(session_ttl.0).deadline(deadline.0).start();
         Ok(Call::new(async { started.await.map(Connected) }))
     }

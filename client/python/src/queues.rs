@@ -81,6 +81,10 @@ impl Topic {
         self.0.is_inherited()
     }
 
+    fn with_deadline(&self, deadline: Seconds) -> PyResult<Topic> {
+        Ok(Topic(Local::new(self.0.get()?.clone().with_deadline(deadline.0))))
+    }
+
     fn send(&self, message: &Outgoing) -> PyResult<Call> {
         let sent = self.0.get()?.send(message.0.clone());
         Ok(Call::new(async { Ok(sent.await?.id.to_string()) }))
@@ -209,6 +213,24 @@ impl Message {
             (Binary(&it.payload), it.first.to_string(), Vec::from_iter(headers));
         let fields = (body, id, it.delivery, it.priority, Text(&it.group), headers);
         Ok(fields.into_pyobject(py)?.into_any())
+    }
+
+    /// The message's id. This counts as reading the message, because it may replace a lost delivery of the same one.
+    #[getter]
+    fn id(&self) -> PyResult<String> {
+        self.is_read.store(true, Relaxed);
+        Ok(self.received.get()?.id.to_string())
+    }
+
+    #[getter]
+    fn delivery(&self) -> PyResult<u32> {
+        Ok(self.received.get()?.delivery)
+    }
+
+    /// True if a consumer's message is certain to be still delivered to it.
+    #[getter]
+    fn is_held(&self) -> PyResult<bool> {
+        Ok(lock(self.extension.get()?).as_ref().is_some_and(|it| !it.remaining().is_zero()))
     }
 
     fn ack(&self) -> PyResult<Call> {

@@ -195,10 +195,18 @@ def test_a_tenant_works_under_its_prefix_with_tls_and_through_a_rotation():
         with deployed(f"{url.replace(f':{token}@', '')}&token-file={token_file}") as it:
             it.worker()
             (old,) = cluster.tool("auth token ls")[-1:]
-            token_file.write_text(new_token())
             cluster.tool(f"auth token revoke {old['id']}")
+            wait_for("the warning", lambda: "keeps waiting" in it.logs())
+            token_file.write_text(new_token())
             assert add.delay(1, 2).get(TIMEOUT) == 3
             wait_for("remote control", it.app.control.ping)
+
+
+def test_the_eventlet_pool_is_refused_at_the_start(url):
+    with deployed(url) as it:
+        worker, log = it.spawn("worker --pool eventlet")
+        assert worker.wait(TIMEOUT) == 1
+        assert "does not support the eventlet pool" in log.read_text()
 
 
 def test_the_guide_runs(cluster, tmp_path):

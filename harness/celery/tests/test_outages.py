@@ -165,5 +165,4 @@ def test_a_chords_last_part_rides_out_an_outage_at_each_of_its_calls(monkeypatch
         with tercet.Client(cluster.build.servers, deadline=30) as client:
             assert json.loads(client.cache.get("celery/result/{a}"))["result"] == "a"
             sent = [json.loads(task.body.partition(b"\n")[2])[0] for task in iter(client.queue(QUEUE).pop, None)]
-        # A send whose outcome was unknown is repeated.
-        assert [arguments for arguments, _ in itertools.groupby(sent)] == [[["a"]], [["b", ["c"]]]]
+        assert sent == [[["a"]], [["b", ["c"]]]]

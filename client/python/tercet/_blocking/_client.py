@@ -25,6 +25,9 @@ class Client:
     `@FILE`. The default is the environment variable `TERCET_SERVERS`. `name` appears in the nodes' lists of
     connections. If the process crashes, its locks are released after `session_ttl`. A call is retried until its
     `deadline`, to which the time spent waiting for a lock or a message is added.
+
+    With `outlast_outages`, the client keeps its session and its messages through a pause or an outage of the cluster that
+    is longer than `session_ttl`, for up to 10 minutes. That ends with its first request for a lock.
     """
 
     def __init__(
@@ -34,10 +37,11 @@ class Client:
         name: str = "python",
         session_ttl: Duration = 10,
         deadline: Duration = 5,
+        outlast_outages: bool = False,
     ) -> None:
         if servers is not None:
             servers = [servers] if isinstance(servers, str) else list(servers)
-        self._link = Link(servers, name, seconds(session_ttl), seconds(deadline))
+        self._link = Link(servers, name, seconds(session_ttl), seconds(deadline), outlast_outages)
         self.cache = Cache(self._link)
 
     def connect(self) -> Self:

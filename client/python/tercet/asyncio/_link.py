@@ -28,9 +28,11 @@ _links: "weakref.WeakSet[Link]" = weakref.WeakSet()
 
 
 class Link:
-    def __init__(self, servers: list[str] | None, name: str, session_ttl: float, deadline: float) -> None:
+    def __init__(
+        self, servers: list[str] | None, name: str, session_ttl: float, deadline: float, outlast_outages: bool = False
+    ) -> None:
         self.deadline = deadline
-        self._settings = servers, name, session_ttl, deadline
+        self._settings = servers, name, session_ttl, deadline, outlast_outages
         self._connection: Connection | None = None
         self._is_closed = False
         # There is one mutex per process, because a child may inherit its parent's in a locked state.

@@ -15,11 +15,31 @@ from kombu.utils.encoding import bytes_to_str, ensure_bytes
 from .._blocking._link import log
 from ..errors import VersionMismatch
 from ._chords import Chord
-from ._cluster import TIME_MAX, UNAVAILABLE, Cluster, TooLarge, check_size, masked
+from ._cluster import BYTES_MAX, TIME_MAX, UNAVAILABLE, Cluster, TooLarge, masked
 from ._options import parse_options
+from ._outbox import Outbox
+from ._pieces import Pieces, needs_pieces
 from ._watching import Follower
 
 Meta = dict[str, Any]
+
+# A value that is stored in pieces consists of this and their reference.
+_IN_PIECES = b"\0tercet-pieces "
+# The field of a chord's callback which says that `Chord.begin` was called.
+_BEGUN_FIELD = "tercet_begun"
+# The state of a chord's part whose result is too large for it, and is read from the result's own key.
+_BY_REFERENCE = "tercet-reference"
+
+
+def _off_the_loop(name: str) -> Callable[..., Any]:
+    """Wraps a method that a worker's event loop calls for a task that was revoked, timed out or lost its process."""
+
+    def method(self: "Backend", *arguments: Any, **options: Any) -> Any:
+        write = functools.partial(getattr(super(Backend, self), name), *arguments, **options)
+        outbox = Outbox.current()
+        return write() if outbox is None else outbox.add_lasting(write)
+
+    return method
 
 
 class Backend(KeyValueStoreBackend):
@@ -27,10 +47,16 @@ class Backend(KeyValueStoreBackend):
 
     supports_autoexpire = supports_native_join = supports_result_compression = supports_failure_expires = True
 
+    mark_as_failure = _off_the_loop("mark_as_failure")
+    mark_as_retry = _off_the_loop("mark_as_retry")
+    mark_as_revoked = _off_the_loop("mark_as_revoked")
+
     def __init__(self, url: str | None = None, **options: Any) -> None:
         super().__init__(url=url or "tercet://", **options)
         self.thread_safe = True
-        self._cluster = Cluster.of(self.url, parse_options(self.app.conf.get("result_backend_transport_options") or {}))
+        self._options = parse_options(self.app.conf.get("result_backend_transport_options") or {})
+        self._cluster = Cluster.of(self.url, self._options)
+        self._pieces = Pieces(self._cluster)
         self._ttl = self._checked_ttl("result_expires", self.expires)
         self._failure_ttl, self._chord_ttl = (
             self._ttl if (value := self.app.conf.get(name)) is None else self._checked_ttl(name, value)
@@ -65,18 +91,40 @@ class Backend(KeyValueStoreBackend):
         return f"{self._cluster.prefix}{kind}/{{{bytes_to_str(name)}}}"
 
     def get(self, key: str) -> bytes | None:
-        return self._cluster.call(lambda: self._cluster.cache.get(key))
+        return self._cluster.call(lambda: self._whole(key, self._cluster.cache.get(key)))
 
     def mget(self, keys: list[str]) -> list[bytes | None]:
-        return self._cluster.call(lambda: self._cluster.get_many(keys))
+        return self._cluster.call(lambda: list(map(self._whole, keys, self._cluster.get_many(keys))))
+
+    def _whole(self, key: str, stored: bytes | None) -> bytes | None:
+        """Reads the pieces of a large value. They are gone if the value has been replaced, or is about to expire."""
+        while (reference := _reference(stored)) is not None:
+            if (value := self._pieces.load(reference)) is not None:
+                return value
+            if (current := self._cluster.cache.get(key)) == stored:
+                return None
+            stored = current
+        return stored
+
+    def _fitted(self, what: str, value: bytes, ttl: float | None) -> bytes:
+        """Returns what the value's own key stores."""
+        if not needs_pieces(what, len(value), self._options.large_payloads):
+            return value
+        return _IN_PIECES + self._cluster.call(lambda: self._pieces.store(value, ttl)).encode()
+
+    def _delete_pieces(self, stored: bytes | None) -> None:
+        if (reference := _reference(stored)) is not None:
+            self._pieces.delete(reference)
 
     def set(self, key: str, value: str | bytes, ttl: float | None = None) -> None:
-        data = check_size("the group", ensure_bytes(value))
+        data = self._fitted("the group", ensure_bytes(value), ttl or self._ttl)
         self._cluster.call(self._cluster.require_no_eviction)
         self._cluster.call(lambda: self._cluster.cache.put(key, data, ttl=ttl or self._ttl))
 
     def delete(self, key: str) -> None:
+        stored = self._cluster.call(lambda: self._cluster.cache.get(key))
         self._cluster.call(lambda: self._cluster.cache.delete(key))
+        self._delete_pieces(stored)
 
     def on_task_call(self, producer: object, task_id: str) -> None:
         """Reports a wrong setup to the caller, who would otherwise wait for a result that no worker can store."""
@@ -86,10 +134,12 @@ class Backend(KeyValueStoreBackend):
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: Any
     ) -> Any:
+        ttl = self._failure_ttl if state == states.FAILURE else self._ttl
+
         def encoded(result: Any, traceback: str | None, request: Any) -> bytes:
             meta = self._get_result_meta(result=result, state=state, traceback=traceback, request=request)
             data = ensure_bytes(self.encode(meta | {"task_id": bytes_to_str(task_id)}))
-            return check_size(f"the result of the task {task_id}", data)
+            return self._fitted(f"the result of the task {task_id}", data, ttl)
 
         try:
             value = encoded(result, traceback, request)
@@ -98,21 +148,24 @@ class Backend(KeyValueStoreBackend):
             if state not in states.EXCEPTION_STATES:
                 raise
             value = encoded(self.prepare_exception(error), None, None)
-        ttl = self._failure_ttl if state == states.FAILURE else self._ttl
         self._cluster.through_outages(lambda: self._put_unless_succeeded(self.get_key_for_task(task_id), value, ttl))
         return result
 
     def _put_unless_succeeded(self, key: str, value: bytes, ttl: float | None) -> None:
         """A second delivery of a task must not replace its success."""
         self._cluster.require_no_eviction()
-        cache, version = self._cluster.cache, None
+        cache = self._cluster.cache
+        stored, version = None, None
         while True:
             with contextlib.suppress(VersionMismatch):
                 cache.put(key, value, ttl=ttl, if_absent=version is None, if_version=version)
-                return
+                return self._delete_pieces(stored)
+
             stored, version = cache.entry(key) or (None, None)
-            if stored is not None and self.decode(stored)["status"] == states.SUCCESS:
+            if stored == value:
                 return
+            if (whole := self._whole(key, stored)) is not None and self.decode(whole)["status"] == states.SUCCESS:
+                return self._delete_pieces(value)
 
     def get_many(
         self,
@@ -130,7 +183,9 @@ class Backend(KeyValueStoreBackend):
         limit = (max_iterations - 1) * interval if max_iterations else timeout
         follower = Follower(self._cluster, ids, limit, interval, on_interval)
         with contextlib.suppress(exceptions.TimeoutError) if max_iterations else contextlib.nullcontext():
-            for key, value in follower:
+            for key, stored in follower:
+                if (value := self._cluster.through_outages(functools.partial(self._whole, key, stored))) is None:
+                    continue
                 meta = self.decode_result(value)
                 if on_message is not None:
                     on_message(meta)
@@ -167,12 +222,16 @@ class Backend(KeyValueStoreBackend):
         return Chord(self._cluster, group_id, self._chord_ttl)
 
     def apply_chord(self, header_result_args: tuple[str, Any], body: Any, **_: Any) -> None:
-        """Saves the header if it has nested groups, because its parts do not show that shape."""
-        # A header that is a generator has a subclass of list, and must not be consumed here.
+        """Begins the chord. Saves the header if it has nested groups, because its parts do not show that shape."""
         group_id, results = header_result_args
+        chord = self._chord(group_id)
+        self._cluster.call(chord.begin)
+        body[_BEGUN_FIELD] = True
+
+        # A header that is a generator has a subclass of list, and must not be consumed here.
         if type(results) in (list, tuple) and any(isinstance(it, ResultSet) for it in results):
             header = self.app.GroupResult(group_id, results).as_tuple()
-            self.set(self.get_key_for_group(group_id), self.encode({"result": header}), self._chord_ttl)
+            self.set(self.get_key_for_group(group_id), self.encode({"result": header}), chord.ttl)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         self._cluster.call(lambda: self._chord(group_id).set_size(chord_size))
@@ -184,19 +243,29 @@ class Backend(KeyValueStoreBackend):
         if not (request.id and request.group):
             return
 
-        def encoded(result: Any) -> bytes:
-            part = [request.group_index, request.id, state, self.encode_result(result, state)]
-            return check_size(f"the result of the task {request.id}", ensure_bytes(self.encode(part)))
+        part = self._encode_part(request, state, result)
+        chord = self._cluster.through_outages(lambda: self._chord(request.group))
+        self._cluster.through_outages(lambda: chord.renew_if_due(self.get_key_for_group(request.group)))
+        self._cluster.through_outages(lambda: chord.record(request.id, request.group_index, part))
 
+        was_begun = isinstance(request.chord, dict) and _BEGUN_FIELD in request.chord
+        chord.finish_if_due(functools.partial(self._send_callback, request), was_begun)
+
+    def _encode_part(self, request: Any, state: str, result: Any) -> bytes:
+        def encoded(state: str, value: Any) -> bytes:
+            part: bytes = ensure_bytes(self.encode([request.group_index, request.id, state, value]))
+            return part
+
+        part = encoded(state, self.encode_result(result, state))
+        if len(part) <= BYTES_MAX:
+            return part
         try:
-            part = encoded(result)
+            needs_pieces(f"the result of the task {request.id}", len(part), self._options.large_payloads)
         except TooLarge as error:
             if state not in states.EXCEPTION_STATES:
                 raise
-            part = encoded(error)
-        chord = self._cluster.through_outages(lambda: self._chord(request.group))
-        self._cluster.through_outages(lambda: chord.record(request.id, request.group_index, part))
-        chord.finish_if_due(functools.partial(self._send_callback, request))
+            return encoded(state, self.encode_result(error, state))
+        return encoded(_BY_REFERENCE, None)
 
     def _send_callback(self, request: Any, parts: list[bytes] | None) -> None:
         callback = maybe_signature(request.chord, app=self.app)
@@ -218,14 +287,27 @@ class Backend(KeyValueStoreBackend):
             with allow_join_result():
                 return list(header.join_native(timeout=self.app.conf.result_chord_join_timeout))
         if parts is None:
-            raise ChordError("results of the chord's first tasks have expired. Raise result_expires")
+            raise ChordError("the chord has expired, because no part returned for too long. Raise result_expires")
         results = []
         for _, task_id, state, value in sorted(map(self.decode, parts), key=_place):
+            if state == _BY_REFERENCE:
+                state, value = self._large_part(task_id)
             result = self.exception_to_python(value) if state in states.EXCEPTION_STATES else value
             if state in states.PROPAGATE_STATES:
                 raise ChordError(f"Dependency {task_id} raised {result!r}") from result
             results.append(result)
         return results
+
+    def _large_part(self, task_id: str) -> tuple[str, Any]:
+        if (value := self.get(self.get_key_for_task(task_id))) is None:
+            raise ChordError(f"the large result of the task {task_id} has expired. Raise result_expires")
+        meta = self.decode(value)
+        return meta["status"], meta["result"]
+
+
+def _reference(stored: bytes | None) -> str | None:
+    """The reference to the pieces of a value, if it is stored in pieces."""
+    return stored.removeprefix(_IN_PIECES).decode() if stored and stored.startswith(_IN_PIECES) else None
 
 
 def _place(part: list[Any]) -> float:

@@ -4,9 +4,10 @@ import contextlib
 import functools
 import itertools
 import secrets
+import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from amqp.protocol import queue_declare_ok_t
 from kombu.exceptions import ChannelError
@@ -16,9 +17,15 @@ from .. import _native
 from .._blocking._link import log
 from .._blocking._queues import Queue, Subscription
 from .._blocking._runtime import run
-from ..errors import TercetError
+from ..errors import AccessDenied, TercetError
+from ._deliveries import Delivery
 from ._envelope import Envelope
-from ._receiver import Source, Window
+from ._keeper import Keeper, consumer_count
+from ._outbox import Outbox
+from ._pieces import joined
+from ._publishing import Publication
+from ._receiver import Continuation, Source, Window
+from ._reserve import Reserve
 from ._routing import EXCHANGE_TYPES, Listener
 
 if TYPE_CHECKING:
@@ -47,12 +54,37 @@ class Declared:
         return self.is_exclusive or (self.is_auto_deleted and (self.expires or exchange_type == "fanout"))
 
 
+class Consuming(NamedTuple):
+    queue: str
+    sources: list[Source]
+    announcement: str | None
+
+
+class Taker(NamedTuple):
+    """A consumer or a `basic_get`."""
+
+    queue: str
+    listener: Listener | None
+    no_ack: bool
+    callback: Callable[[Any], object]
+    after: "Callable[[_native.Call[Any], Continuation], None]"
+    """Passes on the outcome of a call. A consumer does not wait for it."""
+
+
+def _wait_for(call: "_native.Call[Any]", then: Continuation) -> None:
+    try:
+        result = run(call)
+    except TercetError as error:
+        result = error
+    then(result)
+
+
 class Channel(base.StdChannel):
     def __init__(self, transport: "Transport") -> None:
         self.connection: Transport | None = transport
         self.channel_id, self.closed = next(_numbers), False
         self._transport, self._router, self._window = transport, transport.router, Window()
-        self._consumers: dict[str, tuple[str, list[Source]]] = {}
+        self._consumers: dict[str, Consuming] = {}
 
     def _origins(self, queue: str) -> list[tuple[Queue | Subscription, Listener | None]]:
         listeners = self._transport.queues.get(queue, Declared()).listeners.values()
@@ -85,7 +117,10 @@ class Channel(base.StdChannel):
             ttl = None if arguments.get("x-message-ttl") is None else arguments["x-message-ttl"] / 1000
             self._transport.queues[queue] = Declared(exclusive, auto_delete, "x-expires" in arguments, ttl)
         # Celery declares an auto-delete queue for each message that it publishes.
-        return queue_declare_ok_t(queue, 0 if auto_delete and not passive else self._size(queue), 0)
+        if auto_delete and not passive:
+            return queue_declare_ok_t(queue, 0, 0)
+        consumers = self._router.cluster.call(lambda: consumer_count(self._router, queue))
+        return queue_declare_ok_t(queue, self._size(queue), consumers)
 
     def _size(self, queue: str) -> int:
         return self._router.cluster.call(lambda: sum(it.stats().ready for it, _ in self._origins(queue)))
@@ -115,7 +150,10 @@ class Channel(base.StdChannel):
             self._router.unbind(exchange, lambda *binding: binding == (queue, routing_key))
 
     def queue_purge(self, queue: str, **_: Any) -> int:
-        return sum(run(it._open().cancel_all()) for it, _ in self._origins(queue))
+        reserved = 0
+        with contextlib.suppress(AccessDenied):
+            reserved = Reserve(self._router).purge(queue)
+        return reserved + sum(run(it._open().cancel_all()) for it, _ in self._origins(queue))
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         if if_empty and self._size(queue):
@@ -145,13 +183,12 @@ class Channel(base.StdChannel):
 
     def basic_publish(self, message: Envelope, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         envelope = message._replace(exchange=exchange or "", routing_key=routing_key or "")
-        publish = functools.partial(self._router.publish, envelope)
         if envelope.properties.get("delivery_mode") != _TRANSIENT_MODE or "task" in envelope.headers:
-            self._router.cluster.call(publish)
-        elif (outbox := self._transport.outbox) is not None:
-            outbox.add(publish)
+            Publication.of(self._router, envelope).attempt()
+        elif (outbox := Outbox.current()) is not None:
+            outbox.add_transient(functools.partial(self._router.publish_once, envelope))
         else:
-            publish()
+            self._router.publish_once(envelope)
 
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         self._window.limit = prefetch_count
@@ -164,19 +201,22 @@ class Channel(base.StdChannel):
             if not it.is_started:
                 it.start()
 
-        def handle(listener: Listener | None, native: _native.Message) -> None:
-            if (message := self._accept(queue, listener, native, no_ack)) is not None:
-                callback(message)
-
-        sources = self._consumers.setdefault(consumer_tag, (queue, []))[1]
+        receiver = self._transport.receiver
+        sources = []
         for origin, listener in self._origins(queue):
-            source = Source(origin, Window() if no_ack else self._window, functools.partial(handle, listener), listener)
-            self._transport.receiver.add(source)
-            sources.append(source)
+            handle = functools.partial(self._accept, Taker(queue, listener, no_ack, callback, receiver.after))
+            sources.append(Source(origin, Window() if no_ack else self._window, handle, listener))
+            receiver.add(sources[-1])
+
+        is_plain = sources[0].listener is None
+        announcement = Keeper.of(self._router).add(queue) if is_plain else None
+        self._consumers[consumer_tag] = Consuming(queue, sources, announcement)
         return consumer_tag
 
     def basic_cancel(self, consumer_tag: str, **_: Any) -> None:
-        queue, sources = self._consumers.pop(consumer_tag, ("", []))
+        queue, sources, announcement = self._consumers.pop(consumer_tag, Consuming("", [], None))
+        if announcement is not None:
+            Keeper.of(self._router).remove(announcement)
         for source in sources:
             self._transport.receiver.remove(source)
             if source.listener is not None:
@@ -185,25 +225,62 @@ class Channel(base.StdChannel):
     def basic_get(self, queue: str, no_ack: bool = False, **_: Any) -> Any:
         receiver = self._transport.receiver
         receiver.flush()
+        got: list[Any] = []
         for origin, listener in self._origins(queue):
             consumer = origin._open().consumer(receiver.visibility, 0, False)
-            while (native := run(consumer.next(0, _native.Stop()))) is not None:
-                if (message := self._accept(queue, listener, native, no_ack)) is not None:
-                    return message
-        return None
+            while not got and (native := run(consumer.next(0, _native.Stop()))) is not None:
+                self._accept(Taker(queue, listener, no_ack, got.append, _wait_for), Delivery(None, native))
+        return got[0] if got else None
 
-    def _accept(self, queue: str, listener: Listener | None, native: _native.Message, no_ack: bool) -> Any:
-        """Returns kombu's message, or `None` if the consumer must not get it."""
-        body, _, delivery, *_ = native.fields()
-        envelope, receiver, tag = Envelope.decode(body), self._transport.receiver, next(_numbers)
-        is_wanted = listener.accepts(envelope.routing_key) if listener else not self._postpone(queue, envelope)
-        if no_ack or not is_wanted:
-            receiver.end(native.ack)
+    def _accept(self, taker: Taker, delivery: Delivery) -> None:
+        """Passes a message on, unless the consumer must not get it."""
+        envelope = Envelope.decode(delivery.native.fields()[0])
+        if taker.listener and not taker.listener.accepts(envelope.routing_key):
+            return self._transport.receiver.end(delivery, is_ack=True)
+
+        tag = next(_numbers)
+        self._window.unacked[tag] = delivery
+        self._transport.receiver.ledger.hold(delivery)
+
+        if not taker.listener and envelope.delay() > _EARLY_MAX:
+            # The task's ETA is beyond the longest delay.
+            sent = self._router.send(taker.queue, envelope)
+            taker.after(sent, functools.partial(self._on_postponed, taker, tag, envelope))
         else:
-            self._window.unacked[tag] = native
-        if not is_wanted:
-            return None
-        return base.Message(
+            self._load(taker, tag, envelope)
+
+    def _on_postponed(self, taker: Taker, tag: int, envelope: Envelope, outcome: object) -> None:
+        if isinstance(outcome, TercetError):
+            log.warning("a task waits for its ETA in this worker: %s", outcome)
+            self._load(taker, tag, envelope)
+        else:
+            self.basic_ack(tag)
+
+    def _load(self, taker: Taker, tag: int, envelope: Envelope) -> None:
+        if (reference := envelope.pieces()) is None:
+            return self._pass_on(taker, tag, envelope)
+        pieces = self._router.cluster.link.open().cache.get_many(list(self._router.pieces.keys(reference)))
+        taker.after(pieces, functools.partial(self._on_loaded, taker, tag, envelope))
+
+    def _on_loaded(self, taker: Taker, tag: int, envelope: Envelope, outcome: Any) -> None:
+        if isinstance(outcome, TercetError):
+            self._router.cluster.warn("a large task returns to its queue, because it cannot be read: %s", outcome)
+            return self.basic_reject(tag, requeue=True)
+
+        if (payload := joined(outcome)) is None:
+            log.error("%s is dropped: it has run already, or its large payload has expired", envelope.describe())
+            return self.basic_ack(tag)
+
+        if (delivery := self._window.unacked.get(tag)) is not None:
+            delivery.pieces = envelope.pieces()
+        self._pass_on(taker, tag, envelope.with_payload(payload))
+
+    def _pass_on(self, taker: Taker, tag: int, envelope: Envelope) -> None:
+        if (delivery := self._window.unacked.get(tag)) is None:
+            return
+        if taker.no_ack:
+            self.basic_ack(tag)
+        message = base.Message(
             envelope.payload,
             channel=self,
             delivery_tag=tag,
@@ -214,19 +291,15 @@ class Channel(base.StdChannel):
             delivery_info={
                 "exchange": envelope.exchange,
                 "routing_key": envelope.routing_key,
-                "redelivered": delivery > 1,
+                "redelivered": delivery.native.delivery > 1,
             },
         )
+        taker.callback(message)
 
-    def _postpone(self, queue: str, envelope: Envelope) -> bool:
-        """Sends a task again if its ETA is beyond the longest delay. Returns whether it did."""
-        if envelope.delay() > _EARLY_MAX:
-            try:
-                self._router.send(queue, envelope)
-                return True
-            except TercetError as error:
-                log.warning("a task waits for its ETA in this worker: %s", error)
-        return False
+    def is_held(self, delivery_tag: int) -> bool:
+        """Returns whether no other consumer can have an unacknowledged message."""
+        delivery = self._window.unacked.get(delivery_tag)
+        return delivery is not None and delivery.native.is_held
 
     def message_to_python(self, message: Any) -> Any:
         return message
@@ -238,8 +311,11 @@ class Channel(base.StdChannel):
 
     def basic_reject(self, delivery_tag: int, requeue: bool = False) -> None:
         """Without `requeue` the message is deleted, as in RabbitMQ without a dead-letter exchange."""
-        if (native := self._window.unacked.pop(delivery_tag, None)) is not None:
-            self._transport.receiver.end(native.give_back if requeue else native.ack)
+        if (delivery := self._window.unacked.pop(delivery_tag, None)) is None:
+            return
+        self._transport.receiver.end(delivery, is_ack=not requeue)
+        if delivery.pieces is not None and not requeue:
+            threading.Thread(target=self._router.pieces.delete, args=[delivery.pieces], daemon=True).start()
 
     def basic_recover(self, requeue: bool = False) -> None:
         for tag in list(self._window.unacked):

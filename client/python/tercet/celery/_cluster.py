@@ -2,6 +2,7 @@
 
 import functools
 import re
+import threading
 import time
 from collections.abc import Callable
 from typing import TypeVar
@@ -14,7 +15,7 @@ from kombu.exceptions import EncodeError
 from .._blocking._client import Client
 from .._blocking._link import TRANSIENT, log
 from .._blocking._runtime import run
-from ..errors import AccessDenied, BulkError, ConnectError, Refused, TercetError
+from ..errors import AccessDenied, BulkError, ConnectError, TercetError
 from ._options import Options
 
 T = TypeVar("T")
@@ -24,28 +25,33 @@ UNAVAILABLE = *TRANSIENT, ConnectError
 TIME_MAX = 30 * 86400
 """The longest delay or TTL that the cluster accepts, in seconds."""
 
+BYTES_MAX = (1 << 20) - 2048
+"""The size of a message or a value, less room for its name and for the rest of its batch."""
+
 _URL = re.compile(r"(?P<scheme>tercets?)://(?:(?P<token>[^/?]*)@)?(?P<hosts>[^/?]*)(?P<path>[^?]*)(?P<query>\?.*)?")
 _DEFAULT_PREFIX = "celery"
-# The size of a message or a value, less room for its name and for the rest of its batch.
-_BYTES_MAX = (1 << 20) - 2048
 # The time in seconds for which a task waits for the cluster before it fails.
 _OUTAGE_WAIT = 300
-# The pause in seconds between a task's attempts to write to a full store, and between its warnings about that.
+# The pause in seconds between a task's attempts to write to a full store.
 _FULL_PAUSE = 1
-_FULL_WARNING_INTERVAL = 30
+# The shortest time in seconds between two warnings of one kind.
+_WARNING_INTERVAL = 30
+
+_thread = threading.local()
 
 
 class TooLarge(EncodeError):
-    """A task or a result exceeds 1 MiB."""
+    """A task or a result exceeds 1 MiB, or 64 MiB with the option `large_payloads`."""
 
 
-def check_size(what: str, data: bytes) -> bytes:
-    if len(data) > _BYTES_MAX:
-        raise TooLarge(
-            f"{what} has {len(data):,} bytes with its metadata, and Tercet takes up to 1 MiB ({_BYTES_MAX:,} bytes). "
-            "Store the data elsewhere, and pass a reference to it"
-        )
-    return data
+def is_outage(error: TercetError) -> bool:
+    """Also true for a token that has expired or was revoked, because its file may yet be renewed."""
+    return isinstance(error, UNAVAILABLE) or error.code in ("credential-expired", "credential-revoked")
+
+
+def be_patient() -> None:
+    """Lets the calling thread wait through an outage, and for room, like a task."""
+    _thread.is_patient = True
 
 
 def masked(url: str, mask: str = "**") -> str:
@@ -57,11 +63,14 @@ class Cluster:
     """A client, and the prefix of the application's names."""
 
     def __init__(self, servers: str, prefix: str, session_ttl: float, deadline: float) -> None:
-        self.client = Client(servers, name="celery", session_ttl=session_ttl, deadline=deadline)
+        connect = functools.partial(Client, servers, name="celery", session_ttl=session_ttl, deadline=deadline)
+        self.client = connect(outlast_outages=True)
+        # A client that takes locks loses its session in a long outage. This one connects at its first call.
+        self.locks = connect()
         self.link, self.cache = self.client._link, self.client.cache
         self.prefix, self.session_ttl = f"{prefix}/", session_ttl
         self._never_evicts = False
-        self._warn_at = 0.0
+        self._warn_at: dict[str, float] = {}
 
     @staticmethod
     def of(url: str, options: Options) -> "Cluster":
@@ -110,25 +119,29 @@ class Cluster:
         while True:
             try:
                 return attempt()
-            except UNAVAILABLE as error:
-                if time.monotonic() > until:
+            except TercetError as error:
+                if is_outage(error) and time.monotonic() <= until:
+                    self.link.pause_after(error)
+                elif error.code == "state-full" and self.is_patient():
+                    self.warn("the store is full, and a task waits for room: %s", error)
+                    time.sleep(_FULL_PAUSE)
+                    until = time.monotonic() + _OUTAGE_WAIT
+                else:
                     raise
-                self.link.pause_after(error)
-            except Refused as error:
-                if error.code != "state-full" or not current_task:
-                    raise
-                self._pause_for_room(error)
-                until = time.monotonic() + _OUTAGE_WAIT
 
-    def _pause_for_room(self, error: Refused) -> None:
-        if (now := time.monotonic()) >= self._warn_at:
-            self._warn_at = now + _FULL_WARNING_INTERVAL
-            log.warning("the store is full, and a task waits for room: %s", error)
-        time.sleep(_FULL_PAUSE)
+    def warn(self, template: str, *arguments: object) -> None:
+        """Logs a warning, unless it has just logged one with this template."""
+        if (now := time.monotonic()) >= self._warn_at.get(template, now):
+            self._warn_at[template] = now + _WARNING_INTERVAL
+            log.warning(template, *arguments)
+
+    @staticmethod
+    def is_patient() -> bool:
+        return bool(current_task) or hasattr(_thread, "is_patient")
 
     def call(self, attempt: Callable[[], T]) -> T:
         """Waits through an outage within a task. Other callers, such as web requests, get the error."""
-        return self.through_outages(attempt) if current_task else attempt()
+        return self.through_outages(attempt) if self.is_patient() else attempt()
 
 
 _shared = functools.cache(Cluster)

@@ -1,6 +1,7 @@
 """A kombu message as a Tercet message. Its body is a line of JSON with the metadata, followed by the payload."""
 
 import contextlib
+import re
 import time
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -8,9 +9,11 @@ from typing import Any, NamedTuple
 from kombu.utils import json
 
 from .. import _native
-from ._cluster import TIME_MAX, check_size
+from ._cluster import TIME_MAX
 
 ROUTING_HEADER = "routing-key"
+PIECES_PROPERTY = "tercet-pieces"
+_REFERENCE = re.compile(r"[0-9a-f]{32}/[0-9]{1,3}")
 _PRIORITY_MAX = 255
 # The largest offset of a time zone from UTC, in seconds.
 _OFFSET_MAX = 14 * 3600
@@ -41,8 +44,20 @@ class Envelope(NamedTuple):
         return Envelope(body, None, None, {}, {})
 
     def encode(self) -> bytes:
-        body = b"\n".join([json.dumps(self[1:]).encode(), self.payload])
-        return check_size(f"the task {self.headers['task']}" if "task" in self.headers else "the message", body)
+        return b"\n".join([json.dumps(self[1:]).encode(), self.payload])
+
+    def describe(self) -> str:
+        return f"the task {self.headers['task']}" if "task" in self.headers else "the message"
+
+    def pieces(self) -> str | None:
+        """The reference to the payload, if that is stored in pieces."""
+        reference = self.properties.get(PIECES_PROPERTY)
+        return reference if isinstance(reference, str) and _REFERENCE.fullmatch(reference) else None
+
+    def with_payload(self, payload: bytes) -> "Envelope":
+        """Replaces the reference with the payload."""
+        properties = {name: value for name, value in self.properties.items() if name != PIECES_PROPERTY}
+        return self._replace(payload=payload, properties=properties)
 
     def delay(self) -> float:
         """The seconds until a task's ETA. Without a time zone it assumes the earliest, and the worker waits on."""
@@ -55,17 +70,17 @@ class Envelope(NamedTuple):
         due = eta.timestamp() if eta.tzinfo else eta.replace(tzinfo=UTC).timestamp() - _OFFSET_MAX
         return max(due - time.time(), 0)
 
-    def outgoing(self, is_zero_first: bool, *, has_routing_header: bool = False) -> _native.Outgoing:
+    def outgoing(self, body: bytes, is_zero_first: bool, dedup: str, has_routing_header: bool) -> _native.Outgoing:
         priority = min(max(int(self.properties.get("priority") or 0), 0), _PRIORITY_MAX)
         # An expired task is delivered all the same, so that a worker marks it as revoked.
         expiration = None if "task" in self.headers else self.properties.get("expiration")
         ttl = None if expiration is None else max(int(expiration), 1) / 1000
         return _native.Outgoing(
-            self.encode(),
+            body,
             priority if is_zero_first else _PRIORITY_MAX - priority,
             min(self.delay(), TIME_MAX),
             ttl,
             "",
-            "",
+            dedup,
             [(ROUTING_HEADER, routing_value(self.routing_key))] if has_routing_header else [],
         )

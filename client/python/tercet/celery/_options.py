@@ -14,6 +14,7 @@ class Options(NamedTuple):
     session_ttl: float = 10
     deadline: float = 5
     priority_zero_first: bool = False
+    large_payloads: bool = False
 
 
 def parse_options(given: Mapping[str, Any]) -> Options:

@@ -21,7 +21,9 @@ from .._blocking._queues import Queue, Topic
 from .._blocking._runtime import run
 from ..errors import Refused, VersionMismatch
 from ._cluster import TIME_MAX, Cluster
-from ._envelope import ROUTING_HEADER, Envelope, routing_value
+from ._envelope import PIECES_PROPERTY, ROUTING_HEADER, Envelope, routing_value
+from ._options import Options
+from ._pieces import Pieces, needs_pieces
 
 EXCHANGE_TYPES = frozenset(["direct", "fanout", "topic"])
 _CONDITIONS_MAX = 16
@@ -51,8 +53,10 @@ class Bindings:
 
 
 class Router:
-    def __init__(self, cluster: Cluster, is_zero_first: bool) -> None:
-        self.cluster, self._is_zero_first = cluster, is_zero_first
+    def __init__(self, cluster: Cluster, options: Options) -> None:
+        self.cluster = cluster
+        self.pieces = Pieces(cluster)
+        self._options = options
         # A handle caches its policy, which saves a round trip per message.
         self.queue = functools.lru_cache(1024)(self._queue)
         self.topic = functools.lru_cache(1024)(self._topic)
@@ -108,18 +112,34 @@ class Router:
 
         self.change_bindings(exchange, create)
 
-    def send(self, queue: str, envelope: Envelope) -> None:
-        run(self.queue(queue)._open().send(envelope.outgoing(self._is_zero_first)))
-
-    def publish(self, envelope: Envelope) -> None:
+    def targets(self, envelope: Envelope) -> list[str | None]:
+        """Returns the queues that get a copy, and `None` if the exchange's topic gets one."""
         if not envelope.exchange:
-            return self.send(envelope.routing_key, envelope)
+            return [envelope.routing_key]
         bindings = self.bindings(envelope.exchange)
-        for queue in {it for it, key in bindings.queues if matches(bindings.type, key, envelope.routing_key)}:
-            self.send(queue, envelope)
-        if bindings.has_topic:
-            outgoing = envelope.outgoing(self._is_zero_first, has_routing_header=True)
-            run(self.topic(envelope.exchange)._open().send(outgoing))
+        queues = {it for it, key in bindings.queues if matches(bindings.type, key, envelope.routing_key)}
+        return [*queues, None] if bindings.has_topic else [*queues]
+
+    def fitted(self, envelope: Envelope) -> Envelope:
+        """Moves a large payload to pieces, if that is allowed."""
+        if not self._options.large_payloads or not needs_pieces(envelope.describe(), len(envelope.encode()), True):
+            return envelope
+        ttl = None if envelope.delay() > TIME_MAX / 2 else TIME_MAX
+        reference = self.pieces.store(envelope.payload, ttl)
+        return envelope._replace(payload=b"", properties=envelope.properties | {PIECES_PROPERTY: reference})
+
+    def send(self, queue: str | None, envelope: Envelope, dedup: str = "", deadline: float = 0) -> "_native.Call[str]":
+        """Starts to send a copy to one of the `targets`. `deadline` replaces the client's, if it is longer."""
+        body = envelope.encode()
+        needs_pieces(envelope.describe(), len(body), is_allowed=False)
+        outgoing = envelope.outgoing(body, self._options.priority_zero_first, dedup, has_routing_header=queue is None)
+        target = self.topic(envelope.exchange) if queue is None else self.queue(queue)
+        return target._open().with_deadline(deadline).send(outgoing)
+
+    def publish_once(self, envelope: Envelope) -> None:
+        """Makes one attempt to publish a transient message."""
+        for queue in self.targets(envelope):
+            run(self.send(queue, envelope))
 
 
 class Listener:

@@ -2,10 +2,11 @@
 
 import contextlib
 import functools
+import importlib
 import os
 import sys
 import time
-from typing import Any, ClassVar, Self
+from typing import Any, Self
 
 from celery.exceptions import ImproperlyConfigured
 from kombu.transport import base
@@ -19,28 +20,20 @@ from ._outbox import Outbox
 from ._receiver import Receiver
 from ._routing import EXCHANGE_TYPES, Router
 
-# The visibility timeout in session TTLs, which a live worker keeps extending. It is below 1 so that a killed worker's
-# tasks reach another within one TTL. The session itself can last for 1.5 TTLs.
-_VISIBILITY_TTLS = 0.95
-
 _router = functools.cache(Router)
 
 
-@functools.cache
-def _hide_token_in_stats(step: Any) -> None:
-    """Masks the token in `inspect stats`, which has the whole URL as the broker's host name.
+def _is_worker() -> bool:
+    return "celery.worker.worker" in sys.modules
 
-    `step` is the worker's bootstep for its connection. kombu's own `info` must keep the token, for pickling.
-    """
-    original = step.info
 
-    def info(self: object, consumer: object) -> Any:
-        stats = original(self, consumer)
-        if isinstance(broker := stats["broker"], dict) and "tercets://" in str(broker["hostname"]):
-            broker["hostname"] = masked(broker["hostname"])
-        return stats
+# A worker imports the transport before it starts. Other programs are spared the import of the worker's modules.
+def _adapt_worker() -> None:
+    if _is_worker():
+        importlib.import_module("._worker", __package__).adapt_worker()
 
-    step.info = info
+
+_adapt_worker()
 
 
 class Transport(base.Transport):
@@ -51,8 +44,6 @@ class Transport(base.Transport):
     implements = base.Transport.implements.extend(asynchronous=True, exchange_type=EXCHANGE_TYPES)
     connection_errors = recoverable_connection_errors = *base.Transport.connection_errors, *UNAVAILABLE
     channel_errors = *base.Transport.channel_errors, Refused
-    # A worker's connections share the outbox of its event loop.
-    _outbox: ClassVar[Outbox | None] = None
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
@@ -61,11 +52,7 @@ class Transport(base.Transport):
         self.exchange_types: dict[str, str] = {}
         self._receiver: Receiver | None = None
         self._process, self._hub = os.getpid(), None
-        # Celery lets a new worker ask the others for revoked tasks only on the transports that it lists.
-        if mingle := sys.modules.get("celery.worker.consumer.mingle"):
-            mingle.Mingle.compatible_transports.add(self.driver_type)
-        if steps := sys.modules.get("celery.worker.consumer.connection"):
-            _hide_token_in_stats(steps.Connection)
+        _adapt_worker()
 
     def driver_version(self) -> str:
         return VERSION
@@ -82,7 +69,7 @@ class Transport(base.Transport):
         if self.client.userid or self.client.password:
             raise ImproperlyConfigured("Tercet takes no user or password. Put a token or a token-file in the URL")
         cluster = Cluster.of(self.client.hostname, options)
-        self.router = _router(cluster, options.priority_zero_first)
+        self.router = _router(cluster, options)
         # A prefork child first connects within a task, which can be during an outage.
         cluster.call(cluster.client.connect)
         return self
@@ -90,13 +77,8 @@ class Transport(base.Transport):
     @property
     def receiver(self) -> Receiver:
         if self._receiver is None:
-            self._receiver = Receiver(_VISIBILITY_TTLS * self.router.cluster.session_ttl)
+            self._receiver = Receiver(self.router.cluster)
         return self._receiver
-
-    @property
-    def outbox(self) -> Outbox | None:
-        """The outbox, if the calling thread runs a worker's event loop."""
-        return self._outbox if self._outbox is not None and self._outbox.is_for_this_thread() else None
 
     def is_inherited(self) -> bool:
         """True in a forked child, which must leave its parent's messages and subscriptions alone."""
@@ -121,8 +103,8 @@ class Transport(base.Transport):
         receiver, self._receiver = self._receiver, None
         if self.is_inherited():
             return
-        if self.outbox is not None:
-            self.outbox.flush()
+        if (outbox := Outbox.current()) is not None:
+            outbox.flush()
         for queue in list(self.queues):
             self.end_temporary(queue)
         if receiver is not None:
@@ -132,8 +114,8 @@ class Transport(base.Transport):
 
     def register_with_event_loop(self, connection: Self, loop: Any) -> None:
         self._hub = loop
-        if self.outbox is None and "celery.worker.consumer" in sys.modules:
-            Transport._outbox = Outbox(self.router.cluster)
+        if _is_worker():
+            Outbox.open(self.router.cluster)
         loop.add_reader(self.receiver.calls.fileno(), self.receiver.deliver)
 
     def drain_events(self, connection: Self, timeout: float | None = None, **_: Any) -> None:

@@ -82,6 +82,8 @@ pub struct Topic {
     subscription: Option<Arc<[u8]>>,
     /// True if this handle creates a missing topic on first use.
     creates: bool,
+    /// The time by which this handle's deadline is longer than the client's.
+    extra_time: Duration,
     cache: Arc<Mutex<policy::TopicCache>>,
 }
 
@@ -94,7 +96,8 @@ struct Page {
 impl Topic {
     pub(crate) fn new(handle: Arc<Handle>, name: &[u8]) -> Topic {
         let cache = Arc::new(Mutex::new(policy::TopicCache::new(handle.random())));
-        Topic { handle, name: name.into(), subscription: None, creates: true, cache }
+        let extra_time = Duration::ZERO;
+        Topic { handle, name: name.into(), subscription: None, creates: true, extra_time, cache }
     }
 
     /// Returns a handle that never creates the topic. It treats a plain queue as a topic with one
@@ -102,6 +105,14 @@ impl Topic {
     #[must_use]
     pub fn without_creating(self) -> Topic {
         Topic { creates: false, ..self }
+    }
+
+    /// Returns a handle whose sends are retried for `deadline`, if that is longer than the client's. However often one send
+    /// is retried, its messages are queued once.
+    #[must_use]
+    pub fn with_deadline(self, deadline: Duration) -> Topic {
+        let extra_time = deadline.saturating_sub(self.handle.shared().config.deadline);
+        Topic { extra_time, ..self }
     }
 
     /// Returns the topic's name.
@@ -135,7 +146,7 @@ impl Topic {
 
     /// Makes a call whose reply contains rows.
     fn ask<'a>(&self, request: impl Into<Request<'a>>) -> Pending<Page> {
-        self.handle.call(Op::new(request), Duration::ZERO, None, |_, it| it.map(Page::of))
+        self.handle.call(Op::new(request), self.extra_time, None, |_, it| it.map(Page::of))
     }
 
     /// Makes a call whose reply only reports success.

@@ -1,0 +1,107 @@
+"""No task runs twice when the cluster is paused, or a worker is."""
+
+import contextlib
+import signal
+import threading
+import time
+
+import kombu
+import pytest
+
+import tercet
+from harness.celery.deployment import deployed
+from harness.celery.tasks import work
+from harness.compat.tools.nodes import TIMEOUT, wait_for
+from harness.redis.cluster import running
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    """These tests pause their nodes, so they do not share those of the others."""
+    with running(2) as cluster:
+        yield cluster
+
+
+def send(processes, number):
+    for process in processes:
+        process.send_signal(number)
+
+
+@contextlib.contextmanager
+def paused(processes):
+    send(processes, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        send(processes, signal.SIGCONT)
+
+
+def nodes_of(cluster):
+    return [node.process for node in cluster.nodes]
+
+
+def options(**values):
+    return {"broker_transport_options": values, "result_backend_transport_options": values}
+
+
+def test_a_publish_that_is_retried_in_a_stall_queues_one_task(cluster, url, prefix):
+    policy = {"max_retries": None, "interval_start": 0, "interval_step": 0, "interval_max": 0}
+    with deployed(url, task_publish_retry_policy=policy, **options(deadline=2, session_ttl=4)) as it:
+        work.delay("before")
+        send(nodes_of(cluster), signal.SIGSTOP)
+        threading.Timer(7, send, [nodes_of(cluster), signal.SIGCONT]).start()
+
+        work.delay("stalled")
+
+        with tercet.Client(cluster.build.servers, deadline=30) as client:
+            assert client.queue(f"{prefix}/queue/celery").stats().ready == 2
+        assert not it.runs()
+
+
+def test_running_and_reserved_tasks_run_once_through_a_stall(cluster, url, prefix):
+    with deployed(url, **options(session_ttl=6)) as it, tercet.Client(cluster.build.servers, deadline=30) as client:
+        for pool in ["prefork", "threads", "gevent"]:
+            it.worker(f"--pool {pool} --concurrency 1")
+        labels = [str(number) for number in range(12)]
+        results = [work.delay(label, 2) for label in labels]
+        wait_for("the first tasks", lambda: len(it.runs()) >= 3)
+
+        with paused(nodes_of(cluster)):
+            time.sleep(10)
+
+        assert [result.get(TIMEOUT) for result in results] == labels
+        wait_for("the acks", lambda: not any(client.queue(f"{prefix}/queue/celery").stats()))
+        assert it.runs() == dict.fromkeys(labels, 1)
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_a_worker_that_lost_its_deliveries_adopts_what_it_runs_and_starts_nothing_twice(cluster, url, prefix, pool):
+    with deployed(url, **options(session_ttl=2)) as it, tercet.Client(cluster.build.servers, deadline=30) as client:
+        queue = client.queue(f"{prefix}/queue/celery")
+        worker = it.worker(f"--pool {pool} --concurrency 1")
+        results = [work.delay("running", 3), work.delay("reserved")]
+        wait_for("the deliveries", lambda: it.runs() and queue.stats().in_flight == 2)
+
+        with paused([worker]):
+            wait_for("the loss", lambda: queue.stats().ready == 2)
+
+        assert [result.get(TIMEOUT) for result in results] == ["running", "reserved"]
+        wait_for("the acks", lambda: not any(queue.stats()))
+        assert it.runs() == {"running": 1, "reserved": 1}
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_a_worker_starts_no_task_that_another_consumer_has_taken_over(cluster, url, prefix, pool):
+    with deployed(url, **options(session_ttl=2)) as it, tercet.Client(cluster.build.servers, deadline=30) as client:
+        queue = client.queue(f"{prefix}/queue/celery")
+        worker = it.worker(f"--pool {pool} --concurrency 1")
+        work.delay("running", 3)
+        work.delay("reserved")
+        wait_for("the deliveries", lambda: it.runs() and queue.stats().in_flight == 2)
+
+        with paused([worker]), kombu.Connection(url) as other:
+            wait_for("the loss", lambda: queue.stats().ready == 2)
+            assert other.default_channel.queue_purge("celery") == 2
+
+        assert work.delay("later").get(TIMEOUT) == "later"
+        assert it.runs() == {"running": 1, "later": 1}
