@@ -57,6 +57,18 @@ tests:
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetSubscriptionFull", subscription="billing", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
   - interval: 15s
     input_series:
+      - { series: 'tercet_subscription_messages{topic="orders", subscription="default", state="ready"}', values: '0x40 1+1x40' }
+      - { series: 'tercet_subscription_messages{topic="orders", subscription="billing", state="ready"}', values: '0x80' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetDefaultSubscriptionUnread, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetDefaultSubscriptionUnread", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
+      - { series: 'tercet_topic_messages{topic="orders", state="dead"}', values: '0x80' }
+      - { series: 'tercet_subscription_messages{topic="orders", subscription="billing", state="dead"}', values: '0x40 1x40' }
+    alert_rule_test: [{ eval_time: 9m, alertname: TercetDeadLetters, exp_alerts: [] }]
+    promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetDeadLetters", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]
+  - interval: 15s
+    input_series:
       - { series: 'tercet_queue_pages_lacking', values: '40-1x40 1x40' }
     alert_rule_test: [{ eval_time: 9m, alertname: TercetPagesLacking, exp_alerts: [] }]
     promql_expr_test: [{ eval_time: 20m, expr: 'count(ALERTS{alertname="TercetPagesLacking", alertstate="firing"})', exp_samples: [{ labels: '{}', value: 1 }] }]

@@ -12,6 +12,9 @@ groups:
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(tercet_journal_sync_seconds_bucket[1m])))
       - record: state:tercet_queue_messages:sum
         expr: sum by (state) (max by (group, state) (tercet_queue_messages))
+      # A topic with all its subscriptions. Its own series are those of the default one.
+      - record: topic:tercet_messages:sum
+        expr: sum by (topic, state) (tercet_topic_messages or tercet_subscription_messages{subscription!="default"})
 
       - alert: TercetNodeDown
         expr: up{job="tercet"} == 0
@@ -143,6 +146,25 @@ groups:
         annotations:
           summary: "The subscription {{ $labels.subscription }} is full, so sends to {{ $labels.topic }} are refused."
           description: Start its consumers, raise its limits, or delete it. tercet queue subscriptions shows its backlog.
+
+      - alert: TercetDefaultSubscriptionUnread
+        expr: >-
+          sum by (topic) (tercet_subscription_messages{subscription="default", state="ready"}) > 0
+          and on (topic) count by (topic) (tercet_subscription_messages{subscription!="default"})
+          unless on (topic) sum by (topic) (increase(tercet_subscription_delivered_total{subscription="default"}[5m])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Nobody reads the default subscription of {{ $labels.topic }}, which will fill up and stop its producers."
+          description: Start its consumers, or delete it with tercet queue unsubscribe TOPIC default.
+
+      - alert: TercetDeadLetters
+        expr: topic:tercet_messages:sum{state="dead"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The topic {{ $labels.topic }} has dead letters."
+          description: tercet queue subscriptions says which subscription has them. Redrive or purge them.
 
       - alert: TercetPagesLacking
         expr: tercet_queue_pages_lacking > 0 and delta(tercet_queue_pages_lacking[2m]) >= 0

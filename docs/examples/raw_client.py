@@ -228,6 +228,7 @@ MESSAGES = {
     "ClusterConfigure": (0x58, "changes:bytes"),
     "ClusterSplit": (0x59, "shards:u32"),
     "ZoneNodes": (0x5A, "zone:bytes"),
+    "ClientList": (0x5D, "cursor:u64 shard:u32"),
     "ClusterPreview": (0x5B, "shards:u32 joining:u32 removed:bytes changes:bytes"),
     "SplitPause": (0x5C, "pauses:u32"),
     "Welcome": (

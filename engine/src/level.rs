@@ -174,6 +174,8 @@ impl Level {
     pub const CANCELLED_FILLS: Level = Level(24);
     /// From this level on, a pause of the shard extends its sessions and deliveries.
     pub const PAUSES: Level = Level(24);
+    /// From this level on, a role may have the permission `queue:subscribe`.
+    pub const SUBSCRIBERS: Level = Level(24);
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

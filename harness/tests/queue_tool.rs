@@ -106,6 +106,12 @@ pub fn text(on: &Nodes, words: &str, status: i32) -> String {
     text.trim_end().into()
 }
 
+/// Runs `tercet queue` with these words, and returns what it printed to standard error.
+pub fn notes(on: &Nodes, words: &str) -> String {
+    let output = on.tool().arg("queue").args(words.split(' ')).output().expect("the tool runs");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
 pub fn json(on: &Nodes, words: &str) -> Value {
     serde_json::from_str(&text(on, &format!("{words} --json"), 0)).expect("it is one document")
 }

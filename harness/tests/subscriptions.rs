@@ -1,13 +1,13 @@
 //! Tests of subscriptions and workers on real nodes, through the client library and the tool.
 
 use crate::backup;
-use crate::queue_tool::{json, text};
+use crate::queue_tool::{json, notes, text};
 use crate::queues::{TestResult, create, start};
 use client::topic::{
     AckKind, Condition, ConsumerOptions, Outgoing, Policy, Received, SubscriptionOptions, Topic,
 };
 use client::{Code, Error};
-use fixture::Setup;
+use fixture::{Nodes, Setup};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Barrier};
 use std::thread::{scope, sleep};
@@ -174,6 +174,82 @@ fn the_tool_manages_and_consumes_a_subscription() {
     assert_eq!(json(on, "stats tool")["ready"], 3);
     text(on, "delete tool", 0);
     assert_eq!(text(on, "ls tool", 0).matches("partition").count(), 0);
+}
+
+/// Creates the topic `orders`, whose only backlog is 3 messages in `audit`, and 2 and a dead letter in `billing`. Returns
+/// the id that the push of that dead letter returned.
+fn orders_with_backlog_in_subscriptions(on: &Nodes) -> String {
+    text(on, "create orders --partitions 1 --deliveries-max 1", 0);
+    text(on, "subscribe orders audit", 0);
+    text(on, "subscribe orders billing --inherit", 0);
+    let ids = ["1", "2", "3"].map(|it| text(on, &format!("push orders {it}"), 0));
+    text(on, "work orders --count 3 -- true", 0);
+    text(on, "work orders --subscription billing --count 1 -- false", 0);
+    ids[0].clone()
+}
+
+#[test]
+fn the_tool_counts_the_messages_of_all_subscriptions() {
+    let on = &start();
+    orders_with_backlog_in_subscriptions(on);
+
+    for command in ["ls orders", "stats orders"] {
+        let topic = json(on, command);
+        let counts = ["ready", "ready_total", "dead", "dead_total", "subscriptions"];
+        assert_eq!(counts.map(|it| topic[it].as_u64()), [0, 5, 0, 1, 2].map(Some), "{command}");
+    }
+    let totals = &json(on, "stats orders")["totals"];
+    let counters = ["pushed_total", "delivered", "delivered_total"];
+    assert_eq!(counters.map(|it| totals[it].as_u64()), [3, 3, 4].map(Some));
+
+    let removed = notes(on, "delete orders");
+    assert!(removed.contains("5 message(s), 1 dead letter(s)"), "{removed}");
+    assert!(removed.contains("audit, billing, default"), "{removed}");
+}
+
+#[test]
+fn a_command_covers_the_default_subscription_or_all_and_says_which() {
+    let on = &start();
+    let dead = orders_with_backlog_in_subscriptions(on);
+
+    for command in ["pause", "resume", "purge", "redrive"] {
+        let said = notes(on, &format!("{command} orders"));
+        assert!(said.contains("and not the subscriptions audit, billing"), "{command}: {said}");
+    }
+    assert_eq!(json(on, "ls orders")["ready_total"], 5);
+
+    let trace = text(on, &format!("trace orders {dead} --all-subscriptions"), 0);
+    for (subscription, event) in [("default", "acked"), ("audit", "pushed"), ("billing", "dead")] {
+        let is_traced = |line: &str| line.starts_with(subscription) && line.contains(event);
+        assert!(trace.lines().any(is_traced), "{trace}");
+    }
+
+    text(on, "pause orders --all-subscriptions", 0);
+    text(on, "pop orders --subscription audit", 3);
+    text(on, "resume orders --all-subscriptions", 0);
+    let redriven = json(on, "redrive orders --all-subscriptions");
+    assert_eq!(redriven["redriven"], 1);
+    assert_eq!(redriven["subscriptions"], serde_json::json!(["audit", "billing", "default"]));
+    assert_eq!(json(on, &format!("cancel orders --id {dead} --all-subscriptions"))["cancelled"], 2);
+    assert_eq!(json(on, "purge orders --all-subscriptions")["purged"], 4);
+    text(on, "peek orders --all-subscriptions", 2);
+}
+
+#[test]
+fn the_tool_reports_what_is_not_inherited_and_a_default_that_is_unread_or_deleted() -> TestResult {
+    let on = &start();
+    let topic = create(on, "events", Policy { deliveries_max: 2, ..Policy::DEFAULT })?;
+    assert_eq!(json(on, "subscribe events a")["not_inherited"][0], "deliveries_max");
+    assert!(json(on, "subscribe events b --inherit")["not_inherited"][0].is_null());
+
+    assert_eq!(json(on, "ls events")["default_unread"], false);
+    topic.send_all(["x"; 1_000]).wait()?;
+    assert!(text(on, "ls events", 0).contains("nobody reads the subscription default"));
+
+    text(on, "unsubscribe events default", 0);
+    assert!(notes(on, "pop events").contains("default subscription was deleted"));
+    assert!(!notes(on, "pop events --subscription a").contains("deleted"));
+    Ok(())
 }
 
 #[test]

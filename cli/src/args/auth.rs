@@ -12,7 +12,7 @@ verbs may share a prefix: lock:use,queue:push=billing/
 
 Verbs:
   lock:use      lock:inspect    lock:force
-  queue:push    queue:pop       queue:inspect  queue:manage
+  queue:push    queue:pop       queue:inspect  queue:manage  queue:subscribe
   cache:read    cache:write     cache:manage   script:run
   cluster:read  cluster:backup  cluster:admin (includes all others)";
 

@@ -17,6 +17,9 @@ pub struct QueueCommand {
     /// Receive, inspect or change this subscription of the topic, instead of the default one
     #[arg(long, global = true, value_name = "NAME")]
     pub subscription: Option<String>,
+    /// Let pause, resume, purge, redrive, cancel or trace cover all subscriptions of the topic
+    #[arg(long, global = true, conflicts_with = "subscription")]
+    pub all_subscriptions: bool,
     #[command(subcommand)]
     pub command: Queue,
 }

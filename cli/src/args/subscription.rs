@@ -28,6 +28,9 @@ pub enum Subscriptions {
         /// Start with the messages that the topic retains or has yet to deliver, instead of now
         #[arg(long)]
         from_retained: bool,
+        /// Take over the topic's policy, such as its delivery limit, instead of starting from the defaults
+        #[arg(long)]
+        inherit: bool,
         /// When full, drop the oldest messages instead of refusing pushes to the topic
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
         drop_oldest: Option<bool>,

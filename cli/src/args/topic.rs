@@ -83,7 +83,7 @@ pub enum Manage {
 
 #[derive(Subcommand, Debug)]
 pub enum Inspect {
-    /// List queues and topics with their message counts
+    /// List queues and topics with their message counts, which include all subscriptions
     #[command(after_help = "Example:\n  tercet queue ls billing/")]
     Ls {
         /// List only names that start with this prefix
@@ -267,11 +267,11 @@ pub enum Schedule {
     },
 }
 
-#[derive(Group, Debug)]
+#[derive(Group, Clone, Debug)]
 pub struct Filter {
     /// Select only the message with this ID
     #[arg(long)]
-    id: Option<MessageId>,
+    pub id: Option<MessageId>,
     /// Select only messages in this group
     #[arg(long)]
     group: Option<String>,

@@ -4,7 +4,8 @@
 use super::{Shown, edit};
 use crate::output::{self, Failure};
 use serde_json::json;
-use wire::auth::{ADMIN, ANONYMOUS, Permission, Policy, Principal, PrincipalId, Verb};
+use wire::auth::{ADMIN, ANONYMOUS, Permission, Policy, Principal, PrincipalId, Verb, rules};
+use wire::queues::subscription::{Address, DEFAULT};
 use wire::text::Readable;
 
 /// Decides whether `principal` may do `verb` on `name`. An empty name means all names.
@@ -14,6 +15,9 @@ pub fn explain(
     verb: Verb,
     name: &[u8],
 ) -> Result<(bool, Shown), Failure> {
+    let asked = (verb, name);
+    let (verb, name) = &deciding(policy, principal, verb, name);
+    let (verb, name) = (*verb, &name[..]);
     let (id, why) = match principal {
         ADMIN => (PrincipalId::ADMIN, String::from("the built-in administrator may do everything")),
         ANONYMOUS => (
@@ -25,6 +29,7 @@ pub fn explain(
         _ => edit::find(policy, principal).map(|it| (it.id, reason(policy, it, verb, name)))?,
     };
     let allowed = policy.rights(id).allows(verb, name);
+    let (verb, name) = asked;
     let object = match name {
         [] if verb.takes_prefix() => String::from(" on all names"),
         [] => String::new(),
@@ -42,6 +47,34 @@ pub fn explain(
         "why": why,
     });
     Ok((allowed, (document, text)))
+}
+
+/// Returns the verb and the name by which a node would allow the action, or the given ones if it would not.
+///
+/// Some verbs include others. And `TOPIC@SUBSCRIPTION` stands for the queues of a subscription, whose names are longer.
+fn deciding(policy: &Policy, principal: &str, verb: Verb, name: &[u8]) -> (Verb, Vec<u8>) {
+    let including = match verb {
+        Verb::QueueInspect => rules::QUEUE_VISIBLE,
+        Verb::QueueSubscribe => rules::TOPIC_SUBSCRIBED,
+        Verb::LockInspect => rules::LOCK_LISTED,
+        verb => verb.into(),
+    };
+    let is_of_queues = rules::QUEUE_VISIBLE.intersects(verb.into());
+    let names =
+        std::iter::once(name.to_vec()).chain(queue_of_subscription(name).filter(|_| is_of_queues));
+    let verbs = || std::iter::once(verb).chain(including.iter());
+
+    let rights = edit::find(policy, principal).map(|it| policy.rights(it.id)).unwrap_or_default();
+    let mut candidates = names.flat_map(|name| verbs().map(move |verb| (verb, name.clone())));
+    candidates.find(|(verb, name)| rights.allows(*verb, name)).unwrap_or((verb, name.to_vec()))
+}
+
+/// The name of partition 0 of the subscription that is written `TOPIC@SUBSCRIPTION`.
+fn queue_of_subscription(name: &[u8]) -> Option<Vec<u8>> {
+    let at = name.iter().rposition(|it| *it == b'@')?;
+    let address = Address { topic: &name[..at], subscription: &name[at + 1..], partition: 0 };
+    address.validate().ok()?;
+    Some(if address.subscription == DEFAULT { address.topic.to_vec() } else { address.name() })
 }
 
 /// Explains a decision by naming the permission that allows the action, or else the principal's closest permissions.
@@ -75,7 +108,8 @@ mod tests {
     #[test]
     fn a_decision_names_the_permission_that_made_it_or_the_nearest_one() {
         let mut policy = Policy::default();
-        let allow = vec![Permission::new(Verb::LockUse, "a/")];
+        let allow =
+            vec![Permission::new(Verb::LockUse, "a/"), Permission::new(Verb::QueuePop, "q@own{")];
         edit::add_principal(&mut policy, "app", &[], allow).unwrap();
         edit::add_principal(&mut policy, "new", &[], vec![]).unwrap();
         for (principal, verb, name, allowed, says) in [
@@ -84,6 +118,10 @@ mod tests {
             ("app", Verb::LockUse, "", false, "on all names"),
             ("app", Verb::LockForce, "a/1", false, "only other verbs apply"),
             ("app", Verb::ClusterRead, "", false, "none of its roles (app)"),
+            ("app", Verb::QueuePop, "q@own", true, "role app allows queue:pop=q@own{"),
+            ("app", Verb::QueueInspect, "q@own", true, "role app allows queue:pop=q@own{"),
+            ("app", Verb::QueuePop, "q@owner", false, "no prefix matches"),
+            ("app", Verb::QueueSubscribe, "q", false, "none of its roles (app)"),
             ("new", Verb::LockUse, "a/1", false, "it has no role"),
             ("admin", Verb::ClusterBackup, "", true, "built-in"),
         ] {

@@ -1,16 +1,20 @@
 //! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail` and `trace`.
 
+use super::coverage::Covered;
 use super::format::{self, HEAD};
 use super::{Scope, note_if_missing, topic};
 use crate::args::topic::{Inspect, SUB_QUEUES};
 use crate::output::{Failure, Output, exit, name};
 use client::text::{format_duration, kebab_case};
 use client::topic::{
-    Breakdown, Event, MessageId, Reader, Selection, Stats, SubQueue, Topic, Totals,
+    Breakdown, Event, MessageId, Reader, Selection, Stats, SubQueue, SubscriptionStats, Summary,
+    Topic, Totals,
 };
 use serde_json::{Value, json};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStringExt;
 use std::time::{Duration, Instant, SystemTime};
+use wire::queues::subscription::DEFAULT;
 use wire::text::Readable;
 
 /// The polling interval of `tail`.
@@ -29,7 +33,7 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
     }
     match command {
         Inspect::Ls { prefix } => {
-            let all = client.topics().list(prefix.unwrap_or_default().into_vec()).wait()?;
+            let all = client.topics().summaries(prefix.unwrap_or_default().into_vec()).wait()?;
             output.note(&format!("{HEAD}QUEUE"))?;
             output.rows(all.iter().map(summed))
         }
@@ -54,7 +58,7 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
             })
         }
         Inspect::Tail { name, last, count } => tail(&topic(client, &name), last, count, output),
-        Inspect::Trace { name, id } => trace(&topic(client, &name), id, output),
+        Inspect::Trace { name, id } => trace(client, &name, id, output),
     }
 }
 
@@ -76,43 +80,72 @@ fn read(
     Ok(())
 }
 
-fn summed(stats: &Stats) -> (Value, String) {
-    let (is_topic, partitions) = (stats.total.version > 0, stats.total.policy.partitions);
-    let mut label = stats.name.readable();
-    label.extend(is_topic.then(|| format!(", {partitions} partition(s)")));
-    let (mut document, text) = format::standing(&stats.total, &label);
-    document["queue"] = name(&stats.name);
-    (document["topic"], document["partitions"]) = (json!(is_topic), json!(partitions));
+/// Formats a queue or a topic. The text covers all subscriptions. The document has their counts in the fields that end with
+/// `_total`, and those of the topic's own partitions in the others.
+fn summed(summary: &Summary) -> (Value, String) {
+    let Summary { own, total, subscriptions, .. } = summary;
+    let is_topic = own.version > 0;
+    let mut label = summary.name.readable();
+    label.extend(is_topic.then(|| format!(", {} partition(s)", own.policy.partitions)));
+    label.extend((*subscriptions > 0).then(|| format!(", {subscriptions} named subscription(s)")));
+    label.extend(summary.is_default_unread().then_some(" (nobody reads the subscription default)"));
+
+    let (totals, text) = format::standing(total, &label);
+    let mut document = format::standing(own, &label).0;
+    for (key, value) in totals.as_object().into_iter().flatten() {
+        document[format!("{key}_total")] = value.clone();
+    }
+    document["queue"] = name(&summary.name);
+    document["topic"] = json!(is_topic);
+    document["partitions"] = json!(own.policy.partitions);
+    document["subscriptions"] = json!(subscriptions);
+    document["default_unread"] = json!(summary.is_default_unread());
     (document, text)
 }
 
+/// Reads the statistics of a topic with those of its named subscriptions, or of one subscription.
+fn read_stats(topic: &Topic) -> Result<(Stats, Vec<SubscriptionStats>), Failure> {
+    let stats = topic.stats().wait()?;
+    let is_whole = stats.total.version > 0 && topic.subscription_name().is_none();
+    if is_whole && topic.subscription_names().wait()?.iter().any(|it| it != DEFAULT) {
+        return Ok((stats, topic.subscriptions().wait()?));
+    }
+    Ok((stats, Vec::new()))
+}
+
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
-    let (begun, mut stats) = (Instant::now(), topic.stats().wait()?);
-    let before = counts(&stats.total.totals);
+    let begun = Instant::now();
+    let (mut stats, mut subscriptions) = read_stats(topic)?;
+    let before = Summary::of(&stats, &subscriptions);
     if let Some(over) = over {
         std::thread::sleep(over);
-        stats = topic.stats().wait()?;
+        (stats, subscriptions) = read_stats(topic)?;
     }
-    let (seconds, totals) = (begun.elapsed().as_secs_f64(), stats.total.totals);
-    let (mut document, sum) = summed(&stats);
+    let seconds = over.map(|_| begun.elapsed().as_secs_f64());
+    let summary = Summary::of(&stats, &subscriptions);
+
+    let (mut document, sum) = summed(&summary);
     let parts =
         stats.partitions.iter().enumerate().map(|(at, it)| format::standing(it, &format!("#{at}")));
     let (parts, lines): (Vec<_>, Vec<_>) = parts.unzip();
     (document["by_partition"], document["policy"]) =
         (json!(parts), format::policy(&stats.total.policy));
-    let mut text = format!("{HEAD}PARTITION\n{}\n{sum}\n", lines.join("\n"));
-    for ((what, count), (_, before)) in counts(&totals).into_iter().zip(before) {
-        document["totals"][what] = json!(count);
-        text += &format!("\n{:<14}{count:>10}", format::term(what));
-        if over.is_some() {
-            let rate = count.saturating_sub(before) as f64 / seconds;
-            document["rates"][what] = json!(rate);
-            text += &format!("{rate:>12.1}/s");
-        }
+    let mut text = format!("{HEAD}PARTITION\n{}\n", lines.join("\n"));
+    let (rows, lines): (Vec<_>, Vec<_>) =
+        subscriptions.iter().map(super::subscription::row).unzip();
+    if !rows.is_empty() {
+        text += &format!("{HEAD}SUBSCRIPTION\n{}\n", lines.join("\n"));
     }
-    let dwell_us = totals.dwell_us / totals.delivered.saturating_sub(totals.redelivered).max(1);
-    document["dwell_us"] = json!(dwell_us);
-    text += &format!("\nmean dwell    {:>10.1?}", Duration::from_micros(dwell_us));
+    document["by_subscription"] = json!(rows);
+    text += &format!("{sum}\n");
+
+    counters(&mut document, "", [&before.own.totals, &summary.own.totals], seconds);
+    text +=
+        &counters(&mut document, "_total", [&before.total.totals, &summary.total.totals], seconds);
+    if summary.subscriptions > 0 {
+        text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
+    }
+
     let priorities = topic.priorities().wait()?.into_iter().map(|(it, share)| (json!(it), share));
     document["by_priority"] = shares("priority", priorities.collect(), &mut text);
     let consumers = topic
@@ -126,6 +159,29 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     groups.sort_by_key(|(_, share)| std::cmp::Reverse(share.oldest));
     document["by_group"] = shares("group", groups, &mut text);
     output.result(&document, &text)
+}
+
+/// Adds the counters to `document` under keys that end with `suffix`, with their rates over `seconds`. Returns them as text.
+fn counters(
+    document: &mut Value,
+    suffix: &str,
+    [before, now]: [&Totals; 2],
+    seconds: Option<f64>,
+) -> String {
+    let mut text = String::new();
+    for ((what, count), (_, before)) in counts(now).into_iter().zip(counts(before)) {
+        document["totals"][format!("{what}{suffix}")] = json!(count);
+        text += &format!("\n{:<14}{count:>10}", format::term(what));
+        if let Some(seconds) = seconds {
+            let rate = count.saturating_sub(before) as f64 / seconds;
+            document["rates"][format!("{what}{suffix}")] = json!(rate);
+            text += &format!("{rate:>12.1}/s");
+        }
+    }
+
+    let dwell_us = now.dwell_us / now.delivered.saturating_sub(now.redelivered).max(1);
+    document[format!("dwell_us{suffix}")] = json!(dwell_us);
+    text + &format!("\nmean dwell    {:>10.1?}", Duration::from_micros(dwell_us))
 }
 
 fn counts(it: &Totals) -> [(&'static str, u64); 7] {
@@ -186,7 +242,55 @@ fn tail(
     }
 }
 
-fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
+fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
+    let covered = Covered::of(client, queue)?;
+    covered.note(output)?;
+    let has_named = covered.handles().iter().any(|it| it.subscription_name().is_some());
+    let copies = match has_named {
+        // A caller with rights on only one subscription passes the id of its own copy.
+        true => topic(client, queue).copies(id).wait().unwrap_or_default(),
+        false => Default::default(),
+    };
+
+    let mut rows = Vec::new();
+    for topic in covered.handles() {
+        let subscription = topic.subscription_name().unwrap_or(DEFAULT);
+        let mut found = trace_in(topic, id)?;
+        if found.is_empty()
+            && let Some(copy) = copy_in(topic, id, copies.get(subscription))?
+        {
+            found = trace_in(topic, copy)?;
+        }
+        for (mut document, text) in found {
+            document["subscription"] = name(subscription);
+            let prefix = client.covers_all.then(|| format!("{}: ", subscription.readable()));
+            rows.push((document, prefix.unwrap_or_default() + &text));
+        }
+    }
+    if rows.is_empty() {
+        let what = format!("message {id} was not found and has no recorded events");
+        return Err(Failure::Other(exit::NOT_THERE, what));
+    }
+    output.rows(rows.into_iter())
+}
+
+/// Returns the id of a named subscription's copy of the message that was pushed with `id`.
+fn copy_in(
+    topic: &Topic,
+    id: MessageId,
+    traced: Option<&MessageId>,
+) -> Result<Option<MessageId>, Failure> {
+    if traced.is_some() || topic.subscription_name().is_none() {
+        return Ok(traced.copied());
+    }
+    match topic.find(id, SubQueue::Live).wait()? {
+        None => Ok(topic.find(id, SubQueue::Dead).wait()?),
+        live => Ok(live),
+    }
+}
+
+/// Formats a message's transitions and its present state in one subscription.
+fn trace_in(topic: &Topic, id: MessageId) -> Result<Vec<(Value, String)>, Failure> {
     let steps = topic.trace(id).wait()?;
     let mut rows: Vec<_> = steps.iter().map(|it| format::transition(id.partition, it)).collect();
     let moved = steps.iter().rfind(|it| it.event != Event::Delivered && it.other > 0);
@@ -199,9 +303,5 @@ fn trace(topic: &Topic, id: MessageId, output: &Output) -> Result<(), Failure> {
             rows.push((document, format!("in the {sub_queue} sub-queue: {text}")));
         }
     }
-    if rows.is_empty() {
-        let what = format!("message {id} was not found and has no recorded events");
-        return Err(Failure::Other(exit::NOT_THERE, what));
-    }
-    output.rows(rows.into_iter())
+    Ok(rows)
 }

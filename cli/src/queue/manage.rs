@@ -1,13 +1,16 @@
 //! The `tercet queue` commands that change topics: policies, quotas, bulk operations on messages, and schedules.
 
+use super::coverage::{Covered, listed};
 use super::format::{self, about, fields};
 use super::{Scope, missing, note_if_missing, payload_of, topic};
 use crate::args::topic::{self as args, Change, Filter, Manage};
 use crate::output::{Failure, Output, exit, name};
+use client::Operation;
 use client::topic::{Halt, Policy, Quota, Schedule, Selection, SubQueue, Topic};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+use wire::queues::subscription::DEFAULT;
 use wire::text::Readable;
 
 pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<(), Failure> {
@@ -29,21 +32,9 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
             let policy = topic(client, &name).configure(move |it| *it = policy.of(*it)).wait()?;
             tell(&name, policy, &format!(":\n{}", fields(&format::policy(&policy))))
         }
-        Manage::Pause { name } => tell(&name, topic(client, &name).pause().wait()?, " is paused"),
-        Manage::Resume { name } => {
-            tell(&name, topic(client, &name).resume().wait()?, " is resumed")
-        }
-        Manage::Delete { name } => {
-            let missing = missing(client, &name)?;
-            topic(client, &name).delete().wait()?;
-            let of = client.subscription.map(|it| format!("the subscription {it} of "));
-            output.result(
-                &about(&name, json!({ "deleted": true, "existed": missing.is_none() })),
-                &missing.unwrap_or_else(|| {
-                    format!("{}{} is deleted", of.unwrap_or_default(), name.as_bytes().readable())
-                }),
-            )
-        }
+        Manage::Pause { name } => pause(client, &name, true, output),
+        Manage::Resume { name } => pause(client, &name, false, output),
+        Manage::Delete { name } => delete(client, &name, output),
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
             let (topics, namespace) = (client.topics(), namespace.as_bytes());
             let before = if reset { Quota::NONE } else { topics.quota(namespace).wait()? };
@@ -78,31 +69,114 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
     }
 }
 
-pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
-    let tell = |name: &OsStr, what: &str, count: u64| {
-        output.result(&about(name, json!({ what: count })), &format!("{count} {what}"))
+fn pause(client: &Scope<'_>, name: &OsStr, paused: bool, output: &Output) -> Result<(), Failure> {
+    let covered = Covered::of(client, name)?;
+    let mut policies = Vec::new();
+    for topic in covered.handles() {
+        policies.push(topic.configure(move |it| it.paused = paused).wait()?);
+    }
+
+    let document = covered.add_to(about(name, format::policy(&policies[0])));
+    let state = if paused { "paused" } else { "resumed" };
+    output.result(&document, &format!("{} is {state}", name.as_bytes().readable()))?;
+    covered.note(output)
+}
+
+fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
+    let missing = missing(client, name)?;
+    let topic = topic(client, name);
+    let (counts, subscriptions) = match client.subscription {
+        Some(_) => (topic.stats().wait()?.total, Vec::new()),
+        None => (topic.summary().wait()?.total, topic.subscription_names().wait()?),
     };
+    topic.delete().wait()?;
+
+    let messages = counts.ready + counts.in_flight + counts.delayed;
+    let document = json!({
+        "deleted": true,
+        "existed": missing.is_none(),
+        "messages": messages,
+        "dead": counts.dead,
+        "kept": counts.kept,
+        "subscriptions": subscriptions.iter().map(|it| crate::output::name(it)).collect::<Value>(),
+    });
+    let of = client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
+    let text =
+        missing.clone().unwrap_or_else(|| format!("{of}{} is deleted", name.as_bytes().readable()));
+    output.result(&about(name, document), &text)?;
+
+    if missing.is_some() {
+        return Ok(());
+    }
+    let mut removed = format!(
+        "it had {messages} message(s), {} dead letter(s) and {} retained",
+        counts.dead, counts.kept
+    );
+    if subscriptions.iter().any(|it| it != DEFAULT) {
+        removed += &format!(", in {}", listed(&subscriptions));
+    }
+    output.note(&removed)
+}
+
+/// Applies `change` to the selected messages of each covered subscription, and returns their number.
+fn change_each(
+    client: &Scope<'_>,
+    covered: &Covered,
+    (filter, sub_queue): (&Filter, SubQueue),
+    change: impl Fn(&Topic, Selection) -> Operation<u64>,
+) -> Result<u64, Failure> {
+    let mut count = 0;
+    for topic in covered.handles() {
+        let mut filter = filter.clone();
+        // Each subscription's copy of a message has an id of its own.
+        if let Some(id) = filter.id.filter(|_| client.covers_all) {
+            let Some(found) = topic.find(id, sub_queue).wait()? else { continue };
+            filter.id = Some(found);
+        }
+        count += change(topic, filter.of(sub_queue)).wait()?;
+    }
+    Ok(count)
+}
+
+pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
     let some = |count| match count {
         0 => Err(Failure::Other(exit::NOT_THERE, "no ready or delayed message matches".into())),
         count => Ok(count),
     };
-    if let Change::Redrive { name, .. } | Change::Purge { name, .. } = &command {
+    let (Change::Redrive { name, .. }
+    | Change::Purge { name, .. }
+    | Change::Cancel { name, .. }
+    | Change::Reschedule { name, .. }) = &command;
+    if let Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } = &command {
+        explicit_selection(filter.clone()).map(drop)?;
+    } else {
         note_if_missing(client, name, output)?;
     }
+
+    let covered = Covered::of(client, name)?;
+    covered.note(output)?;
+    let tell = |name: &OsStr, what: &str, count: u64| {
+        let document = covered.add_to(about(name, json!({ what: count })));
+        output.result(&document, &format!("{count} {what}"))
+    };
     match command {
-        Change::Redrive { name, filter, rate } => tell(
-            &name,
-            "redriven",
-            topic(client, &name).redrive(filter.of(SubQueue::Dead), rate).wait()?,
-        ),
-        Change::Purge { name, filter, sub_queue } => {
-            tell(&name, "purged", topic(client, &name).purge(filter.of(sub_queue)).wait()?)
+        Change::Redrive { name, filter, rate } => {
+            let redrive = |topic: &Topic, which| topic.redrive(which, rate);
+            tell(
+                &name,
+                "redriven",
+                change_each(client, &covered, (&filter, SubQueue::Dead), redrive)?,
+            )
         }
-        Change::Cancel { name, filter } => tell(
+        Change::Purge { name, filter, sub_queue } => tell(
             &name,
-            "cancelled",
-            some(topic(client, &name).cancel(explicit_selection(filter)?).wait()?)?,
+            "purged",
+            change_each(client, &covered, (&filter, sub_queue), Topic::purge)?,
         ),
+        Change::Cancel { name, filter } => {
+            let count = change_each(client, &covered, (&filter, SubQueue::Live), Topic::cancel)?;
+            tell(&name, "cancelled", some(count)?)
+        }
         Change::Reschedule { name, filter, delay, priority } => {
             let (topic, which, mut count) = (topic(client, &name), explicit_selection(filter)?, 0);
             if let Some(priority) = priority {

@@ -4,6 +4,7 @@
 
 mod work;
 mod manage;
+mod coverage;
 mod subscription;
 mod inspect;
 mod schedule;
@@ -12,7 +13,7 @@ mod format;
 use crate::Done;
 use crate::args::Common;
 use crate::args::queue::{Extras, Queue, QueueCommand};
-use crate::args::topic::{Inspect, Manage};
+use crate::args::topic::{Change, Inspect, Manage};
 use crate::output::{Failure, Output, argument, exit};
 use crate::signals;
 use client::text::kebab_case;
@@ -35,10 +36,11 @@ const SLACK: Duration = Duration::from_secs(5);
 /// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10 minutes, minus `SLACK`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
-/// A client, and the subscription that the command is about.
+/// A client, and the subscriptions that the command is about.
 struct Scope<'a> {
     client: &'a Client,
     subscription: Option<&'a str>,
+    covers_all: bool,
 }
 
 impl std::ops::Deref for Scope<'_> {
@@ -55,7 +57,11 @@ pub fn queue(common: &Common, arguments: QueueCommand, output: &Output) -> Done 
         let what = "this command is about the whole topic. Remove --subscription";
         return Err(Failure::Usage(what.into()));
     }
-    let to = (common, subscription);
+    if arguments.all_subscriptions && !can_cover_all(&command) {
+        let what = "--all-subscriptions works with pause, resume, purge, redrive, cancel and trace";
+        return Err(Failure::Usage(what.into()));
+    }
+    let to = (common, subscription, arguments.all_subscriptions);
     match command {
         Queue::Push { name, payload, priority, extras } => {
             let payload = given_or_piped(payload.as_deref())?;
@@ -103,12 +109,21 @@ fn is_about_whole_topic(command: &Queue) -> bool {
     )
 }
 
+fn can_cover_all(command: &Queue) -> bool {
+    matches!(
+        command,
+        Queue::Manage(Manage::Pause { .. } | Manage::Resume { .. })
+            | Queue::Change(Change::Purge { .. } | Change::Redrive { .. } | Change::Cancel { .. })
+            | Queue::Inspect(Inspect::Trace { .. })
+    )
+}
+
 fn connected(
-    (common, subscription): (&Common, Option<&str>),
+    (common, subscription, covers_all): (&Common, Option<&str>, bool),
     command: impl FnOnce(&Scope<'_>) -> Result<(), Failure>,
 ) -> Done {
     let client = common.connect()?;
-    command(&Scope { client: &client, subscription })?;
+    command(&Scope { client: &client, subscription, covers_all })?;
     client.close();
     Ok(ExitCode::SUCCESS)
 }
@@ -219,7 +234,7 @@ enum After {
 }
 
 fn pop(
-    (common, subscription): (&Common, Option<&str>),
+    (common, subscription, covers_all): (&Common, Option<&str>, bool),
     queue: &OsStr,
     wait: Duration,
     how: ConsumerOptions,
@@ -238,8 +253,8 @@ fn pop(
     };
     let client = common.config(ttl).connect()?;
     signals::close_client(&client)?;
-    let done =
-        pop_and_print(&Scope { client: &client, subscription }, queue, how, wait, after, output);
+    let scope = Scope { client: &client, subscription, covers_all };
+    let done = pop_and_print(&scope, queue, how, wait, after, output);
     signals::park_if_terminating();
     match (&done, after) {
         // Closing the session returns an unacknowledged message to the queue.
@@ -281,6 +296,7 @@ fn pop_and_print(
         print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
         (after == After::Ack).then(|| message.ack())
     } else {
+        coverage::warn_of_deleted_default(&topic, output)?;
         let message = topic.pop(how, wait).wait()?;
         let message =
             message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;

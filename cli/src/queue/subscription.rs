@@ -4,7 +4,7 @@ use super::format::{self, HEAD, about};
 use super::{Scope, note_if_missing, topic as existing};
 use crate::args::subscription::Subscriptions;
 use crate::output::{Failure, Output, name as json_name};
-use client::topic::{SubscriptionOptions, SubscriptionStats};
+use client::topic::{Policy, SubscriptionOptions, SubscriptionStats};
 use serde_json::{Value, json};
 use std::os::unix::ffi::OsStrExt;
 use wire::text::Readable;
@@ -17,6 +17,7 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
             filter,
             no_filter,
             from_retained,
+            inherit,
             drop_oldest,
             policy,
         } => {
@@ -28,11 +29,29 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
             if from_retained {
                 options = options.from_retained();
             }
-            let subscription = client.topic(topic.as_bytes()).subscribe(&name, options).wait()?;
+            if inherit {
+                options = options.inherit();
+            }
+            let whole = client.topic(topic.as_bytes());
+            let subscription = whole.subscribe(&name, options).wait()?;
             let stats = subscription.subscription_stats().wait()?;
             let text =
                 format!("{} is subscribed to {}", label(&stats), topic.as_bytes().readable());
-            output.result(&row(&stats).0, &text)
+
+            // A service may have rights on its own subscription alone.
+            let of_topic = whole.policy().wait().ok().flatten();
+            let differences = of_topic.map(|it| differences(&it, &stats.stats.total.policy));
+            let (keys, lines): (Vec<_>, Vec<_>) = differences.into_iter().flatten().unzip();
+            let mut document = row(&stats).0;
+            document["not_inherited"] = json!(keys);
+            output.result(&document, &text)?;
+            if lines.is_empty() {
+                return Ok(());
+            }
+            output.note(&format!(
+                "these settings are not the topic's. See --inherit:\n  {}",
+                lines.join("\n  ")
+            ))
         }
         Subscriptions::Unsubscribe { topic, name } => {
             existing(client, &topic).subscription(&name).delete().wait()?;
@@ -48,7 +67,23 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
     }
 }
 
-fn row(it: &SubscriptionStats) -> (Value, String) {
+/// The settings that the topic has changed from their defaults and a subscription does not share, each with a line of text.
+fn differences(topic: &Policy, subscription: &Policy) -> Vec<(String, String)> {
+    let subscription = Policy { paused: topic.paused, ..*subscription };
+    let [defaults, topic, own] = [&Policy::DEFAULT, topic, &subscription].map(format::policy);
+    let settings = topic.as_object().into_iter().flatten();
+    let differing = settings.filter(|(key, value)| defaults[key] != **value && own[key] != **value);
+    differing
+        .map(|(key, value)| {
+            (
+                key.clone(),
+                format!("{} is {}, and {value} in the topic", format::term(key), own[key]),
+            )
+        })
+        .collect()
+}
+
+pub fn row(it: &SubscriptionStats) -> (Value, String) {
     let (mut document, text) = format::standing(&it.stats.total, &label(it));
     let settings = json!({
         "queue": json_name(&it.stats.name),

@@ -89,6 +89,7 @@ pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Fail
         overflow: work.overflow,
         ..ConsumerOptions::DEFAULT
     };
+    super::coverage::warn_of_deleted_default(&topic(client, &work.name), output)?;
     let (mut consumer, now) = (topic(client, &work.name).consumer(how), Instant::now());
     let (jobs, endings) = (Vec::new(), Vec::new());
     let mut worker = Worker {

@@ -138,9 +138,10 @@ impl Manager {
         filter: Option<Vec<(String, Vec<u8>, bool)>>,
         from_retained: bool,
         drop_oldest: Option<bool>,
-        temporary: bool,
+        temporary_and_inherit: (bool, bool),
         settings: &Bound<'_, PyDict>,
     ) -> PyResult<Call> {
+        let (temporary, inherit) = temporary_and_inherit;
         let settings = Settings::of(settings)?;
         let condition = |(header, value, is_prefix): (String, Vec<u8>, bool)| match is_prefix {
             true => Condition::starts_with(header, value),
@@ -152,8 +153,21 @@ impl Manager {
         options = drop_oldest.into_iter().fold(options, SubscriptionOptions::drop_oldest);
         options = if from_retained { options.from_retained() } else { options };
         options = if temporary { options.temporary() } else { options };
+        options = if inherit { options.inherit() } else { options };
         let subscribed = self.0.get()?.subscribe(name, options);
         Ok(Call::new(async { subscribed.await.map(drop) }))
+    }
+
+    fn totals(&self) -> PyResult<Call> {
+        let summary = self.0.get()?.summary();
+        Ok(Call::new(async {
+            let total = summary.await?.total;
+            Ok((total.ready, total.in_flight, total.delayed, total.dead))
+        }))
+    }
+
+    fn lacks_default(&self) -> PyResult<Call> {
+        Ok(Call::new(self.0.get()?.lacks_default()))
     }
 
     fn subscriptions(&self) -> PyResult<Call> {

@@ -55,6 +55,25 @@ def test_subscriptions_filter_and_have_their_own_dead_letters(client, name):
         everything.pop()
 
 
+def test_totals_include_subscriptions_which_may_inherit_the_settings(client, name):
+    topic = client.topic(name)
+    topic.declare(partitions=1, deliveries_max=1)
+    strict = topic.subscribe("strict", inherit=True)
+    topic.subscribe("audit")
+    topic.send("order")
+    topic.pop().ack()
+    strict.pop().nack()
+    assert (topic.stats(), topic.totals()) == ((0, 0, 0, 0), (1, 0, 0, 1))
+
+
+def test_an_empty_pop_warns_once_of_a_deleted_default(client, name, caplog):
+    topic = client.topic(name)
+    topic.subscribe("audit")
+    topic.subscription("default").delete()
+    assert [topic.pop(), topic.pop()] == [None, None]
+    assert caplog.text.count("default subscription") == 1
+
+
 def test_a_service_declares_its_topic_and_schedule_at_every_start(client, name):
     topic = client.topic(name)
     for partitions in (1, 1, 2):

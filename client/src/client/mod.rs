@@ -3,11 +3,13 @@
 //! The submodules contain the features that span services: atomic batches, and calls on behalf of others.
 
 mod batch;
+mod connected;
 pub mod gateway;
 mod ops;
 pub mod proxy;
 
 pub use batch::Batch;
+pub use connected::Connected;
 
 use crate::admin::auth::Auth;
 use crate::cache::Cache;

@@ -38,6 +38,7 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
         | AdminRequest::SplitPause(_)
         | AdminRequest::ClusterRead(_)
         | AdminRequest::ZoneNodes(_)
+        | AdminRequest::ClientList(_)
         | AdminRequest::AuthRead(_)
         | AdminRequest::AuthWho(_)
         | AdminRequest::Status(_)

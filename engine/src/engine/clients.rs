@@ -1,5 +1,7 @@
 //! Client requests: routes each frame to its shard, and answers the requests that need no shard.
 
+mod connected;
+
 use super::Engine;
 use super::audited::{may_be_audited, target_of, target_of_write};
 use crate::effects::{Effects, ReportWanted};
@@ -262,6 +264,7 @@ impl Engine {
             }
             AdminRequest::ClusterRead(_) => self.on_cluster_read(caller, effects),
             AdminRequest::ZoneNodes(it) => self.on_zone_nodes(caller, it.zone, effects),
+            AdminRequest::ClientList(it) => self.on_client_list(caller, it, effects),
             AdminRequest::LeaderMove(it) => self.on_leader_move(now, caller, it, effects),
             AdminRequest::BackupBegin(it) => self.on_backup_begin(now, caller, it, effects),
             AdminRequest::BackupRead(it) => self.on_backup_read(now, caller, it, effects),
@@ -345,6 +348,9 @@ impl Engine {
             return self.shared.responder(effects).deny_foreign(caller);
         }
         let Shared { conns, scratch, .. } = &mut self.shared;
+        if is_own {
+            conns.on_heartbeat(caller.conn, session);
+        }
         Responder::new(conns, &mut effects.clients).alive(caller, scratch);
     }
 

@@ -96,9 +96,13 @@ impl Engine {
 fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String> {
     let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
     new.validate()?;
-    let mut permissions = new.roles.iter().flat_map(|role| &role.permissions);
-    if level < Level::REDIS && permissions.any(|it| it.verb == Verb::ScriptRun) {
-        return Err(format!("{} needs feature level {}", Verb::ScriptRun, Level::REDIS));
+    for (verb, since) in
+        [(Verb::ScriptRun, Level::REDIS), (Verb::QueueSubscribe, Level::SUBSCRIBERS)]
+    {
+        let mut permissions = new.roles.iter().flat_map(|role| &role.permissions);
+        if level < since && permissions.any(|it| it.verb == verb) {
+            return Err(format!("{verb} needs feature level {since}"));
+        }
     }
     if new.version != old.version {
         // Return `Ok` despite the version mismatch, so that the write is proposed. It may be a retry of a write that

@@ -55,6 +55,7 @@ mod collections;
 mod sessions;
 mod locks;
 mod queues;
+mod holdings;
 mod queue_access;
 pub mod cache;
 mod outbox;

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::time::Elapsed;
 use alloc::vec::Vec;
-use wire::message::QueuePeek;
+use wire::message::{QueuePeek, QueueSubscribe};
 use wire::queues::{Body, Schedule};
 
 impl Machine {
@@ -21,6 +21,12 @@ impl Machine {
     /// or 0 if this page is the last.
     pub fn peek(&self, peek: &QueuePeek<'_>, at: Elapsed) -> (Vec<MessageView<'_>>, u64) {
         self.queues.peek(&self.registry, peek, at)
+    }
+
+    /// Returns whether a request that sets a subscription would let it select more messages than it does. Returns `None` if
+    /// the request names another version than the present one.
+    pub fn widens_filter(&self, request: &QueueSubscribe<'_>) -> Option<bool> {
+        self.queues.widens_filter(request)
     }
 
     /// Returns the structure that tracks which message bodies are in use.

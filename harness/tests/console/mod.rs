@@ -6,7 +6,7 @@ mod shop;
 
 use browser::{Browser, ENTER, ESCAPE, TAB};
 use client::Client;
-use client::topic::{ConsumerOptions, Policy};
+use client::topic::{ConsumerOptions, Outgoing, Policy, Selection, SubQueue};
 use fixture::{Nodes, Setup, program, servers};
 use harness::cluster::ask::http_get;
 use rustix::process::Signal;
@@ -16,11 +16,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 use wait::TIMEOUT;
 
 /// Each console page, with CSS selectors and the text expected in each selected element under the example shop
 /// workload.
-const PAGES: [(&str, &[(&str, &str)]); 10] = [
+const PAGES: [(&str, &[(&str, &str)]); 12] = [
     (
         "locks",
         &[("#held-locks", "jobs/nightly"), ("#busiest", "cart/"), ("#deadlocks-broken", "stock/")],
@@ -41,6 +42,7 @@ const PAGES: [(&str, &[(&str, &str)]); 10] = [
             ("#queues-and-topics", "paused"),
             ("#queues-and-topics", "240"),
             ("#queues-and-topics", "/s"),
+            ("#queues-and-topics", "2 named subscriptions"),
         ],
     ),
     (
@@ -51,6 +53,15 @@ const PAGES: [(&str, &[(&str, &str)]); 10] = [
             ("#consumers td", ""),
             ("#schedules", "digest"),
             ("#depth .legend", "In flight"),
+        ],
+    ),
+    ("queue?name=payments", &[("#subscriptions", "ledger"), (".tiles", "700")]),
+    (
+        "clients",
+        &[
+            ("#connected-clients", "jobs/nightly"),
+            ("#connected-clients", "mail"),
+            ("#connected-clients", "127.0.0.1"),
         ],
     ),
     (
@@ -171,7 +182,8 @@ fn every_page_shows_the_cluster_light_and_dark_narrow_and_to_screen_readers() {
         scene.open(page);
         shown.iter().for_each(|(part, text)| browser.until_shown(part, text));
         assert_eq!(browser.nameless(), [""; 0], "on {page}");
-        let name = page.split('?').next().unwrap();
+        let name =
+            if page.ends_with("payments") { "topic" } else { page.split('?').next().unwrap() };
         let grounds = ["dark", "light"].map(|scheme| {
             browser.prefer(scheme);
             assert_eq!(
@@ -213,7 +225,8 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
     let _held = client.lock(HOSTILE).note(note).wait(TIMEOUT).acquire().wait().unwrap();
     let _waits = other.lock(HOSTILE).note(note).wait(3 * TIMEOUT).acquire();
     let topic = client.topic(HOSTILE);
-    topic.send_all([HOSTILE; 2]).wait().unwrap();
+    let message = || Outgoing::new(HOSTILE).header("h", HOSTILE);
+    topic.send_all([message(), message()]).wait().unwrap();
     topic.pop(ConsumerOptions::DEFAULT, TIMEOUT).wait().unwrap().unwrap().reject().wait().unwrap();
     client.cache().put(HOSTILE, HOSTILE).wait().unwrap();
     let check = |page: &str| {
@@ -231,6 +244,13 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
         check(&format!("what {list} leads to"));
     }
     let command = scene.confirm("Delete");
+    scene.open("clients");
+    check("clients");
+    scene.open("queues?q=onerror");
+    browser.click("td a.name");
+    browser.click("#dead-letters td a");
+    browser.until_shown("#headers", HOSTILE_SHOWN);
+    check("a message");
     scene.open("node");
     browser.until_shown("#configuration", "<img src=x onerror=alert(3)>");
     assert_eq!(client.cache().get(HOSTILE).wait().unwrap(), None);
@@ -261,8 +281,7 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     browser.press("/jobs");
     browser.until_shown("#held-locks", "backup");
     browser.press(ENTER);
-    browser
-        .until("location.search == '?prefix=jobs' && 'live' in document.documentElement.dataset");
+    browser.until("location.search == '?q=jobs' && 'live' in document.documentElement.dataset");
     browser.press(&[TAB, ENTER].concat());
     browser.tab_to("td a");
     browser.press(ENTER);
@@ -324,6 +343,58 @@ fn push_a_test_message_and_purge_one_subscription(scene: &Scene, mail: &client::
 
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
+fn the_backlog_is_found_among_many_queues_and_a_message_opens_whole() {
+    let scene = Scene::new(Setup::replicated(3));
+    let (browser, client) = (&scene.browser, &scene.client);
+    for number in 0..133 {
+        client.topic(format!("team/{number:03}")).create(Policy::DEFAULT).wait().unwrap();
+    }
+    let topic = client.topic("team/132");
+    topic.subscribe("audit", Default::default()).wait().unwrap();
+    topic.subscription("default").delete().wait().unwrap();
+    let payload = format!("{}the end", "a long line\n".repeat(2_000));
+    topic.send(Outgoing::new(payload).header("trace", "4bf92f35")).wait().unwrap();
+    let first_is = |name: &str| {
+        browser.until(&format!("document.querySelector('td a.name')?.innerText == '{name}'"));
+    };
+
+    scene.open("queues");
+    first_is("team/132");
+    browser.click("th a[href*='sort=Queue']");
+    first_is("team/000");
+    browser.click("a[href*='page=2']");
+    first_is("team/100");
+    browser.until_shown("#queues-and-topics", "101 to 133 of 133");
+    browser.press(&["/M/13", ENTER].concat());
+    first_is("team/130");
+
+    scene.open("queue?name=team/132");
+    browser.click("#subscriptions td a");
+    browser.until_shown("h1", "audit");
+    browser.click("#messages td a");
+    browser.until_shown("#payload", "the end");
+    browser.until_shown("#headers", "4bf92f35");
+    assert_eq!(browser.nameless(), [""; 0]);
+    scene.assert_fits("a message");
+    assert_eq!(browser.complaints(), json!([]));
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn a_chart_opens_with_what_happened_before() {
+    let scene = Scene::new(Setup::one_node());
+    scene.client.topic("jobs").send_all(["x"; 77]).wait().unwrap();
+    // No page is open while the node records its first two samples.
+    std::thread::sleep(Duration::from_secs(35));
+    scene.client.topic("jobs").purge(Selection::of(SubQueue::Live)).wait().unwrap();
+
+    scene.open("queue?name=jobs");
+    let heights = "new Set([...document.querySelector('#depth polyline').points].map(it => it.y))";
+    scene.browser.until(&format!("{heights}.size > 1"));
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
 fn an_open_page_shows_a_dead_leader_and_outlives_the_majority() {
     let mut scene = Scene::new(Setup::failover(3));
     scene.open("cluster");
@@ -360,10 +431,7 @@ fn pages_links_and_actions_work_under_a_path_prefix() {
     let scene = Scene::new(Setup::replicated(3));
     let (browser, topic) = (&scene.browser, scene.client.topic("wide"));
     topic.create(Policy { partitions: 120, ..Policy::DEFAULT }).wait().unwrap();
-    topic
-        .send_all((0..1_000).map(|n| client::topic::Outgoing::new("x").key(format!("{n}"))))
-        .wait()
-        .unwrap();
+    topic.send_all((0..1_000).map(|n| Outgoing::new("x").key(format!("{n}")))).wait().unwrap();
     let proxy = proxy::Proxy::start(scene.cluster.nodes()[0].http, "/ops/tercet");
     for start in ["/", "/console", "/console/"] {
         browser.open(&format!("{}{start}", proxy.url));

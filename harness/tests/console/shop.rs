@@ -1,7 +1,9 @@
 //! An example workload that imitates an online shop, so that every console page has data to show.
 
 use client::namespaces::{NearCacheMode, Policy as Namespace};
-use client::topic::{Consumer, ConsumerOptions, Outgoing, Policy, Schedule, Topic};
+use client::topic::{
+    Condition, Consumer, ConsumerOptions, Outgoing, Policy, Schedule, SubscriptionOptions, Topic,
+};
 use client::{Client, Config, Error, LockGuard, NearCache};
 use std::any::Any;
 use std::sync::Arc;
@@ -23,7 +25,8 @@ pub struct Shop {
 
 impl Shop {
     pub fn open(servers: &[String]) -> Result<Shop, Error> {
-        let clients: Result<Vec<_>, _> = (0..5).map(|_| connect(servers)).collect();
+        let names = ["billing", "ledger", "reports", "export", "storefront"];
+        let clients: Result<Vec<_>, _> = names.iter().map(|it| connect_as(servers, it)).collect();
         let (clients, mut kept) = (clients?, Vec::new());
         locks(&clients, &mut kept)?;
         queues(&clients[0], &mut kept)?;
@@ -55,7 +58,11 @@ impl Drop for Shop {
 
 /// Connects a client whose session TTL and call deadline are long enough for a busy host.
 pub fn connect(servers: &[String]) -> Result<Client, Error> {
-    Config::new(servers).session_ttl(TIMEOUT).deadline(TIMEOUT).connect()
+    connect_as(servers, "test")
+}
+
+fn connect_as(servers: &[String], name: &str) -> Result<Client, Error> {
+    Config::new(servers).name(name).session_ttl(TIMEOUT).deadline(TIMEOUT).connect()
 }
 
 /// Creates a deadlock between two transactions, one of which is refused as the victim.
@@ -114,6 +121,13 @@ fn queues(client: &Client, kept: &mut Vec<Box<dyn Any>>) -> Result<(), Error> {
     mail.schedule("digest", Schedule::cron("0 7 1 1 *", "digest")).wait()?;
     images.send_all((0..240).map(|number| format!("photo-{number}.jpg"))).wait()?;
     images.pause().wait()?;
+
+    let payments = client.topic("payments");
+    let refunds = SubscriptionOptions::new().filter([Condition::equals("type", "refund")]);
+    payments.subscribe("ledger", SubscriptionOptions::new()).wait()?;
+    payments.subscribe("refunds", refunds).wait()?;
+    payments.subscription("default").delete().wait()?;
+    payments.send_all((0..700).map(|number| format!(r#"{{"order": {number}}}"#))).wait()?;
     client.queue("audit").push("the shop opened").wait().map(drop)
 }
 

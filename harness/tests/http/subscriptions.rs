@@ -31,3 +31,32 @@ fn each_subscription_gets_a_copy_of_the_messages_that_match_its_filter() {
     assert!(any.ask(&format!("DELETE {audit}"), "").status < 300);
     any.fails(404, "subscription-unknown", &format!("POST {topic}/pop?subscription=audit"), "");
 }
+
+#[test]
+fn a_topic_includes_its_subscriptions_and_a_change_says_which_it_covered() {
+    let (_cluster, any) = one_node();
+    let topic = "/v1/queues/fan";
+    any.is(200, &format!("PUT {topic}"), r#"{"deliveries_max": 2}"#);
+    let audit = any.is(200, &format!("PUT {topic}/subscriptions/audit"), "{}").json();
+    assert_eq!(audit["not_inherited"], json!(["deliveries_max"]));
+    let mail = any.is(200, &format!("PUT {topic}/subscriptions/mail"), r#"{"inherit": true}"#);
+    assert_eq!(mail.json()["not_inherited"], json!([]));
+    any.is(200, &format!("POST {topic}/push"), "one");
+
+    let purged = any.is(200, &format!("POST {topic}/purge"), "");
+    assert_eq!(purged.header("tercet-subscriptions"), Some("default"));
+    assert_eq!(purged.header("tercet-subscriptions-left-out"), Some("audit, mail"));
+    let listed = any.is(200, "GET /v1/queues", "").json()["queues"][0].clone();
+    for it in [listed, any.is(200, &format!("GET {topic}"), "").json()] {
+        assert_eq!(json!([it["ready"], it["ready_total"], it["subscriptions"]]), json!([0, 2, 2]));
+    }
+
+    let purged = any.is(200, &format!("POST {topic}/purge?all_subscriptions=true"), "");
+    assert_eq!(purged.json()["count"], 2);
+    assert_eq!(purged.header("tercet-subscriptions"), Some("audit, default, mail"));
+
+    assert_eq!(any.is(204, &format!("POST {topic}/pop"), "").header("tercet-warning"), None);
+    assert!(any.ask(&format!("DELETE {topic}/subscriptions/default"), "").status < 300);
+    let popped = any.is(204, &format!("POST {topic}/pop"), "");
+    assert!(popped.header("tercet-warning").is_some_and(|it| it.contains("was deleted")));
+}

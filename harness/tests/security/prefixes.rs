@@ -2,7 +2,7 @@
 //! creates auxiliary keys and queues for both, and their names must stay under that prefix.
 
 use super::secure::{Secure, everything_under};
-use client::topic::ConsumerOptions;
+use client::topic::{Condition, ConsumerOptions, Policy, SubscriptionOptions};
 use client::{Client, Error, Filled, Filler};
 use fixture::Setup;
 use std::time::Duration;
@@ -75,6 +75,81 @@ fn a_subscription_has_its_own_rights() -> Result<(), Error> {
         assert_eq!(refused.err().and_then(|it| it.code()), Some(Code::NotAllowed));
     }
     own.delete().wait()
+}
+
+#[test]
+fn a_service_manages_its_own_subscription_and_cannot_widen_its_filter() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node());
+    let of_types = |types: &[&str]| {
+        SubscriptionOptions::new().filter(types.iter().map(|it| Condition::equals("type", *it)))
+    };
+    let orders = secure.client(secure.admin()).topic("orders");
+    orders.create(Policy { partitions: 3, ..Policy::DEFAULT }).wait()?;
+    orders.subscribe("billing", of_types(&["paid", "refunded"])).wait()?;
+    let own = [Verb::QueuePop, Verb::QueueManage].map(|it| Permission::new(it, "orders@billing"));
+    let service = connect(secure, "billing", &own).topic("orders");
+
+    let billing = service.subscribe("billing", of_types(&["paid", "refunded"])).wait()?;
+    service.subscribe("billing", of_types(&["paid"]).policy(|it| it.deliveries_max = 3)).wait()?;
+    billing.pause().wait()?;
+    let policy = billing.subscription_stats().wait()?.stats.total.policy;
+    assert_eq!((policy.paused, policy.deliveries_max), (true, 3));
+
+    for refused in [
+        service.subscribe("billing", of_types(&["paid", "new"])).wait().map(drop),
+        service.subscribe("billing", of_types(&[])).wait().map(drop),
+        service.subscribe("billing2", of_types(&["paid"])).wait().map(drop),
+        service.pause().wait().map(drop),
+    ] {
+        assert_eq!(refused.err().and_then(|it| it.code()), Some(Code::NotAllowed));
+    }
+    Ok(())
+}
+
+#[test]
+fn a_listener_needs_no_right_to_take_the_messages_of_others() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node());
+    let orders = secure.client(secure.admin()).topic("orders");
+    orders.subscribe("billing", Default::default()).wait()?;
+    let rights = [
+        Permission::new(Verb::QueueSubscribe, "orders"),
+        Permission::new(Verb::QueuePop, "orders@session-"),
+    ];
+    let listener = connect(secure, "listener", &rights).topic("orders");
+
+    let own = listener.listen(Default::default()).wait()?;
+    orders.send("paid").wait()?;
+    let pop = |it: &client::topic::Topic| it.pop(ConsumerOptions::DEFAULT, TIMEOUT).wait();
+    pop(&own)?.expect("it has a copy").ack().wait()?;
+
+    for others in [&listener, &listener.subscription("billing")] {
+        assert_eq!(pop(others).err().and_then(|it| it.code()), Some(Code::NotAllowed));
+    }
+    let can = |what: &str| secure.tool(&format!("auth can listener {what} --json"));
+    assert!(can("queue:subscribe orders").contains(r#""allowed":true"#));
+    assert!(can("queue:pop orders@session-1").contains(r#""allowed":true"#));
+    Ok(())
+}
+
+#[test]
+fn the_list_of_clients_names_only_what_the_viewer_may_see() -> Result<(), Error> {
+    let secure = &Secure::start(Setup::one_node().shards(1));
+    let shop = secure.client(&secure.tenant("shop"));
+    let _held = ["shop/open", "shop/secret"].map(|it| shop.lock(it).acquire().wait());
+    let rights =
+        [Permission::new(Verb::ClusterRead, ""), Permission::new(Verb::LockInspect, "shop/open")];
+    let viewer = connect(secure, "viewer", &rights);
+
+    let locks_of_shop = || {
+        let all = viewer.connected(0, 100).wait()?.into_iter();
+        Ok::<_, Error>(all.filter(|it| it.principal == b"shop").flat_map(|it| it.locks).collect())
+    };
+    wait::until_eq("its lock is listed", locks_of_shop, Ok(vec![b"shop/open".to_vec()]));
+    assert_eq!(
+        shop.connected(0, 100).wait().err().and_then(|it| it.code()),
+        Some(Code::NotAllowed)
+    );
+    Ok(())
 }
 
 #[test]

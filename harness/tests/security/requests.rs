@@ -63,7 +63,7 @@ fn expectation(name: &str) -> Expectation {
         "CacheConfigure" | "CacheSetPolicy" => Needs(&[CacheManage]),
         "CacheFollow" | "CacheAnnounce" | "CacheReport" | "CacheNamespaces" | "CacheNeverEvicting" => Filtered(&[CacheRead]),
         "ClusterConfigure" | "ClusterSplit" | "ClusterPreview" | "SplitPause" => Needs(&[ClusterAdmin]),
-        "Status" | "ClusterRead" => Needs(&[ClusterRead]),
+        "Status" | "ClusterRead" | "ClientList" => Needs(&[ClusterRead]),
         "BackupBegin" | "BackupRead" => Needs(&[ClusterBackup]),
         "NodeAdd" | "NodeDrain" | "NodeForget" | "LeaderMove" | "AuthRead" | "AuthWrite" => Needs(&[ClusterAdmin]),
         _ => panic!("the request {name} has no expectation here: decide who may make it"),

@@ -5,6 +5,7 @@
 //! the pop returns names the owner, so the caller can ack or nack the message at any node.
 
 mod batch_ack;
+mod coverage;
 mod messages;
 mod metrics;
 mod schedule;
@@ -31,6 +32,8 @@ use std::str::FromStr;
 use subscriptions::{SubscriptionName, handle};
 use wire::limits::{RECEIVE_MESSAGES_MAX, SEND_MESSAGES_MAX, VALUE_BYTES_MAX};
 use wire::queues::subscription::{Address, DEFAULT};
+
+const WARNING: &str = "Tercet-Warning";
 
 pub fn routes() -> Vec<Route> {
     let mut routes = delivery_routes();
@@ -384,6 +387,8 @@ impl Document for Messages {}
 
 enum Popped {
     Nothing,
+    /// The request was for the default subscription, which was deleted.
+    NoDefault,
     Raw(hyper::body::Bytes, Receipt),
     Json(Messages),
 }
@@ -396,12 +401,19 @@ impl Reply for Popped {
         replies["200"]["headers"]["Tercet-Receipt"] = json!({ "description": "The receipt, if the response is a raw payload.", "schema": { "type": "string" } });
         replies["204"] =
             json!({ "description": "No message became available within the wait time." });
+        replies["204"]["headers"][WARNING] = json!({ "description": "Says that the topic's default subscription was deleted.", "schema": { "type": "string" } });
         replies
     }
 
     fn answer(self) -> Answer {
         match self {
             Popped::Nothing => ().answer(),
+            Popped::NoDefault => {
+                let mut answer = ().answer();
+                let text = "the topic's default subscription was deleted. Name another with the parameter subscription";
+                route::set(&mut answer, WARNING, text.into());
+                answer
+            }
             Popped::Json(messages) => messages.answer(),
             Popped::Raw(payload, receipt) => {
                 let mut answer = respond(StatusCode::OK, RAW, payload);
@@ -450,6 +462,7 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
         subscription: pop.subscription.clone(),
     };
     Ok(match received.first() {
+        None if topic.lacks_default().await.unwrap_or(false) => Popped::NoDefault,
         None => Popped::Nothing,
         Some(only) if is_raw => Popped::Raw(only.payload.clone(), receipt(only)),
         Some(_) => Popped::Json(Messages {

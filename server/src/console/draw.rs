@@ -88,7 +88,12 @@ impl Chart {
             let last = show::or_nothing(series.last().map(|(_, last)| format(*last)));
             Line { name, last, points, area }
         };
-        let (lines, begins) = (all_series.iter().map(line).collect(), format!("{span:.0} s ago"));
+        let lines = all_series.iter().map(line).collect();
+        let begins = if span < 120.0 {
+            format!("{span:.0} s ago")
+        } else {
+            format!("{:.0} min ago", span / 60.0)
+        };
         Chart { lines, top: format(top), middle: format(top / 2.0), begins }
     }
 }

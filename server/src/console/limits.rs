@@ -8,7 +8,15 @@ pub const OVERVIEW_EVERY: Duration = Duration::from_millis(400);
 /// history while the user moves from one page to another.
 pub const OVERVIEW_LINGER: Duration = Duration::from_secs(15);
 /// The length of the history that charts show.
-pub const HISTORY_MAX: Duration = Duration::from_secs(60);
+pub const HISTORY_MAX: Duration = Duration::from_secs(3600);
+/// The pause between two samples of the history.
+pub const RECORD_EVERY: Duration = Duration::from_secs(15);
+/// The time for which an open page keeps each of its more frequent samples.
+pub const DETAILED_FOR: Duration = Duration::from_secs(60);
+/// The number of queues whose depths the history has at each time.
+pub const DEPTHS_RECORDED_MAX: usize = 200;
+/// The history lists the queues for at most one in this many seconds.
+pub const WORK_ONE_IN: u32 = 100;
 /// The window over which a rate is computed.
 pub const RATE_OVER: Duration = Duration::from_secs(2);
 /// The window over which percentiles are computed.
@@ -22,11 +30,21 @@ pub const PAGES_MAX: usize = 32;
 pub const PAGE_EVERY: Duration = Duration::from_secs(1);
 /// The time for which a page's feed outlives its last request, so that the browser's event stream can reuse it.
 pub const PAGE_LINGER: Duration = Duration::from_secs(1);
+/// A slow page pauses for this many times as long as its rendering took.
+pub const PAGE_REST_FACTOR: u32 = 4;
+/// The time for which a list of the whole cluster waits for the shards.
+pub const LIST_WITHIN: Duration = Duration::from_secs(10);
+/// The maximum number of names that a list of the whole cluster fetches.
+pub const NAMES_LISTED_MAX: usize = 20_000;
+/// The maximum number of connections that the list of clients fetches.
+pub const CONNECTIONS_LISTED_MAX: usize = 20_000;
+/// The maximum number of locks, and of queues, that are shown for one client.
+pub const HOLDINGS_SHOWN_MAX: usize = 5;
 /// The time for which one part of a page waits for the shards, before it reports their data as missing.
 pub const ASK_WITHIN: Duration = Duration::from_millis(1500);
 /// The maximum number of paginated requests that are sent to the shards to fill one list.
-pub const LIST_PAGES_MAX: usize = 128;
-/// The maximum number of rows that the console fetches for a list.
+pub const LIST_PAGES_MAX: usize = 512;
+/// The maximum number of cache keys that the console fetches for a list.
 pub const LIST_ROWS_MAX: usize = 1000;
 /// The maximum number of rows shown in a table. It also limits the shards shown in the replica map.
 pub const ROWS_MAX: usize = 100;
@@ -46,7 +64,7 @@ pub const MESSAGE_ROWS: usize = 12;
 /// The total payload size, in bytes, after which a list of messages stops reading further partitions.
 pub const MESSAGES_BYTES_MAX: usize = 8 << 20;
 
-const _: () = assert!(PERCENTILES_OVER.as_secs() < HISTORY_MAX.as_secs());
+const _: () = assert!(PERCENTILES_OVER.as_secs() < DETAILED_FOR.as_secs());
 const _: () = assert!(ROWS_MAX < LIST_ROWS_MAX);
 
 // An open page shows a change of the cluster within 2 s.

@@ -14,7 +14,8 @@
 //! action.
 //!
 //! # Invariants
-//! - Nothing runs while no page is open. All viewers of a page share one [`feed`], and [`limits`] bounds its cost.
+//! - While no page is open, only the [`mod@history`] is recorded. All viewers of a page share one [`feed`], and [`limits`]
+//!   bounds its cost.
 //! - No name becomes markup: templates escape all text, and the content security policy allows only the assets' script
 //!   and style.
 //! - The console changes nothing itself.
@@ -23,20 +24,24 @@
 //! - Every link to this node is relative, so the console works under a proxy's path prefix.
 //!
 //! # Limits
-//! The console keeps one minute of history. Longer history needs Prometheus.
+//! The console keeps one hour of history, in memory. Longer history needs Prometheus.
 
 mod limits;
 mod feed;
+mod thinning;
 mod overview;
+mod history;
 mod distribution;
 mod show;
 mod routes;
 mod sheet;
+mod listing;
 mod draw;
 mod pages;
 mod settings;
 pub mod login;
 
+pub use history::History;
 pub use settings::Configured;
 
 use crate::gateway::{Gateway, Problem, Tenants, events};
@@ -49,7 +54,7 @@ use hyper::StatusCode;
 use hyper::body::Bytes;
 use hyper::header::{self, HeaderValue};
 use hyper::http::request::Parts;
-use limits::{OVERVIEW_LINGER, PAGE_EVERY, PAGE_LINGER, PAGES_MAX};
+use limits::{LIST_WITHIN, OVERVIEW_LINGER, PAGE_EVERY, PAGE_LINGER, PAGE_REST_FACTOR, PAGES_MAX};
 use overview::{Overview, Poller};
 use pages::Renderer;
 use routes::{Page, SECTIONS};
@@ -57,7 +62,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use wire::Code;
 
 /// The content security policy: only resources from this node, and no inline script or style.
@@ -75,6 +80,7 @@ const ASSETS: [(&str, &str, &str); 3] = [
 pub struct Console {
     gateway: Rc<Gateway>,
     settings: Rc<Configured>,
+    history: Rc<History>,
     overview: RefCell<Weak<Feed<Overview>>>,
     pages: RefCell<BTreeMap<Page, Weak<Feed<Rendered>>>>,
 }
@@ -111,8 +117,14 @@ enum Viewer<'a> {
 
 impl Console {
     /// Creates a console with no running feeds.
-    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>) -> Console {
-        Console { gateway, settings, overview: RefCell::default(), pages: RefCell::default() }
+    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>, history: Rc<History>) -> Console {
+        Console {
+            gateway,
+            settings,
+            history,
+            overview: RefCell::default(),
+            pages: RefCell::default(),
+        }
     }
 }
 
@@ -195,7 +207,7 @@ fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     let facts = Arc::clone(&console.gateway.serving()?.facts);
     let mut overview = console.overview.borrow_mut();
     Ok(overview.upgrade().unwrap_or_else(|| {
-        let mut poller = Poller::new(Rc::clone(&console.gateway), facts);
+        let mut poller = Poller::new(Rc::clone(&console.gateway), facts, console.history.samples());
         let gateway = Rc::clone(&console.gateway);
         // Stop polling at once if the principal lost its rights, or every node would keep denying and auditing the
         // polls.
@@ -218,14 +230,19 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
     }
     let overviews = overview(console)?;
     let (gateway, settings) = (Rc::clone(&console.gateway), Rc::clone(&console.settings));
-    let mut renderer = Renderer::new(gateway, settings, page.clone());
-    let (asks, mut seen) = (page.asks_shards(), 0);
+    let mut renderer = Renderer::new(gateway, settings, &console.history, page.clone());
+    let asks = page.asks_shards();
+    let mut seen = 0;
+    let mut rest = Duration::ZERO;
     let feed = Feed::start(
         || PAGE_LINGER,
         async move || {
-            let rest = if asks && seen > 0 { PAGE_EVERY } else { Default::default() };
             future::zip(sleep(rest), overviews.after(&mut seen)).await;
+            let began = Instant::now();
             let html = renderer.render(&*overviews.newest().await).await.to_string();
+            if asks {
+                rest = (began.elapsed() * PAGE_REST_FACTOR).clamp(PAGE_EVERY, LIST_WITHIN);
+            }
             Rendered { event: events::event("sheet", &html), html }
         },
     );

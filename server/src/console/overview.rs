@@ -1,9 +1,10 @@
-//! The cluster overview: the current status of every node, and a minute of counter history.
+//! The cluster overview: the current status of every node, and the history of its counters.
 //!
 //! Each node is polled directly, so the overview also works without a majority.
 
 use super::distribution::Distributions;
-use super::limits::{CHANGES_MAX, HISTORY_MAX, OVERVIEW_EVERY, RATE_OVER};
+use super::limits::{CHANGES_MAX, OVERVIEW_EVERY, RATE_OVER};
+use super::thinning::thin;
 use crate::gateway::{Gateway, events};
 use crate::http::sleep;
 use crate::telemetry::status::{Facts, Gathered};
@@ -109,8 +110,9 @@ pub struct Poller {
 }
 
 impl Poller {
-    pub fn new(gateway: Rc<Gateway>, facts: Arc<Facts>) -> Poller {
-        Poller { gateway, facts, before: None, history: VecDeque::new(), changes: VecDeque::new() }
+    /// Creates a poller that continues `history`.
+    pub fn new(gateway: Rc<Gateway>, facts: Arc<Facts>, history: VecDeque<Rc<Sample>>) -> Poller {
+        Poller { gateway, facts, before: None, history, changes: VecDeque::new() }
     }
 
     pub async fn take(&mut self) -> Overview {
@@ -140,7 +142,7 @@ impl Poller {
             .filter(|_| !is_whole)
             .map_or(distributions, |it| it.distributions.clone());
         let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
-        self.history.retain(|sample| at - sample.at <= HISTORY_MAX);
+        thin(&mut self.history, at, |sample| sample.at);
         self.history.push_back(Rc::new(Sample { at, distributions, counts }));
         if let Some(before) = self.before.replace(view.clone()) {
             changes(&before, &view).into_iter().for_each(|it| self.changes.push_front((at, it)));

@@ -1,14 +1,17 @@
 //! The identity of each console page, and its mapping to and from a URL.
 
+use super::listing::Listing;
 use super::show;
+use client::topic::MessageId;
 use wire::limits::NAME_BYTES_MAX;
 
 /// The navigation bar: each section's title and its first page.
-pub const SECTIONS: [(&str, &str); 6] = [
+pub const SECTIONS: [(&str, &str); 7] = [
     ("Cluster", "cluster"),
     ("Locks", "locks"),
     ("Queues", "queues"),
     ("Cache", "cache"),
+    ("Clients", "clients"),
     ("Performance", "performance"),
     ("Node", "node"),
 ];
@@ -17,20 +20,38 @@ pub const SECTIONS: [(&str, &str); 6] = [
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Page {
     Cluster,
-    Locks(Vec<u8>),
+    Locks(Listing),
     Lock(Vec<u8>),
     Graph,
-    Queues(Vec<u8>),
+    Queues(Listing),
     Queue(Vec<u8>),
     /// A topic's name, and the name of one of its subscriptions.
     Subscription(Vec<u8>, Vec<u8>),
+    Message(MessageAt),
     Cache(Vec<u8>),
     Key(Vec<u8>),
+    Clients(Listing),
     Performance,
     Node,
 }
 
+/// A message of a queue, a topic or a subscription.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct MessageAt {
+    pub queue: Vec<u8>,
+    pub subscription: Option<Vec<u8>>,
+    pub id: MessageId,
+}
+
 impl Page {
+    /// The page of a queue or a topic, or of one of its subscriptions.
+    pub fn of_queue(name: &[u8], subscription: Option<&[u8]>) -> Page {
+        match subscription {
+            Some(subscription) => Page::Subscription(name.into(), subscription.into()),
+            None => Page::Queue(name.into()),
+        }
+    }
+
     /// Parses a page's URL. Lock, queue and key names are passed in the query string, because a browser would resolve a
     /// name such as `..` in a path.
     pub fn read(path: &str, query: &str) -> Option<Page> {
@@ -43,14 +64,20 @@ impl Page {
         let name = || given("name").filter(|name| !name.is_empty());
         Some(match path {
             "cluster" => Page::Cluster,
-            "locks" => Page::Locks(given("prefix")?),
+            "locks" => Page::Locks(Listing::read(given)?),
             "lock" => Page::Lock(name()?),
             "graph" => Page::Graph,
-            "queues" => Page::Queues(given("prefix")?),
+            "queues" => Page::Queues(Listing::read(given)?),
             "queue" => Page::Queue(name()?),
             "subscription" => {
                 Page::Subscription(given("topic").filter(|it| !it.is_empty())?, name()?)
             }
+            "message" => Page::Message(MessageAt {
+                queue: given("queue").filter(|it| !it.is_empty())?,
+                subscription: Some(given("subscription")?).filter(|it| !it.is_empty()),
+                id: str::from_utf8(&given("id")?).ok()?.parse().ok()?,
+            }),
+            "clients" => Page::Clients(Listing::read(given)?),
             "cache" => Page::Cache(given("prefix")?),
             "line" => Page::Key(name()?),
             "performance" => Page::Performance,
@@ -61,29 +88,41 @@ impl Page {
 
     /// The page's URL, relative to any other console page.
     pub fn href(&self) -> String {
-        let (path, key, value): (_, _, &[u8]) = match self {
-            Page::Cluster => ("cluster", "", &[]),
-            Page::Locks(prefix) => ("locks", "prefix", prefix),
-            Page::Lock(name) => ("lock", "name", name),
-            Page::Graph => ("graph", "", &[]),
-            Page::Queues(prefix) => ("queues", "prefix", prefix),
-            Page::Queue(name) => ("queue", "name", name),
+        let one = |key, value: &Vec<u8>| vec![(key, value.clone())];
+        let (path, mut parameters) = match self {
+            Page::Cluster => ("cluster", Vec::new()),
+            Page::Locks(listing) => ("locks", listing.parameters()),
+            Page::Lock(name) => ("lock", one("name", name)),
+            Page::Graph => ("graph", Vec::new()),
+            Page::Queues(listing) => ("queues", listing.parameters()),
+            Page::Queue(name) => ("queue", one("name", name)),
             Page::Subscription(topic, name) => {
-                return format!(
-                    "subscription?topic={}&name={}",
-                    show::encoded(topic),
-                    show::encoded(name)
-                );
+                ("subscription", [one("topic", topic), one("name", name)].concat())
             }
-            Page::Cache(prefix) => ("cache", "prefix", prefix),
-            Page::Key(name) => ("line", "name", name),
-            Page::Performance => ("performance", "", &[]),
-            Page::Node => ("node", "", &[]),
+            Page::Message(MessageAt { queue, subscription, id }) => {
+                let subscription = subscription.clone().unwrap_or_default();
+                (
+                    "message",
+                    vec![
+                        ("queue", queue.clone()),
+                        ("subscription", subscription),
+                        ("id", id.to_string().into()),
+                    ],
+                )
+            }
+            Page::Cache(prefix) => ("cache", one("prefix", prefix)),
+            Page::Key(name) => ("line", one("name", name)),
+            Page::Clients(listing) => ("clients", listing.parameters()),
+            Page::Performance => ("performance", Vec::new()),
+            Page::Node => ("node", Vec::new()),
         };
-        match value {
-            [] => String::from(path),
-            _ => format!("{path}?{key}={}", show::encoded(value)),
-        }
+
+        parameters.retain(|(_, value)| !value.is_empty());
+        let query: Vec<_> = parameters
+            .iter()
+            .map(|(key, value)| format!("{key}={}", show::encoded(value)))
+            .collect();
+        if query.is_empty() { String::from(path) } else { format!("{path}?{}", query.join("&")) }
     }
 
     /// The title of the navigation section that contains this page.
@@ -91,7 +130,10 @@ impl Page {
         match self {
             Page::Cluster => "Cluster",
             Page::Locks(_) | Page::Lock(_) | Page::Graph => "Locks",
-            Page::Queues(_) | Page::Queue(_) | Page::Subscription(..) => "Queues",
+            Page::Queues(_) | Page::Queue(_) | Page::Subscription(..) | Page::Message(_) => {
+                "Queues"
+            }
+            Page::Clients(_) => "Clients",
             Page::Cache(_) | Page::Key(_) => "Cache",
             Page::Performance => "Performance",
             Page::Node => "Node",
@@ -104,6 +146,13 @@ impl Page {
             Page::Lock(name) | Page::Queue(name) | Page::Key(name) => show::name(name),
             Page::Subscription(topic, name) => {
                 format!("{} of {}", show::name(name), show::name(topic))
+            }
+            Page::Message(it) => {
+                format!(
+                    "{} in {}",
+                    it.id,
+                    Page::of_queue(&it.queue, it.subscription.as_deref()).title()
+                )
             }
             Page::Graph => String::from("Wait-for graph"),
             _ => String::from(self.section()),
@@ -123,12 +172,19 @@ mod tests {
     #[test]
     fn a_page_is_found_again_by_its_address_whatever_the_name() {
         let name: Vec<u8> = (0..=255).step_by(2).chain(*b"+%&=#?").collect();
-        for page in [Page::Lock(name.clone()), Page::Cache(name), Page::Queue(b"..".into())] {
+        let listing = Listing { search: name.clone(), sort: "In flight".into(), skipped: 2 };
+        let id = MessageId { partition: 3, id: 78 };
+        let message = MessageAt { queue: name.clone(), subscription: Some(b"audit".into()), id };
+        let others = [Page::Queues(listing), Page::Message(message), Page::Queue(b"..".into())];
+        for page in [Page::Lock(name.clone()), Page::Cache(name)].into_iter().chain(others) {
             let href = page.href();
             let (path, query) = href.split_once('?').unwrap();
             assert_eq!(Page::read(path, query), Some(page));
         }
-        assert_eq!(Page::read("locks", "prefix=a+b"), Some(Page::Locks(b"a b".into())));
+        assert_eq!(
+            Page::read("locks", "prefix=a+b"),
+            Some(Page::Locks(Listing::of_prefix(b"a b")))
+        );
         assert_eq!(Page::read("lock", ""), None);
     }
 }

@@ -27,10 +27,14 @@ pub struct Link {
     pub to: Page,
 }
 
-/// A search field for a name prefix.
+/// A search field.
 pub struct Search {
     pub label: &'static str,
-    pub prefix: String,
+    /// The URL's parameter for the text.
+    pub parameter: &'static str,
+    pub text: String,
+    /// The list's order, which a search keeps.
+    pub sort: String,
 }
 
 /// A button that changes the cluster. On a click, the console's JavaScript asks for confirmation, shows the equivalent
@@ -88,6 +92,10 @@ pub struct Card {
     /// Notes about data that the card cannot show.
     missing: Vec<String>,
     content: Content,
+    /// The address to which each column's title leads, if any.
+    column_links: Vec<Option<String>>,
+    /// Links below the content.
+    links: Vec<Link>,
 }
 
 pub enum Content {
@@ -137,6 +145,8 @@ pub struct Cell {
     /// A percentage, drawn as a bar beside the text.
     meter: Option<u32>,
     action: Option<Action>,
+    /// Links, one in each line.
+    items: Vec<Cell>,
 }
 
 impl Link {
@@ -146,8 +156,10 @@ impl Link {
 }
 
 impl Search {
+    /// Creates a field that searches by a prefix.
     pub fn new(label: &'static str, prefix: &[u8]) -> Option<Search> {
-        Some(Search { label, prefix: String::from_utf8_lossy(prefix).into_owned() })
+        let text = String::from_utf8_lossy(prefix).into_owned();
+        Some(Search { label, parameter: "prefix", text, sort: String::new() })
     }
 }
 
@@ -203,8 +215,8 @@ impl Tile {
 
 impl Card {
     pub fn new(title: &'static str, content: Content) -> Card {
-        let (note, command, missing) = Default::default();
-        Card { title, note, command, is_half: false, missing, content }
+        let (note, command, missing, column_links, links) = Default::default();
+        Card { title, note, command, is_half: false, missing, content, column_links, links }
     }
 
     /// Creates a card with a table that is truncated to [`ROWS_MAX`] rows, with a note if there are more.
@@ -245,6 +257,18 @@ impl Card {
 
     pub fn command(self, command: impl Into<String>) -> Card {
         Card { command: command.into(), ..self }
+    }
+
+    pub fn column_links(self, column_links: Vec<Option<String>>) -> Card {
+        Card { column_links, ..self }
+    }
+
+    pub fn links(self, links: Vec<Link>) -> Card {
+        Card { links, ..self }
+    }
+
+    fn column_link(&self, column: &usize) -> Option<&String> {
+        self.column_links.get(*column)?.as_ref()
     }
 
     pub fn half(self) -> Card {
@@ -305,6 +329,11 @@ impl Cell {
     /// Creates a cell that shows a user-chosen name and links to the page for that name.
     pub fn name(name: &[u8], page: fn(Vec<u8>) -> Page) -> Cell {
         Cell::of_kind("name", show::name(name)).href(page(name.to_vec()).href())
+    }
+
+    /// Creates a cell with several links.
+    pub fn list(items: Vec<Cell>) -> Cell {
+        Cell { items, ..Cell::of_kind("name", "") }
     }
 
     pub fn action(action: Option<Action>) -> Cell {

@@ -23,6 +23,16 @@ pub fn name(bytes: &[u8]) -> String {
     text
 }
 
+/// Formats a whole text. Line breaks, tabs and backslashes stay as they are.
+pub fn text(bytes: &[u8]) -> String {
+    let is_kept = |byte: &u8| b"\n\t\\".contains(byte);
+    let piece = |it: &[u8]| match it.split_last().filter(|(last, _)| is_kept(last)) {
+        Some((last, rest)) => format!("{}{}", name(rest), char::from(*last)),
+        None => name(it),
+    };
+    bytes.split_inclusive(is_kept).map(piece).collect()
+}
+
 /// Formats the first bytes of a value or a payload for display.
 pub fn value(value: &[u8]) -> String {
     value_up_to(value, VALUE_BYTES_MAX)
@@ -145,6 +155,7 @@ mod tests {
         assert_eq!(name("grün/\"a\"".as_bytes()), "grün/\"a\"");
         assert_eq!(name("a\u{202e}b\n\\n".as_bytes()), r"a\u{202e}b\n\\n");
         assert_eq!(name(b"\xff\0"), r"\xff\0");
+        assert_eq!(text(b"a\\\"\n\t\xff\r"), "a\\\"\n\t\\xff\\r");
     }
 
     #[test]

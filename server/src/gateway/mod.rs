@@ -106,6 +106,13 @@ impl Gateway {
         }
     }
 
+    /// Creates a gateway for the node's own work, which may see everything.
+    pub fn of_node(site: Arc<Site>, shared: Arc<Shared>) -> Gateway {
+        let principal =
+            if site.guard.tls().is_some() { PrincipalId::ADMIN } else { PrincipalId::ANONYMOUS };
+        Gateway::new(site, shared, principal)
+    }
+
     /// Returns the state of the running node. Fails while the node is still starting.
     pub fn serving(&self) -> Result<&Serving, Problem> {
         let starts = || Problem::of(Code::NotReady, self.site.startup.why());

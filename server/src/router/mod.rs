@@ -5,8 +5,8 @@
 mod origins;
 
 use crate::api::{self, Apis};
-use crate::console::{self, Configured, Console, login};
-use crate::gateway::{self, Problem, Tenants};
+use crate::console::{self, Configured, Console, History, login};
+use crate::gateway::{self, Gateway, Problem, Tenants};
 use crate::http::{Answer, Front, Handlers, Pages, Site};
 use crate::security::Caller;
 use hyper::body::Incoming;
@@ -40,7 +40,10 @@ pub fn handlers(origins: String, settings: Configured) -> Handlers {
 }
 
 fn console_pages(site: Arc<Site>, shared: Arc<gateway::Shared>, settings: Rc<Configured>) -> Pages {
-    let consoles = Tenants::new(site, shared, move |it| Console::new(it, Rc::clone(&settings)));
+    let history =
+        History::record(Rc::new(Gateway::of_node(Arc::clone(&site), Arc::clone(&shared))));
+    let console = move |gateway| Console::new(gateway, Rc::clone(&settings), Rc::clone(&history));
+    let consoles = Tenants::new(site, shared, console);
     Box::new(move |head, caller| {
         let consoles = Rc::clone(&consoles);
         Box::pin(async move {

@@ -56,6 +56,8 @@ verbs! {
     12 QueueInspect "queue:inspect",
     /// Load and run Lua scripts at the Redis port. A script has its caller's other permissions.
     13 ScriptRun "script:run",
+    /// Create subscriptions of a topic, without the right to take the messages of its other subscriptions.
+    14 QueueSubscribe "queue:subscribe",
 }
 
 impl Verb {

@@ -5,7 +5,7 @@
 //! The public constants are for filtering replies. Each is the set of verbs that lets a caller see a lock, queue or
 //! cache entry.
 //!
-//! Session ownership and quotas are not checked here. They depend on state, so the engine checks them.
+//! Session ownership, quotas and the widening of a filter are not checked here. They depend on state, so the engine checks them.
 
 use super::{Denial, Need, Rights, Scope, Verb, Verbs};
 use crate::cache::ops::{IfValue, Keyed, Op};
@@ -25,7 +25,10 @@ const QUEUE_POP: Verbs = Verbs::of(&[Verb::QueuePop]);
 const QUEUE_MANAGE: Verbs = Verbs::of(&[Verb::QueueManage]);
 const QUEUE_USED: Verbs = QUEUE_PUSH.union(QUEUE_POP).union(QUEUE_MANAGE);
 /// The verbs that each let a caller see a queue in listings and metrics, and read its state.
-pub const QUEUE_VISIBLE: Verbs = QUEUE_USED.union(Verbs::of(&[Verb::QueueInspect]));
+pub const QUEUE_VISIBLE: Verbs =
+    QUEUE_USED.union(Verbs::of(&[Verb::QueueInspect, Verb::QueueSubscribe]));
+/// The verbs that each let a caller create a subscription of a topic, or widen its filter, if granted on the topic.
+pub const TOPIC_SUBSCRIBED: Verbs = QUEUE_POP.union(Verbs::of(&[Verb::QueueSubscribe]));
 /// The verb that lets a caller see a cache entry in listings and watches.
 pub const CACHE_READ: Verbs = Verbs::of(&[Verb::CacheRead]);
 const CACHE_WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
@@ -193,8 +196,9 @@ impl Checker<'_> {
         }
     }
 
-    /// A subscription's settings decide which of the topic's messages it gets, so setting them needs the permission to read
-    /// the topic. A consumer may manage its own session's subscriptions, provided that they cannot block a producer.
+    /// A new subscription gets the topic's messages, so it needs a permission on the topic. So does a wider filter, which the
+    /// shard's leader checks, because that depends on state. A consumer may manage its own session's subscriptions, provided
+    /// that they cannot block a producer.
     #[inline(never)]
     fn subscribe(self, request: QueueSubscribe<'_>) -> Checked<'_> {
         let queue = queue_of(request.name);
@@ -207,9 +211,10 @@ impl Checker<'_> {
             _ => QUEUE_MANAGE,
         };
         self.need(verbs, Scope::Name(queue))?;
+        let is_change = request.version > 0 && queue == request.name;
         match Address::parse(request.name) {
-            Some(it) if request.how == SubscriptionAction::Set => {
-                self.need(QUEUE_POP, Scope::Name(it.topic))
+            Some(it) if request.how == SubscriptionAction::Set && !is_change => {
+                self.need(TOPIC_SUBSCRIBED, Scope::Name(it.topic))
             }
             _ => Ok(()),
         }
@@ -308,7 +313,7 @@ impl Checker<'_> {
             A::AuthRead(_) | A::AuthWrite(_) if self.rights.is_anonymous => {
                 return Err(Denial::Anonymous);
             }
-            A::Status(_) | A::ClusterRead(_) => &[Verb::ClusterRead],
+            A::Status(_) | A::ClusterRead(_) | A::ClientList(_) => &[Verb::ClusterRead],
             A::BackupBegin(_) | A::BackupRead(_) => &[Verb::ClusterBackup],
             A::AuthRead(_)
             | A::AuthWrite(_)

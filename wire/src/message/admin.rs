@@ -126,6 +126,16 @@ macro_rules! requests_before { ([$($first:tt)*] [$($second:tt)*]) => { super::qu
             zone: bytes in (0..=63) = b"eu-west-1a",
         }
 
+        /// Lists one page of an engine's client connections. Send it to the leader of each shard: an engine lists its
+        /// connections only for the first shard that it leads. Answered with [`QueueRows`]: a `Connection` for each, and the
+        /// cursor of the next page (0 = finished).
+        0x5d ClientList "list clients": level 1 -> QueueRows {
+            /// The cursor returned with the previous page; 0 = start at the beginning.
+            cursor: u64 = 0,
+            /// The shard for which the engine is asked.
+            shard: u32 = 3,
+        }
+
         /// Asks what a change would cost, without making it. Set one field, and send it like [`ClusterConfigure`].
         /// Answered with [`ClusterCost`].
         0x5b ClusterPreview<'a> "preview cluster change": level 17 -> ClusterCost {

@@ -297,6 +297,29 @@ row::rows! {
         name: &'a [u8],
     }
 
+    /// A client's connection to an engine.
+    Connection<'a> {
+        /// The owner number of the session whose heartbeat last came over the connection; 0 = none.
+        owner: u64,
+        /// The name in the client's hello.
+        name: &'a [u8],
+        /// The client's IP address; empty = unknown.
+        address: &'a [u8],
+        /// The name of the client's principal.
+        principal: &'a [u8],
+        /// Up to 16 `Holding` rows, of the shards that the engine leads.
+        holdings: &'a [u8],
+    }
+
+    /// A lock that a session holds, or a queue that it consumes.
+    Holding<'a> {
+        /// True for a lock. Otherwise the session owns this queue as a temporary subscription, waits in it, or has one of
+        /// its messages.
+        is_lock: bool,
+        /// The name of the lock, queue or partition.
+        name: &'a [u8],
+    }
+
     /// A schedule that pushes messages to a queue.
     Schedule<'a> {
         /// The time of the next tick, in milliseconds since the Unix epoch; 0 = not computed yet.

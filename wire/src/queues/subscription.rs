@@ -112,6 +112,23 @@ pub fn is_filter(filter: &[u8]) -> bool {
         && Condition::each(filter).count() <= FILTER_CONDITIONS_MAX
 }
 
+/// Returns whether the valid filter `new` selects no message that the valid filter `old` does not.
+pub fn is_as_narrow(new: &[u8], old: &[u8]) -> bool {
+    let conditions = |filter| Condition::each(filter).flatten();
+    let is_implied = |it: Condition<'_>| {
+        conditions(old).filter(|wider| wider.header == it.header).any(|wider| {
+            match wider.is_prefix {
+                true => it.value.starts_with(wider.value),
+                false => !it.is_prefix && it.value == wider.value,
+            }
+        })
+    };
+    conditions(old).all(|Condition { header, .. }| {
+        let mut alternatives = conditions(new).filter(|it| it.header == header).peekable();
+        alternatives.peek().is_some() && alternatives.all(is_implied)
+    })
+}
+
 /// A message's headers, prepared for many filters.
 pub struct Headers<'a> {
     rows: &'a [u8],
@@ -179,6 +196,31 @@ mod tests {
                 assert_eq!(name::tag(&own), name::tag(&topics));
                 assert_eq!(name::namespace(&own), name::namespace(&topics));
             }
+        }
+    }
+
+    #[test]
+    fn a_filter_is_as_narrow_if_it_tests_each_header_of_the_old_one_as_strictly() {
+        let filter = |text: &str| {
+            let mut rows = Vec::new();
+            for (header, value) in text.split(' ').filter_map(|it| it.split_once('=')) {
+                let is_prefix = header.ends_with('^');
+                let header = header.trim_end_matches('^').as_bytes();
+                Condition { is_prefix, header, value: value.as_bytes() }.write(&mut rows);
+            }
+            rows
+        };
+        for (new, old, expected) in [
+            ("a=1", "", true),
+            ("a=1 b=2", "a=1 a=2", true),
+            ("a=12 a^=13", "a^=1", true),
+            ("", "a=1", false),
+            ("b=1", "a=1", false),
+            ("a=1 a=2", "a=1", false),
+            ("a^=1", "a=1", false),
+            ("a^=1", "a^=12", false),
+        ] {
+            assert_eq!(is_as_narrow(&filter(new), &filter(old)), expected, "{new} after {old}");
         }
     }
 

@@ -3,6 +3,7 @@
 # fmt: off
 """Plain queues and topics. Both are durable, and deliver each message at least once."""
 
+import contextlib
 import math
 import secrets
 from collections.abc import Callable, Iterable, Mapping
@@ -21,8 +22,8 @@ from .._values import (
     Settings,
     seconds,
 )
-from ..errors import InvalidArgument
-from ._link import Link
+from ..errors import InvalidArgument, TercetError
+from ._link import Link, log
 from ._locks import Guard, native_guard
 from ._messages import Consumer, Message
 from ._runtime import run
@@ -70,7 +71,13 @@ class _Source:
     def pop(self, *, wait: Duration = 0, visibility: Duration = 30, dead: bool = False) -> Message | None:
         """Receives one message, or returns `None` if none arrives within `wait`. `dead` selects dead letters."""
         received = run((self._open()).pop(visibility, wait, dead))
-        return None if received is None else Message(received)
+        if received is None:
+            self._warn_if_deleted()
+            return None
+        return Message(received)
+
+    def _warn_if_deleted(self) -> None:
+        """Logs a warning, once, if this receives from a default subscription that was deleted."""
 
     def consume(
         self, *, visibility: Duration = 30, prefetch: int = 0, idle: Duration = math.inf, dead: bool = False
@@ -82,7 +89,9 @@ class _Source:
         """
 
         def open_consumer() -> _native.Consumer:
-            return (self._open()).consumer(visibility, prefetch, dead)
+            consumer = (self._open()).consumer(visibility, prefetch, dead)
+            self._warn_if_deleted()
+            return consumer
 
         return Consumer(self._link, open_consumer, idle)
 
@@ -172,6 +181,7 @@ class Topic(_WithPolicy):
     """
 
     _create = staticmethod(_native.Connection.topic)
+    _has_checked_default = False
 
     def create(
         self, *, partitions: int = 16, deliveries_max: int = 16, backoff: Duration = 1, backoff_max: Duration = 300
@@ -197,12 +207,14 @@ class Topic(_WithPolicy):
         from_retained: bool = False,
         drop_oldest: bool | None = None,
         temporary: bool = False,
+        inherit: bool = False,
         **settings: Unpack[Settings],
     ) -> Subscription:
         """Creates a subscription, which gets every later message, or gives an existing one the named settings.
 
         `filter` maps each header to a value, a `Prefix`, or a list of alternatives. `from_retained` starts with the
-        messages that the topic still has. A full subscription makes sends fail, unless it has `drop_oldest`.
+        messages that the topic still has. A full subscription makes sends fail, unless it has `drop_oldest`. It starts
+        from the default settings, or with `inherit` from the topic's.
 
         A `temporary` subscription ends with this process's session, and drops its oldest messages by default. One
         without a name is always temporary, so each process that calls `subscribe()` gets every message.
@@ -210,12 +222,24 @@ class Topic(_WithPolicy):
         if name is None:
             name, temporary = f"session-{secrets.token_hex(8)}", True
         conditions, manager = None if filter is None else _conditions(filter), self._manager()
-        run(manager.subscribe(name, conditions, from_retained, drop_oldest, temporary, dict(settings)))
+        run(manager.subscribe(name, conditions, from_retained, drop_oldest, (temporary, inherit), dict(settings)))
         return self.subscription(name)
 
     def subscription(self, name: str) -> Subscription:
         """Returns an existing subscription. Its calls are refused with the code `subscription-unknown` otherwise."""
         return Subscription(self._link, self.name, name)
+
+    def totals(self) -> QueueStats:
+        """Returns the number of messages in each state, in all subscriptions. `stats` counts only the default one."""
+        return QueueStats(*run((self._manager()).totals()))
+
+    def _warn_if_deleted(self) -> None:
+        if self._has_checked_default:
+            return
+        self._has_checked_default = True
+        with contextlib.suppress(TercetError):
+            if run((self._manager()).lacks_default()):
+                log.warning("the default subscription of %r was deleted, so it gets no messages", self.name)
 
     def subscriptions(self) -> dict[str, QueueStats]:
         """Returns each subscription's name and message counts. The default subscription is named `default`."""

@@ -1,5 +1,6 @@
 """Plain queues and topics. Both are durable, and deliver each message at least once."""
 
+import contextlib
 import math
 import secrets
 from collections.abc import Callable, Iterable, Mapping
@@ -18,8 +19,8 @@ from .._values import (
     Settings,
     seconds,
 )
-from ..errors import InvalidArgument
-from ._link import Link
+from ..errors import InvalidArgument, TercetError
+from ._link import Link, log
 from ._locks import Guard, native_guard
 from ._messages import Consumer, Message
 from ._runtime import run
@@ -67,7 +68,13 @@ class _Source:
     async def pop(self, *, wait: Duration = 0, visibility: Duration = 30, dead: bool = False) -> Message | None:
         """Receives one message, or returns `None` if none arrives within `wait`. `dead` selects dead letters."""
         received = await run((await self._open()).pop(visibility, wait, dead))
-        return None if received is None else Message(received)
+        if received is None:
+            await self._warn_if_deleted()
+            return None
+        return Message(received)
+
+    async def _warn_if_deleted(self) -> None:
+        """Logs a warning, once, if this receives from a default subscription that was deleted."""
 
     def consume(
         self, *, visibility: Duration = 30, prefetch: int = 0, idle: Duration = math.inf, dead: bool = False
@@ -79,7 +86,9 @@ class _Source:
         """
 
         async def open_consumer() -> _native.Consumer:
-            return (await self._open()).consumer(visibility, prefetch, dead)
+            consumer = (await self._open()).consumer(visibility, prefetch, dead)
+            await self._warn_if_deleted()
+            return consumer
 
         return Consumer(self._link, open_consumer, idle)
 
@@ -169,6 +178,7 @@ class Topic(_WithPolicy):
     """
 
     _create = staticmethod(_native.Connection.topic)
+    _has_checked_default = False
 
     async def create(
         self, *, partitions: int = 16, deliveries_max: int = 16, backoff: Duration = 1, backoff_max: Duration = 300
@@ -194,12 +204,14 @@ class Topic(_WithPolicy):
         from_retained: bool = False,
         drop_oldest: bool | None = None,
         temporary: bool = False,
+        inherit: bool = False,
         **settings: Unpack[Settings],
     ) -> Subscription:
         """Creates a subscription, which gets every later message, or gives an existing one the named settings.
 
         `filter` maps each header to a value, a `Prefix`, or a list of alternatives. `from_retained` starts with the
-        messages that the topic still has. A full subscription makes sends fail, unless it has `drop_oldest`.
+        messages that the topic still has. A full subscription makes sends fail, unless it has `drop_oldest`. It starts
+        from the default settings, or with `inherit` from the topic's.
 
         A `temporary` subscription ends with this process's session, and drops its oldest messages by default. One
         without a name is always temporary, so each process that calls `subscribe()` gets every message.
@@ -207,12 +219,24 @@ class Topic(_WithPolicy):
         if name is None:
             name, temporary = f"session-{secrets.token_hex(8)}", True
         conditions, manager = None if filter is None else _conditions(filter), await self._manager()
-        await run(manager.subscribe(name, conditions, from_retained, drop_oldest, temporary, dict(settings)))
+        await run(manager.subscribe(name, conditions, from_retained, drop_oldest, (temporary, inherit), dict(settings)))
         return self.subscription(name)
 
     def subscription(self, name: str) -> Subscription:
         """Returns an existing subscription. Its calls are refused with the code `subscription-unknown` otherwise."""
         return Subscription(self._link, self.name, name)
+
+    async def totals(self) -> QueueStats:
+        """Returns the number of messages in each state, in all subscriptions. `stats` counts only the default one."""
+        return QueueStats(*await run((await self._manager()).totals()))
+
+    async def _warn_if_deleted(self) -> None:
+        if self._has_checked_default:
+            return
+        self._has_checked_default = True
+        with contextlib.suppress(TercetError):
+            if await run((await self._manager()).lacks_default()):
+                log.warning("the default subscription of %r was deleted, so it gets no messages", self.name)
 
     async def subscriptions(self) -> dict[str, QueueStats]:
         """Returns each subscription's name and message counts. The default subscription is named `default`."""

@@ -26,11 +26,11 @@ use alloc::vec::Vec;
 use core::time::Duration;
 use wire::Kind;
 use wire::auth::{AT_LOCK_QUOTA, AT_WAITER_QUOTA};
-use wire::request::{Facts, Family};
 use wire::message::{
     CacheAnnounce, CacheFollow, CacheWriteBack, DetailedError as Refusal, LockAcquireFor, QueuePop,
     SessionClose,
 };
+use wire::request::{Facts, Family};
 
 /// The dispatch state of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -232,7 +232,9 @@ impl<A: ShardRequest> Core<A> {
         self.end_expired_sessions(now);
         self.send_heartbeats(now);
         self.sessions_due = Moment::MAX;
-        let wake_at = |key: SessionKey| self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.patience);
+        let wake_at = |key: SessionKey| {
+            self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.patience)
+        };
         let next = self.session_keys().map(wake_at).min();
         self.session_due(next.unwrap_or(Moment::MAX));
     }

@@ -255,7 +255,13 @@ impl ShardSession {
 
     /// Extends the lease after the shard's leader has confirmed a heartbeat that was sent at
     /// `sent`.
-    pub fn renew(&mut self, now: Moment, sent: Moment, lease: Duration, patience: Duration) -> Renewal {
+    pub fn renew(
+        &mut self,
+        now: Moment,
+        sent: Moment,
+        lease: Duration,
+        patience: Duration,
+    ) -> Renewal {
         if let Opening::Resumed { .. } = self.opening {
             self.confirm(sent, lease);
         }

@@ -128,26 +128,29 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
 impl Stats {
     pub(super) fn of(name: Vec<u8>, partitions: Vec<QueueState<'static>>) -> Stats {
         let mut total = partitions[0];
-        for part in &partitions[1..] {
-            total.ready += part.ready;
-            total.in_flight += part.in_flight;
-            total.delayed += part.delayed;
-            total.dead += part.dead;
-            total.kept += part.kept;
-            total.bytes += part.bytes;
-            total.groups += part.groups;
-            total.waiters += part.waiters;
-            total.has_strays |= part.has_strays;
-            total.oldest_ms = total.oldest_ms.max(part.oldest_ms);
-            total.halt = if total.halt == Halt::No { part.halt } else { total.halt };
-            total.totals.add(&part.totals);
-        }
+        partitions[1..].iter().for_each(|part| add(&mut total, part));
         Stats { name, total, partitions }
     }
 }
 
+/// Adds the counts of `part` to `total`.
+pub(super) fn add(total: &mut QueueState<'static>, part: &QueueState<'static>) {
+    total.ready += part.ready;
+    total.in_flight += part.in_flight;
+    total.delayed += part.delayed;
+    total.dead += part.dead;
+    total.kept += part.kept;
+    total.bytes += part.bytes;
+    total.groups += part.groups;
+    total.waiters += part.waiters;
+    total.has_strays |= part.has_strays;
+    total.oldest_ms = total.oldest_ms.max(part.oldest_ms);
+    total.halt = if total.halt == Halt::No { part.halt } else { total.halt };
+    total.totals.add(&part.totals);
+}
+
 impl Topic {
-    /// Reads the topic's statistics.
+    /// Reads the statistics of the topic's own partitions, or of this handle's subscription. See also [`Topic::summary`].
     pub fn stats(&self) -> Operation<Stats> {
         self.steps(|topic| async move {
             let partitions = topic.partition_states(topic.read().await?.policy.partitions).await?;
@@ -250,7 +253,7 @@ impl Topic {
         Ok(pages)
     }
 
-    async fn transitions(
+    pub(super) async fn transitions(
         &self,
         partition: u32,
         cursor: &mut u64,

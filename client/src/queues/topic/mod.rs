@@ -31,6 +31,7 @@ mod reader;
 mod schedule;
 mod request;
 mod inspect;
+mod summary;
 mod subscription;
 mod worker;
 
@@ -44,7 +45,8 @@ pub use request::{CORRELATION, DEADLINE, REPLY_TO};
 pub use schedule::{Schedule, Scheduled};
 pub(crate) use send::Routed;
 pub use send::Sent;
-pub use subscription::{Condition, SubscriptionOptions, SubscriptionStats};
+pub use subscription::{Condition, Coverage, SubscriptionOptions, SubscriptionStats};
+pub use summary::Summary;
 pub use wire::queues::{
     Event, Failure, Fill, Halt, MessageState, Missed, OnFailure, Policy, QueueState, Quota,
     SendStatus, SubQueue, Totals, Transition, Unique, WhenFull,

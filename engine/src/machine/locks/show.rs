@@ -120,6 +120,11 @@ impl Locks {
         View::Answer { kind: LockRows::KIND, body }
     }
 
+    /// The name of a grant's lock.
+    pub(in crate::machine) fn name_of_grant(&self, grant: u32) -> &[u8] {
+        &self.locks[self.grants[grant].lock].name
+    }
+
     /// Lists one page of an owner's grants. The cursor is a fencing token, so it stays valid after a leader change.
     fn list_owned(
         &self,

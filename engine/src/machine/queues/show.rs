@@ -51,6 +51,17 @@ impl Queues {
         }
     }
 
+    /// The name of the queue in a slot.
+    pub(in crate::machine) fn name_of(&self, queue: u32) -> &[u8] {
+        &self.queues[queue].name
+    }
+
+    /// The name of the queue that has a message in flight.
+    pub(in crate::machine) fn name_of_message(&self, id: u64) -> &[u8] {
+        let slot = self.message_rows.find(&id).expect("a message in flight has a row");
+        self.name_of(self.message_rows[slot].queue)
+    }
+
     /// The slot of the session that has this delivery in flight.
     pub(in crate::machine) fn session_of_delivery(&self, id: u64, delivery: u32) -> Option<u32> {
         let message_row = &self.message_rows[self.message_rows.find(&id)?];

@@ -29,7 +29,6 @@ mod window;
 mod deliveries;
 mod idempotency;
 mod leases;
-mod pauses;
 mod principals;
 mod proxied;
 mod range;

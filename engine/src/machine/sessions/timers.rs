@@ -13,10 +13,12 @@
 //!   ([`crate::outage`]). Recording an outage only changes that offset, and so brings all these timers forward without
 //!   touching them.
 
+use super::SessionRegistry;
 use super::numbers::Numbers;
 use crate::machine::collections::slice::Slice;
 use crate::time::{Duration, Elapsed};
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 /// The event that a timer triggers, with the slot of the affected row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -237,5 +239,23 @@ impl Timers {
     #[inline]
     pub(super) fn is_overdue(&self, now: Elapsed) -> bool {
         self.earliest <= now
+    }
+}
+
+impl SessionRegistry {
+    /// Moves the deadline of every live session and lease by `paused`, after a pause of the shard.
+    pub(in crate::machine) fn extend_sessions(&mut self, paused: Duration) {
+        let rows = self.sessions.table.iter();
+        let live = rows.filter(|(_, it)| !it.is_over(self.clock));
+        let live: Vec<_> = live.map(|(slot, it)| (slot, it.deadline)).collect();
+        for (slot, deadline) in live {
+            self.set_deadline(slot, deadline + paused);
+        }
+    }
+
+    /// The ids of the messages whose visibility timeouts have yet to end.
+    pub(in crate::machine) fn deliveries(&self) -> impl Iterator<Item = u64> {
+        let timers = self.timers.messages.iter();
+        timers.filter(|(deadline, _)| *deadline > self.clock).map(|(_, id)| id)
     }
 }

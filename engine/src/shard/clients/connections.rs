@@ -54,6 +54,27 @@ struct Conn {
     /// The negotiated protocol version.
     version: u8,
     tenant: TenantId,
+    /// What a listing of clients shows. An operator's connection has none.
+    client: Option<Box<Client>>,
+}
+
+#[derive(Clone)]
+struct Client {
+    label: Label,
+    /// The session whose heartbeat last came over the connection.
+    session: Option<SessionId>,
+}
+
+/// An open connection of a client, in a listing.
+pub struct Listed<'a> {
+    /// The cursor at which a listing continues with this connection.
+    pub index: u64,
+    /// The client's name and address.
+    pub label: &'a Label,
+    /// The principal that the connection acts for.
+    pub tenant: &'a Tenant,
+    /// The session whose heartbeat last came over the connection.
+    pub session: Option<SessionId>,
 }
 
 /// The number and total size of a connection's unanswered request frames.
@@ -134,6 +155,7 @@ impl Conns {
             is_full: false,
             version,
             tenant: TenantId::ANONYMOUS,
+            client: None,
         };
         let at = id.index as usize;
         if at >= self.conns.len() {
@@ -148,6 +170,7 @@ impl Conns {
     pub fn close(&mut self, id: ConnId) {
         if self.get(id).is_some() {
             self.conns[id.index as usize].open = Open::Closed;
+            self.conns[id.index as usize].client = None;
             self.open -= 1;
             self.timings.on_closed(id);
             self.access.log_out(self.latencies.now, id);
@@ -182,8 +205,31 @@ impl Conns {
     pub fn on_named(&mut self, id: ConnId, name: &str, host: &str) {
         if self.is_open(id) {
             self.followers.on_named(id, name, host);
-            self.access.on_named(id, Label { name: name.into(), address: host.into() });
+            let label = Label { name: name.into(), address: host.into() };
+            self.access.on_named(id, label.clone());
+            self.conns[id.index as usize].client = Some(Box::new(Client { label, session: None }));
         }
+    }
+
+    /// Records the session that a connection keeps alive.
+    pub fn on_heartbeat(&mut self, id: ConnId, session: SessionId) {
+        if let Some(client) = self.get(id).and_then(|conn| conn.client.as_mut()) {
+            client.session = Some(session);
+        }
+    }
+
+    /// Lists the connections of clients, from the one with this index.
+    pub fn listed_from(&self, index: u64) -> impl Iterator<Item = Listed<'_>> {
+        let later = (0..).zip(&self.conns).skip(usize::try_from(index).unwrap_or(usize::MAX));
+        later.filter_map(|(index, conn)| {
+            let Client { label, session } = conn.client.as_deref()?;
+            Some(Listed {
+                index,
+                label,
+                tenant: self.access.tenant(conn.tenant),
+                session: *session,
+            })
+        })
     }
 
     /// True if a connection's principal may add a row to a table that all principals use, without exceeding its share

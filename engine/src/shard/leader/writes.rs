@@ -16,7 +16,11 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::share::Fill;
-use wire::message::SessionOpenFor;
+use wire::auth::rules::TOPIC_SUBSCRIBED;
+use wire::auth::{Denial, Need, Scope};
+use wire::message::{QueueRequest, QueueSubscribe, SessionOpenFor};
+use wire::queues::SubscriptionAction;
+use wire::queues::subscription::Address;
 use wire::{Code, Request};
 
 /// The time after which a principal at its quota of locks or waiters may try again, in milliseconds.
@@ -71,6 +75,11 @@ impl Leader {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
+        if let Request::Queue(QueueRequest::QueueSubscribe(it)) = request
+            && refuses_wider_filter(replica, step, proposal.caller, it)
+        {
+            return true;
+        }
         let refusal = match self.principals.check(replica, proposal, request) {
             Err(refusal) => refusal,
             Ok(()) if self.services.is_foreign(request, proposal.sender.principal) => {
@@ -311,4 +320,32 @@ fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: 
     let node = replica.storing_nodes().find(|node| step.shared.rooms.shortage(*node) == shortage);
     let name = node.map_or("a node of this shard".into(), |node| alloc::format!("node {node}"));
     step.responder().explain(caller, code, &shortage.explain(&name));
+}
+
+/// Refuses to widen a subscription's filter for a caller who may not create subscriptions. Returns true if it did.
+///
+/// The request names the version that it replaces, and has no effect on another. So a check against that version holds
+/// whatever the log has by the time that the request is applied.
+#[cold]
+fn refuses_wider_filter(
+    replica: &Replica,
+    step: &mut Step<'_>,
+    caller: Caller,
+    request: &QueueSubscribe<'_>,
+) -> bool {
+    let Some(address) =
+        Address::parse(request.name).filter(|_| request.how == SubscriptionAction::Set)
+    else {
+        return false;
+    };
+    let need = Need { verbs: TOPIC_SUBSCRIBED, scope: Scope::Name(address.topic) };
+    if step.shared.conns.tenant_of(caller.conn).rights.meets(need) {
+        return false;
+    }
+    match replica.state.machine().widens_filter(request) {
+        Some(false) => return false,
+        Some(true) => step.responder().deny(caller, &Denial::Lacks(need)),
+        None => step.responder().error(caller, Code::TopicChanged, Hint::NONE),
+    }
+    true
 }

@@ -193,7 +193,9 @@ impl World {
         let logged_after = self.logged_pauses();
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
             let (Some([before, _]), Some([after, _])) = pair else {
-                return Err(Failure::Liveness(format!("shard {shard} has no leader around a pause")));
+                return Err(Failure::Liveness(format!(
+                    "shard {shard} has no leader around a pause"
+                )));
             };
             let counted = after.saturating_sub(before);
             let logged = logged_after[shard] - logged_before[shard];

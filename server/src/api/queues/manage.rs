@@ -1,6 +1,7 @@
 //! Listing queues, and managing their policies and schedules.
 
-use super::subscriptions::{SubscriptionName, handle};
+use super::coverage::{Covering, coverage};
+use super::subscriptions::SubscriptionName;
 use crate::api::PAGE_ROWS;
 use crate::api::route::{Document, Json, RequestContext, Route};
 use crate::api::values::{
@@ -116,7 +117,7 @@ macro_rules! policy {
         pub(super) struct Policy { $($(#[$doc])* $member: Option<$type>,)* }
 
         impl Policy {
-            fn of(policy: &topic::Policy) -> Policy {
+            pub(super) fn of(policy: &topic::Policy) -> Policy {
                 Policy { $($member: Some($write(policy.$field)),)* }
             }
 
@@ -254,43 +255,56 @@ pub(super) struct Queue {
     pushed: u64,
     acked: u64,
     redelivered: u64,
+    /// Like `ready`, together with all subscriptions of the topic. The fields without `_total` cover only one subscription, for a topic its default one.
+    ready_total: u64,
+    in_flight_total: u64,
+    delayed_total: u64,
+    dead_total: u64,
+    bytes_total: u64,
+    oldest_ms_total: u64,
+    acked_total: u64,
+    redelivered_total: u64,
+    /// The reason that any subscription is halted, as in `halt`.
+    halt_total: Option<String>,
+    /// The number of subscriptions besides the default one.
+    subscriptions: u32,
+    /// True if messages pile up in the default subscription without a consumer, although the topic has other subscriptions.
+    default_unread: bool,
 }
 
 impl Document for Queue {}
 
-impl From<&topic::Stats> for Queue {
-    fn from(stats: &topic::Stats) -> Queue {
-        let QueueState {
-            ready,
-            in_flight,
-            delayed,
-            dead,
-            bytes,
-            groups,
-            waiters,
-            oldest_ms,
-            halt,
-            ..
-        } = stats.total;
-        let topic::Totals { pushed, acked, redelivered, .. } = stats.total.totals;
-        let policy = (stats.total.version > 0).then(|| Policy::of(&stats.total.policy));
-        let (name, halt) =
-            (Name::of(&stats.name), (halt != Halt::No).then(|| client::text::kebab_case(halt)));
+impl From<&topic::Summary> for Queue {
+    fn from(summary: &topic::Summary) -> Queue {
+        let topic::Summary { own, total, .. } = summary;
+        let halt =
+            |it: &QueueState<'_>| (it.halt != Halt::No).then(|| client::text::kebab_case(it.halt));
         Queue {
-            name,
-            policy,
-            halt,
-            ready,
-            in_flight,
-            delayed,
-            dead,
-            bytes,
-            groups,
-            waiters,
-            oldest_ms,
-            pushed,
-            acked,
-            redelivered,
+            name: Name::of(&summary.name),
+            policy: (own.version > 0).then(|| Policy::of(&own.policy)),
+            halt: halt(own),
+            ready: own.ready,
+            in_flight: own.in_flight,
+            delayed: own.delayed,
+            dead: own.dead,
+            bytes: own.bytes,
+            groups: own.groups,
+            waiters: own.waiters,
+            oldest_ms: own.oldest_ms,
+            pushed: own.totals.pushed,
+            acked: own.totals.acked,
+            redelivered: own.totals.redelivered,
+            ready_total: total.ready,
+            in_flight_total: total.in_flight,
+            delayed_total: total.delayed,
+            dead_total: total.dead,
+            bytes_total: total.bytes,
+            oldest_ms_total: total.oldest_ms,
+            acked_total: total.totals.acked,
+            redelivered_total: total.totals.redelivered,
+            halt_total: halt(total),
+            subscriptions: summary.subscriptions,
+            default_unread: summary.is_default_unread(),
         }
     }
 }
@@ -338,7 +352,8 @@ struct Queues {
 impl Document for Queues {}
 
 async fn list(ctx: RequestContext, list: List, (): ()) -> Result<Queues, Problem> {
-    let all = ctx.gateway.client().await?.topics().list(list.prefix.unwrap_or_default().0).await?;
+    let all =
+        ctx.gateway.client().await?.topics().summaries(list.prefix.unwrap_or_default().0).await?;
     let after = list.cursor.map(|cursor| cursor.0).unwrap_or_default();
     let rest = &all[all.partition_point(|it| it.name <= after)..];
     let next = (rest.len() > PAGE_ROWS).then(|| After(rest[PAGE_ROWS - 1].name.clone()));
@@ -354,26 +369,26 @@ struct Which {
 }
 
 async fn stats(ctx: RequestContext, it: Which, (): ()) -> Result<Queue, Problem> {
-    find(&ctx, &it.topic).await
+    let summary = ctx.gateway.topic(&it.topic.0).await?.summary().await?;
+    check_used(&it.topic, &summary.own)?;
+    Ok(Queue::from(&summary))
 }
 
 /// Fails with 404 unless the name is a topic, or a plain queue that is in use.
 pub(super) async fn check_exists(ctx: &RequestContext, name: &Name) -> Result<(), Problem> {
-    find(ctx, name).await.map(drop)
+    check_used(name, &ctx.gateway.topic(&name.0).await?.stats().await?.total)
 }
 
-/// Returns a queue's statistics. An unused name fails with 404, because it is more likely a mistake than an empty
-/// queue.
-async fn find(ctx: &RequestContext, name: &Name) -> Result<Queue, Problem> {
-    let it = Queue::from(&ctx.gateway.topic(&name.0).await?.stats().await?);
-    if it.policy.is_none() && it.ready + it.in_flight + it.delayed + it.waiters == 0 {
+/// An unused name fails with 404, because it is more likely a mistake than an empty queue.
+fn check_used(name: &Name, it: &QueueState<'_>) -> Result<(), Problem> {
+    if it.version == 0 && it.ready + it.in_flight + it.delayed + it.waiters == 0 {
         let why = format!(
             "\"{name}\" is neither a topic nor a queue with messages or consumers. \
             Check the name, or create the topic"
         );
         return Err(Problem::of(Code::TopicUnknown, why));
     }
-    Ok(it)
+    Ok(())
 }
 
 async fn configure(
@@ -425,11 +440,19 @@ struct Paused {
     topic: Name,
     /// One of the topic's subscriptions. Without it, the request is about the default subscription.
     subscription: Option<SubscriptionName>,
+    /// If true, a request without `subscription` covers all subscriptions of the topic.
+    all_subscriptions: Option<bool>,
 }
 
-async fn pause(ctx: RequestContext, it: Paused, paused: bool) -> Result<Policy, Problem> {
-    let topic = handle(&ctx, &it.topic, &it.subscription).await?;
-    Ok(Policy::of(&topic.configure(move |policy| policy.paused = paused).await?))
+async fn pause(ctx: RequestContext, it: Paused, paused: bool) -> Result<Covering<Policy>, Problem> {
+    let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
+    let mut policies = Vec::new();
+    for topic in &coverage.handles {
+        let policy =
+            topic.configure(move |policy| policy.paused = paused).await.map_err(Problem::from);
+        policies.push(policy.map_err(|why| if policies.is_empty() { why } else { why.in_part() })?);
+    }
+    Ok(Covering(Policy::of(&policies[0]), coverage))
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -517,7 +540,7 @@ async fn schedules(ctx: RequestContext, it: ListSchedules, (): ()) -> Result<Sch
     };
     let mut all = ctx.gateway.topic(&it.topic.0).await?.schedules().await?;
     if all.is_empty() {
-        find(&ctx, &it.topic).await?;
+        check_exists(&ctx, &it.topic).await?;
     }
     all.retain(|one| it.cursor.as_ref().is_none_or(|after| one.label > after.0));
     all.sort_by(|a, b| a.label.cmp(&b.label));

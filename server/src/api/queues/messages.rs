@@ -1,5 +1,6 @@
 //! Reading and changing the stored messages of a queue without consuming them.
 
+use super::coverage::{Covering, coverage};
 use super::manage::check_exists;
 use super::subscriptions::{SubscriptionName, handle};
 use super::{Message, MessageId, Stage};
@@ -7,14 +8,14 @@ use crate::api::route::{Document, RequestContext, Route};
 use crate::api::values::{Label, Name, Priority, Span, Within, textual};
 use crate::gateway::Problem;
 use crate::security::Access;
-use client::topic::{self, Reader, Selection, SubQueue, Topic};
+use client::topic::{self, Coverage, Reader, Selection, SubQueue, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
-use wire::limits::{DELAY_MS_MAX, PARTITIONS_MAX, RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
+use wire::limits::{DELAY_MS_MAX, RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
 
 /// The default number of messages in a page.
 const PAGE_MESSAGES: u32 = 20;
@@ -105,6 +106,7 @@ impl fmt::Display for Cursor {
 }
 
 /// The query parameters that select messages.
+#[derive(Clone)]
 struct Filter {
     id: Option<MessageId>,
     group: Option<Label>,
@@ -119,9 +121,11 @@ impl Filter {
         let all = self.state.into_iter().fold(all, |all, it| all.stage(it.into()));
         Ok(match self.id {
             None => all,
-            Some(MessageId(id)) if sub_queue == SubQueue::Dead => {
-                let id = dead_letter_id(topic, all.clone(), id).await?;
-                all.id(id)
+            // A dead letter has a new id, and so has a subscription's copy.
+            Some(MessageId(id))
+                if sub_queue == SubQueue::Dead || topic.subscription_name().is_some() =>
+            {
+                all.id(topic.find(id, sub_queue).await?.unwrap_or(id))
             }
             Some(MessageId(id)) => all.id(id),
         })
@@ -133,30 +137,6 @@ impl Filter {
         match which == Selection::of(SubQueue::Live) {
             true => Err(Problem::invalid("select messages with id, group, tag or state")),
             false => Ok(which),
-        }
-    }
-}
-
-/// Returns the current ID of a dead letter, given either its current ID or the original one that the push returned.
-/// Returns `id` unchanged if no dead letter matches.
-///
-/// A shard has no index of original IDs, so this function scans the dead letters. A message that is dead-lettered gets
-/// a higher ID in the same partition, so it is enough to scan that partition from `id` on.
-async fn dead_letter_id(
-    topic: &Topic,
-    among: Selection,
-    id: topic::MessageId,
-) -> Result<topic::MessageId, Problem> {
-    let ends = (0..PARTITIONS_MAX).map(|partition| topic::MessageId { partition, id: u64::MAX });
-    let mut reader = ends.fold(topic.peek(among), Reader::from).from(id);
-    // Start with a batch of one message, which is enough if `id` is already the current ID.
-    let mut most = 1;
-    loop {
-        let batch = reader.next(most).await?;
-        match batch.iter().find(|it| it.id == id || it.first == id) {
-            Some(message) => return Ok(message.id),
-            None if batch.is_empty() => return Ok(id),
-            None => most = RECEIVE_MESSAGES_MAX,
         }
     }
 }
@@ -256,6 +236,18 @@ struct Changed {
 
 impl Document for Changed {}
 
+/// Applies `change` to each subscription that a request covers, and adds up the counts.
+async fn change_each(
+    coverage: Coverage,
+    change: impl AsyncFn(&Topic) -> Result<u64, Problem>,
+) -> Result<Covering<Changed>, Problem> {
+    let mut count = 0;
+    for topic in &coverage.handles {
+        count += change(topic).await.map_err(|why| if count > 0 { why.in_part() } else { why })?;
+    }
+    Ok(Covering(Changed { count }, coverage))
+}
+
 #[derive(Deserialize, JsonSchema)]
 struct Redrive {
     /// The name of a topic.
@@ -263,6 +255,8 @@ struct Redrive {
     topic: Name,
     /// One of the topic's subscriptions. Without it, the request is about the default subscription.
     subscription: Option<SubscriptionName>,
+    /// If true, a request without `subscription` covers all subscriptions of the topic.
+    all_subscriptions: Option<bool>,
     /// Selects the dead letter with this `id` or `first_id`.
     id: Option<MessageId>,
     /// Selects the messages of this group.
@@ -271,11 +265,14 @@ struct Redrive {
     tag: Option<Label>,
 }
 
-async fn redrive(ctx: RequestContext, it: Redrive, (): ()) -> Result<Changed, Problem> {
-    let Redrive { topic, subscription, id, group, tag } = it;
-    let topic = handle(&ctx, &topic, &subscription).await?;
-    let which = Filter { id, group, tag, state: None }.select(&topic, SubQueue::Dead).await?;
-    Ok(Changed { count: topic.redrive(which, None).await? })
+async fn redrive(ctx: RequestContext, it: Redrive, (): ()) -> Result<Covering<Changed>, Problem> {
+    let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
+    let filter = Filter { id: it.id, group: it.group, tag: it.tag, state: None };
+    let redrive = async |topic: &Topic| {
+        let which = filter.clone().select(topic, SubQueue::Dead).await?;
+        Ok(topic.redrive(which, None).await?)
+    };
+    change_each(coverage, redrive).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -285,6 +282,8 @@ struct Purge {
     topic: Name,
     /// One of the topic's subscriptions. Without it, the request is about the default subscription.
     subscription: Option<SubscriptionName>,
+    /// If true, a request without `subscription` covers all subscriptions of the topic.
+    all_subscriptions: Option<bool>,
     /// If true, purges dead letters instead of live messages.
     dead: Option<bool>,
     /// Selects the message with this id. A dead letter also matches the id that its push returned (`first_id`).
@@ -295,12 +294,14 @@ struct Purge {
     tag: Option<Label>,
 }
 
-async fn purge(ctx: RequestContext, it: Purge, (): ()) -> Result<Changed, Problem> {
-    let Purge { topic, subscription, dead, id, group, tag } = it;
-    let topic = handle(&ctx, &topic, &subscription).await?;
-    let sub_queue = if dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
-    let which = Filter { id, group, tag, state: None }.select(&topic, sub_queue).await?;
-    Ok(Changed { count: topic.purge(which).await? })
+async fn purge(ctx: RequestContext, it: Purge, (): ()) -> Result<Covering<Changed>, Problem> {
+    let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
+    let filter = Filter { id: it.id, group: it.group, tag: it.tag, state: None };
+    let sub_queue = if it.dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
+    let purge = async |topic: &Topic| {
+        Ok(topic.purge(filter.clone().select(topic, sub_queue).await?).await?)
+    };
+    change_each(coverage, purge).await
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -310,6 +311,8 @@ struct Cancel {
     topic: Name,
     /// One of the topic's subscriptions. Without it, the request is about the default subscription.
     subscription: Option<SubscriptionName>,
+    /// If true, a request without `subscription` covers all subscriptions of the topic.
+    all_subscriptions: Option<bool>,
     /// Selects the message with this id.
     id: Option<MessageId>,
     /// Selects the messages of this group.
@@ -321,11 +324,12 @@ struct Cancel {
     state: Option<Stage>,
 }
 
-async fn cancel(ctx: RequestContext, it: Cancel, (): ()) -> Result<Changed, Problem> {
-    let Cancel { topic, subscription, id, group, tag, state } = it;
-    let topic = handle(&ctx, &topic, &subscription).await?;
-    let which = Filter { id, group, tag, state }.select_some(&topic).await?;
-    Ok(Changed { count: topic.cancel(which).await? })
+async fn cancel(ctx: RequestContext, it: Cancel, (): ()) -> Result<Covering<Changed>, Problem> {
+    let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
+    let filter = Filter { id: it.id, group: it.group, tag: it.tag, state: it.state };
+    let cancel =
+        async |topic: &Topic| Ok(topic.cancel(filter.clone().select_some(topic).await?).await?);
+    change_each(coverage, cancel).await
 }
 
 #[derive(Deserialize, JsonSchema)]

@@ -5,7 +5,7 @@ use crate::api::route::{Document, Json, RequestContext, Route};
 use crate::api::values::{Name, textual};
 use crate::gateway::Problem;
 use crate::security::Access;
-use client::topic::{Condition, SubscriptionOptions, SubscriptionStats, Topic};
+use client::topic::{Condition, SubscriptionOptions, SubscriptionStats, Summary, Topic};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -124,6 +124,8 @@ struct SubscriptionSettings {
     policy: Option<Policy>,
     /// If true, a new subscription starts with the messages that the topic retains or has yet to deliver.
     from_retained: Option<bool>,
+    /// If true, the subscription takes over the topic's policy before `policy` changes it. Otherwise a new one starts from the defaults.
+    inherit: Option<bool>,
     /// If true, a full subscription drops its oldest messages instead of refusing pushes to the topic.
     drop_oldest: Option<bool>,
 }
@@ -144,6 +146,8 @@ struct Subscription {
     refused: u64,
     /// The subscription's policy and message counts, under its topic's name.
     queue: Queue,
+    /// In the response to a `PUT`: the fields that the topic's policy has changed from their defaults, and the subscription's does not share.
+    not_inherited: Option<Vec<String>>,
 }
 
 impl Document for Subscription {}
@@ -158,7 +162,8 @@ impl From<SubscriptionStats> for Subscription {
             loading: it.is_loading,
             dropped: it.dropped,
             refused: it.refused,
-            queue: Queue::from(&it.stats),
+            queue: Queue::from(&Summary::of(&it.stats, &[])),
+            not_inherited: None,
         }
     }
 }
@@ -196,9 +201,27 @@ async fn subscribe(
     if settings.from_retained == Some(true) {
         options = options.from_retained();
     }
+    if settings.inherit == Some(true) {
+        options = options.inherit();
+    }
     let topic = ctx.gateway.client().await?.topic(&it.topic.0).without_creating();
-    let subscription = topic.subscribe(&it.subscription.0, options).await?;
-    Ok(subscription.subscription_stats().await?.into())
+    let stats = topic.subscribe(&it.subscription.0, options).await?.subscription_stats().await?;
+
+    // A service may have rights on its own subscription alone.
+    let of_topic = topic.policy().await.ok().flatten();
+    let not_inherited = of_topic.map(|it| differences(&it, &stats.stats.total.policy));
+    Ok(Subscription { not_inherited, ..stats.into() })
+}
+
+/// The fields that the topic's policy has changed from their defaults, and the subscription's does not share.
+fn differences(topic: &client::topic::Policy, subscription: &client::topic::Policy) -> Vec<String> {
+    let policies = [&client::topic::Policy::DEFAULT, topic, subscription];
+    let [defaults, topic, own] = policies.map(|it| json!(Policy::of(it)));
+    let fields = topic.as_object().into_iter().flatten().filter(|(key, _)| *key != "paused");
+    fields
+        .filter(|(key, it)| defaults[key] != **it && own[key] != **it)
+        .map(|(key, _)| key.clone())
+        .collect()
 }
 
 async fn show(ctx: RequestContext, it: WhichSubscription, (): ()) -> Result<Subscription, Problem> {

@@ -1,7 +1,7 @@
 //! The console's cache pages, which show entries, the near caches that have copies, and the cost of invalidations.
 
 use super::{Sources, in_api, with_prefix};
-use crate::console::limits::{KEY_VALUE_BYTES_MAX, ROWS_MAX};
+use crate::console::limits::{KEY_VALUE_BYTES_MAX, LIST_ROWS_MAX, ROWS_MAX};
 use crate::console::overview::{Counted, Overview};
 use crate::console::routes::Page;
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Search, Sheet, Square, Tile, Tone};
@@ -117,7 +117,9 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
 /// Returns two cards for the keys with this prefix: a map of the near caches that hold them, and a table.
 async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
-    let mut found = cx.list(|it, shard| it.cache().list().prefix(prefix).shard(shard), page).await;
+    let mut found = cx
+        .list(LIST_ROWS_MAX, |it, shard| it.cache().list().prefix(prefix).shard(shard), page)
+        .await;
     found.rows.sort_by(|a, b| a.key.cmp(&b.key));
     let mut states = Vec::new();
     let shown = cx.ask(async |client| {

@@ -43,7 +43,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
 
 /// Builds a table cell with a client's ID and note.
 pub fn client(party: &Party) -> Cell {
-    Cell::code(format!("{:016x}", party.owner)).note(show::name(&party.note))
+    super::clients::link(party.owner).note(show::name(&party.note))
 }
 
 fn tiles(seen: &LockInfo, history: Option<&History>) -> Vec<Tile> {

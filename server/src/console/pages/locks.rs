@@ -3,10 +3,11 @@
 use super::Sources;
 use super::lock::client;
 use crate::console::draw::Picture;
-use crate::console::limits::{DRAWN_MAX, SECONDARY_ROWS_MAX, WAITS_MAX};
+use crate::console::limits::{DRAWN_MAX, NAMES_LISTED_MAX, SECONDARY_ROWS_MAX, WAITS_MAX};
+use crate::console::listing::{self, Listing};
 use crate::console::overview::{Counted, Overview};
 use crate::console::routes::Page;
-use crate::console::sheet::{Card, Cell, Content, Link, Search, Sheet, Tile, Tone};
+use crate::console::sheet::{Card, Cell, Content, Link, Sheet, Tile, Tone};
 use crate::console::show;
 use client::Detail;
 use client::locks::{Activity, Deadlock, Graph, List, Listed, Party};
@@ -15,13 +16,20 @@ use futures_lite::future::zip;
 use std::cmp::Reverse;
 
 const WAITS: &str = "Waits";
+const HELD: listing::List<'static> = listing::List {
+    title: "Held locks",
+    columns: &["Lock", "Mode", "Oldest holder", "Fence", "Held for", "Waiters"],
+    sortable: &["Lock", "Held for", "Waiters"],
+    order: "Sorted by the number of waiters.",
+    page: Page::Locks,
+};
 
-pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
-    let (held, (busiest, broken)) = zip(held(cx, prefix), zip(busiest(cx), broken(cx))).await;
+pub async fn list(cx: &Sources<'_>, listing: &Listing) -> Sheet {
+    let (held, (busiest, broken)) = zip(held(cx, listing), zip(busiest(cx), broken(cx))).await;
     Sheet {
         lead: String::from("Held locks and their waiters."),
         links: vec![Link::new("Wait-for graph", Page::Graph)],
-        search: Search::new("Lock name prefix", prefix),
+        search: listing.field("Part of a name, or ^prefix"),
         tiles: tiles(cx.overview),
         cards: vec![held, busiest, broken.half()],
         ..Sheet::default()
@@ -35,7 +43,7 @@ pub async fn graph(cx: &Sources<'_>) -> Sheet {
     cards.push(broken);
     Sheet {
         lead: String::from("Each lock is read separately, so the graph is not a snapshot."),
-        links: vec![Link::new("All locks", Page::Locks(Vec::new()))],
+        links: vec![Link::new("All locks", Page::Locks(Listing::default()))],
         cards,
         ..Sheet::default()
     }
@@ -56,10 +64,24 @@ fn tiles(overview: &Overview) -> Vec<Tile> {
     ]
 }
 
-async fn held(cx: &Sources<'_>, prefix: &[u8]) -> Card {
-    let page = async |list: List| list.page().await.map(|page| (page.locks, page.rest));
-    let mut found = cx.list(|it, shard| it.locks().list().prefix(prefix).shard(shard), page).await;
-    found.rows.sort_by(|a, b| (Reverse(a.waiters), &a.name).cmp(&(Reverse(b.waiters), &b.name)));
+async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
+    let prefix = listing.prefix();
+    let page = async |list: List| {
+        let mut page = list.page().await?;
+        page.locks.retain(|it| listing.finds(&it.name));
+        Ok((page.locks, page.rest))
+    };
+    let of_shard =
+        |client: &client::Client, shard| client.locks().list().prefix(prefix).shard(shard);
+    let mut found = cx.list(NAMES_LISTED_MAX, of_shard, page).await;
+
+    found.rows.sort_by(|a, b| a.name.cmp(&b.name));
+    match &listing.sort[..] {
+        "Lock" => {}
+        "Held for" => found.rows.sort_by_key(|it| Reverse(it.party.since)),
+        _ => found.rows.sort_by_key(|it| Reverse(it.waiters)),
+    }
+
     let row = |lock: &Listed| {
         let (held, by) = match (lock.closed(), lock.holders) {
             (Some(left), _) => {
@@ -82,14 +104,14 @@ async fn held(cx: &Sources<'_>, prefix: &[u8]) -> Card {
         [] => String::from("lock ls"),
         _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
     };
-    let columns = ["Lock", "Mode", "Oldest holder", "Fence", "Held for", "Waiters"];
-    Card::table("Held locks", &columns, found.rows.iter().map(row))
+    let rows = listing.rows(&found.rows).iter().map(row).collect();
+    listing
+        .table(&HELD, rows, found.rows.len())
         .missing(found.missing)
-        .or_empty(match prefix {
+        .or_empty(match listing.search[..] {
             [] => "No lock is held. Try tercet lock run nightly -- sleep 60",
-            _ => "No held lock has this prefix.",
+            _ => "No held lock matches.",
         })
-        .note("Sorted by the number of waiters.")
         .command(command)
 }
 
@@ -99,7 +121,8 @@ async fn busiest(cx: &Sources<'_>) -> Card {
     let most = found.rows.first().map_or(1.0, Activity::rate);
     let row = |busy: &Activity| {
         let name = match busy.is_cut {
-            true => Cell::name(&busy.name, Page::Locks).note("name truncated"),
+            true => Cell::name(&busy.name, |it| Page::Locks(Listing::of_prefix(&it)))
+                .note("name truncated"),
             false => Cell::name(&busy.name, Page::Lock),
         };
         let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), most);

@@ -8,11 +8,14 @@ mod locks;
 mod lock;
 mod queues;
 mod queue;
+mod message;
 mod cache;
+mod clients;
 mod performance;
 mod node;
 
-use super::limits::{ASK_WITHIN, LIST_PAGES_MAX, LIST_ROWS_MAX};
+use super::history::History;
+use super::limits::{ASK_WITHIN, LIST_PAGES_MAX, LIST_WITHIN};
 use super::overview::{self, Overview};
 use super::routes::Page;
 use super::settings::Configured;
@@ -23,6 +26,7 @@ use crate::http::sleep;
 use client::{Client, Error, Pending};
 use futures_lite::future;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Renders one page repeatedly, and keeps its state between renderings.
 pub struct Renderer {
@@ -47,8 +51,17 @@ struct Found<T> {
 }
 
 impl Renderer {
-    pub fn new(gateway: Rc<Gateway>, settings: Rc<Configured>, page: Page) -> Renderer {
-        let (rates, depths, value) = Default::default();
+    pub fn new(
+        gateway: Rc<Gateway>,
+        settings: Rc<Configured>,
+        history: &History,
+        page: Page,
+    ) -> Renderer {
+        let (rates, value) = Default::default();
+        let depths = match &page {
+            Page::Queue(name) => queue::Depths(history.depths_of(name)),
+            _ => queue::Depths::default(),
+        };
         Renderer { gateway, settings, page, rates, depths, value }
     }
 
@@ -56,10 +69,10 @@ impl Renderer {
         let cx = Sources { gateway: &self.gateway, overview };
         let sheet = match &self.page {
             Page::Cluster => cluster::sheet(overview),
-            Page::Locks(prefix) => locks::list(&cx, prefix).await,
+            Page::Locks(listing) => locks::list(&cx, listing).await,
             Page::Lock(name) => lock::sheet(&cx, name).await,
             Page::Graph => locks::graph(&cx).await,
-            Page::Queues(prefix) => queues::list(&cx, prefix, &mut self.rates).await,
+            Page::Queues(listing) => queues::list(&cx, listing, &mut self.rates).await,
             Page::Queue(name) => {
                 let it = queue::Shown { name, subscription: None };
                 queue::sheet(&cx, it, &mut self.rates, &mut self.depths).await
@@ -68,6 +81,8 @@ impl Renderer {
                 let it = queue::Shown { name, subscription: Some(subscription) };
                 queue::sheet(&cx, it, &mut self.rates, &mut self.depths).await
             }
+            Page::Message(at) => message::sheet(&cx, at).await,
+            Page::Clients(listing) => clients::sheet(&cx, listing).await,
             Page::Cache(prefix) => cache::list(&cx, prefix).await,
             Page::Key(key) => cache::one(&cx, key, &mut self.value).await,
             Page::Performance => performance::sheet(overview),
@@ -80,36 +95,53 @@ impl Renderer {
 impl Sources<'_> {
     /// Runs a query on the cluster. The query is cancelled if it exceeds a short timeout.
     async fn ask<T>(&self, ask: impl AsyncFnOnce(Client) -> Result<T, Error>) -> Result<T, String> {
+        self.ask_within(ASK_WITHIN, ask).await
+    }
+
+    /// Like `ask`, for a query that reads every shard.
+    async fn ask_for_list<T>(
+        &self,
+        ask: impl AsyncFnOnce(Client) -> Result<T, Error>,
+    ) -> Result<T, String> {
+        self.ask_within(LIST_WITHIN, ask).await
+    }
+
+    async fn ask_within<T>(
+        &self,
+        limit: Duration,
+        ask: impl AsyncFnOnce(Client) -> Result<T, Error>,
+    ) -> Result<T, String> {
         let asked = async {
             let client = self.gateway.client().await.map_err(|why| why.to_string())?;
             ask(client).await.map_err(|why| why.to_string())
         };
         let too_late = async {
-            sleep(ASK_WITHIN).await;
+            sleep(limit).await;
             let leaderless = self.leaderless().map(|it| format!(" {it}")).unwrap_or_default();
             Err(format!(
                 "The cluster did not respond within {}.{leaderless}",
-                client::text::format_duration(ASK_WITHIN)
+                client::text::format_duration(limit)
             ))
         };
         future::or(asked, too_late).await
     }
 
-    /// Collects rows from each shard that has a leader, until it reaches `LIST_ROWS_MAX` rows or `LIST_PAGES_MAX`
+    /// Collects rows from each shard that has a leader, until it reaches `rows_max` rows or `LIST_PAGES_MAX`
     /// requests. `of_shard` builds a shard's first list request. `page` sends a request, and returns its rows and the
     /// request for the next page, if any.
     async fn list<L, T>(
         &self,
+        rows_max: usize,
         of_shard: impl Fn(&Client, u32) -> L,
         page: impl AsyncFn(L) -> Result<(Vec<T>, Option<L>), Error>,
     ) -> Found<T> {
         let mut rows = Vec::new();
-        let is_whole = self.ask(async |client| {
+        let is_whole = self.ask_for_list(async |client| {
             let mut pages = 0;
             for shard in self.overview.led_shards() {
                 let mut rest = Some(of_shard(&client, shard));
                 while let Some(list) = rest {
-                    if pages == LIST_PAGES_MAX || rows.len() >= LIST_ROWS_MAX {
+                    if pages == LIST_PAGES_MAX || rows.len() >= rows_max {
                         return Ok(false);
                     }
                     let (some, more) = page(list).await?;
@@ -119,7 +151,7 @@ impl Sources<'_> {
             }
             Ok(true)
         });
-        let cut = "The list is incomplete. Search for a longer prefix, or use the command.";
+        let cut = "The list is incomplete. Search by a longer prefix, or use the command.";
         let missing = match is_whole.await {
             Ok(is_whole) => {
                 self.leaderless().into_iter().chain((!is_whole).then(|| cut.into())).collect()

@@ -1,34 +1,35 @@
 //! The console page for one queue, topic or subscription: its depth, messages, consumers, subscriptions, schedules, partitions and policy.
 
 use super::Sources;
-use super::queues::{Rates, action, redrive, state};
+use super::queues::{Rates, action, for_all, redrive, state};
 use crate::console::draw::Chart;
-use crate::console::limits::{HISTORY_MAX, MESSAGE_ROWS, MESSAGES_BYTES_MAX};
-use crate::console::routes::Page;
+use crate::console::history::Depth;
+use crate::console::limits::{MESSAGE_ROWS, MESSAGES_BYTES_MAX};
+use crate::console::routes::{MessageAt, Page};
 use crate::console::sheet::{Action, Card, Care, Cell, Content, Sheet, Tile, Tone};
 use crate::console::show;
+use crate::console::thinning::thin;
 use client::topic::{
     Breakdown, Halt, NewMessage, QueueState, Scheduled, Selection, Stats, SubQueue,
-    SubscriptionStats, Topic,
+    SubscriptionStats, Summary, Topic,
 };
 use futures_lite::future::zip;
 use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::time::{Instant, SystemTime};
 
-/// The last minute of queue depth samples. Each rendering of the page adds one sample: the counts of ready and
-/// in-flight messages.
+/// The samples of a queue's depth, oldest first. Each rendering of the page adds one.
 #[derive(Default)]
-pub struct Depths(VecDeque<(Instant, [u64; 2])>);
+pub struct Depths(pub VecDeque<(Instant, Depth)>);
 
 impl Depths {
     fn card(&mut self, total: &QueueState<'_>) -> Card {
-        self.0.retain(|(at, _)| at.elapsed() <= HISTORY_MAX);
+        thin(&mut self.0, Instant::now(), |(at, _)| *at);
         self.0.push_back((Instant::now(), [total.ready, total.in_flight]));
         let series = |nth: usize| self.0.iter().map(|(at, it)| (*at, it[nth] as f64)).collect();
         let [ready, in_flight]: [Vec<_>; 2] = [0, 1].map(series);
         let chart = Chart::new(&[("Ready", &ready), ("In flight", &in_flight)], show::number);
-        Card::new("Depth", Content::Chart(chart)).note("Since this page was opened.").half()
+        Card::new("Depth", Content::Chart(chart)).half()
     }
 }
 
@@ -40,13 +41,13 @@ pub struct Shown<'a> {
 }
 
 impl Shown<'_> {
-    fn handle(self, client: &client::Client) -> Topic {
+    pub fn handle(self, client: &client::Client) -> Topic {
         let topic = client.topic(self.name).without_creating();
         self.subscription.into_iter().fold(topic, |topic, it| topic.subscription(it))
     }
 
     /// The arguments that name it in a `tercet queue` command.
-    fn arguments(self) -> String {
+    pub fn arguments(self) -> String {
         // Only `show::argument`'s quoting is needed: after `=`, a leading dash is no option.
         let value = |it| show::argument(it).trim_start_matches("-- ").to_owned();
         let flag = self.subscription.map(|it| format!("--subscription={} ", value(it)));
@@ -79,32 +80,29 @@ pub async fn sheet(
         Ok(stats) => stats,
         Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
     };
-    let [pushed, acked] = rates.of(cx, std::slice::from_ref(&stats)).remove(0);
-    let (total, command) = (&stats.total, |verb| format!("queue {verb} {}", it.arguments()));
+    let is_topic = stats.total.version > 0 && it.subscription.is_none();
+    let subscribed = match is_topic {
+        true => cx.ask(async |client| it.handle(&client).subscriptions().await).await,
+        false => Ok(Vec::new()),
+    };
+    let summary = Summary::of(&stats, subscribed.as_deref().unwrap_or_default());
+    let total = &summary.total;
+
+    let [pushed, acked] = rates.of(cx, std::slice::from_ref(&summary)).remove(0);
+    let command = |verb| format!("queue {verb} {}", it.arguments());
     let lists =
         zip(messages(cx, it, &stats, SubQueue::Dead), messages(cx, it, &stats, SubQueue::Live));
     let ((dead, live), consumers) = zip(lists, consumers(cx, it, &stats)).await;
-    sheet.lead = String::from(match (total.version, total.halt) {
-        (_, Halt::No) if it.subscription.is_some() => "A subscription that is delivering messages.",
-        _ if it.subscription.is_some() => {
-            "A subscription that is paused, halted or loading: it delivers nothing."
-        }
-        (0, _) => "A plain queue: it has one partition, no policy and no dead letters.",
-        (_, Halt::No) => "A topic that is delivering messages.",
-        (_, Halt::Paused) => "A paused topic: it accepts messages and delivers none.",
-        (_, Halt::Breaker) => "A topic halted by its circuit breaker: too many deliveries failed.",
-        (_, Halt::DeadFull) => "A halted topic: its dead letters are at their limit.",
-    });
-    sheet.actions = actions(name, total).into_iter().map(|action| it.narrow(action)).collect();
+
+    sheet.lead = lead(it, &summary);
+    let is_paused = |it: &SubscriptionStats| it.stats.total.policy.paused;
+    let mut paused: Vec<_> = subscribed.iter().flatten().map(is_paused).collect();
+    paused.extend(paused.is_empty().then_some(total.policy.paused));
+    let scoped = |action| for_all(it.narrow(action), &summary);
+    sheet.actions = actions(name, total, &paused).into_iter().map(scoped).collect();
     sheet.actions.extend(push(name).filter(|_| it.subscription.is_none()));
-    sheet.tiles = vec![
-        Tile::count("Ready", total.ready).note(format!("oldest {}", show::millis(total.oldest_ms))),
-        Tile::count("In flight", total.in_flight)
-            .note(format!("{} delayed", show::count(total.delayed))),
-        Tile::alarm("Dead letters", total.dead, Tone::Bad),
-        Tile::new("Pushed", pushed).note(format!("{} in total", show::count(total.totals.pushed))),
-        Tile::new("Acked", acked).note(format!("{} in total", show::count(total.totals.acked))),
-    ];
+    sheet.tiles = tiles(total, [pushed, acked]);
+
     sheet.cards = vec![
         depths.card(total),
         consumers.command(command("stats")).half(),
@@ -113,31 +111,57 @@ pub async fn sheet(
         partitions(&stats).command(command("stats")),
         policy(total),
     ];
-    if total.version > 0 && it.subscription.is_none() {
-        sheet.cards.push(subscriptions(cx, it).await.command(command("subscriptions")));
+    if is_topic {
+        let place = if summary.subscriptions > 0 { 0 } else { sheet.cards.len() };
+        sheet.cards.insert(place, subscriptions(it, subscribed).command(command("subscriptions")));
         sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
     }
     sheet
 }
 
-fn actions(name: &[u8], total: &QueueState<'_>) -> Vec<Action> {
-    let toggle_pause = match total.policy.paused {
-        true => action(name, "Resume", "Delivery resumes."),
-        false => action(
-            name,
-            "Pause",
-            "Nothing is delivered until the topic is resumed. New messages are still accepted.",
-        ),
+fn lead(it: Shown<'_>, summary: &Summary) -> String {
+    let lead = match (summary.own.version, summary.total.halt) {
+        (_, Halt::No) if it.subscription.is_some() => "A subscription that is delivering messages.",
+        _ if it.subscription.is_some() => {
+            "A subscription that is paused, halted or loading: it delivers nothing."
+        }
+        _ if summary.subscriptions > 0 => {
+            "A topic with subscriptions. The numbers, the chart and the actions cover all of them. The consumers, messages \
+             and partitions are those of the default one."
+        }
+        (0, _) => "A plain queue: it has one partition, no policy and no dead letters.",
+        (_, Halt::No) => "A topic that is delivering messages.",
+        (_, Halt::Paused) => "A paused topic: it accepts messages and delivers none.",
+        (_, Halt::Breaker) => "A topic halted by its circuit breaker: too many deliveries failed.",
+        (_, Halt::DeadFull) => "A halted topic: its dead letters are at their limit.",
     };
+    let unread = " Nobody reads that one. Delete it, or it will fill up and stop the producers.";
+    format!("{lead}{}", if summary.is_default_unread() { unread } else { "" })
+}
+
+fn tiles(total: &QueueState<'_>, [pushed, acked]: [String; 2]) -> Vec<Tile> {
+    vec![
+        Tile::count("Ready", total.ready).note(format!("oldest {}", show::millis(total.oldest_ms))),
+        Tile::count("In flight", total.in_flight)
+            .note(format!("{} delayed", show::count(total.delayed))),
+        Tile::alarm("Dead letters", total.dead, Tone::Bad),
+        Tile::new("Pushed", pushed).note(format!("{} in total", show::count(total.totals.pushed))),
+        Tile::new("Acked", acked).note(format!("{} in total", show::count(total.totals.acked))),
+    ]
+}
+
+/// `paused` says for each subscription whether it is paused.
+fn actions(name: &[u8], total: &QueueState<'_>, paused: &[bool]) -> Vec<Action> {
+    let is_topic = total.version > 0;
+    let pause = "Nothing is delivered until it is resumed. New messages are still accepted.";
+    let pause = action(name, "Pause", pause).filter(|_| is_topic && paused.contains(&false));
+    let resume =
+        action(name, "Resume", "Delivery resumes.").filter(|_| is_topic && paused.contains(&true));
     let purge =
         "All messages are permanently removed, including those in flight. Dead letters are kept.";
     let purge = action(name, "Purge", purge).map(|it| Action { care: Care::Destroys, ..it });
     let has_messages = total.ready + total.in_flight + total.delayed > 0;
-    let all = [
-        redrive(name, total),
-        toggle_pause.filter(|_| total.version > 0),
-        purge.filter(|_| has_messages),
-    ];
+    let all = [redrive(name, total), pause, resume, purge.filter(|_| has_messages)];
     all.into_iter().flatten().collect()
 }
 
@@ -146,7 +170,7 @@ fn push(name: &[u8]) -> Option<Action> {
     action(name, "Push", consequence).map(|it| Action { care: Care::NeedsPayload, ..it })
 }
 
-async fn subscriptions(cx: &Sources<'_>, topic: Shown<'_>) -> Card {
+fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, String>) -> Card {
     let row = |it: &SubscriptionStats| {
         let (total, page) =
             (&it.stats.total, Page::Subscription(topic.name.into(), it.name.clone()));
@@ -164,9 +188,14 @@ async fn subscriptions(cx: &Sources<'_>, topic: Shown<'_>) -> Card {
         ]
     };
     let columns = ["Name", "State", "Filter", "Ready", "In flight", "Dead", "Dropped", "Refused"];
-    match cx.ask(async |client| topic.handle(&client).subscriptions().await).await {
-        Ok(all) => Card::table("Subscriptions", &columns, all.iter().map(row))
-            .or_empty("The topic has no subscription, so nobody gets its messages."),
+    match subscribed {
+        Ok(mut all) => {
+            all.sort_by_key(|it| {
+                Reverse(it.stats.total.ready + it.stats.total.in_flight + it.stats.total.dead)
+            });
+            Card::table("Subscriptions", &columns, all.iter().map(row))
+                .or_empty("The topic has no subscription, so nobody gets its messages.")
+        }
         Err(why) => Card::failed("Subscriptions", why),
     }
 }
@@ -188,10 +217,15 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
             Some(last) => Cell::badge(show::term(last.event), Tone::Bad),
             None => Cell::badge(show::term(message.stage), Tone::Plain),
         };
+        let at = MessageAt {
+            queue: of.name.into(),
+            subscription: of.subscription.map(Vec::from),
+            id: message.id,
+        };
         vec![
             Cell::of_kind("name", show::value(&message.payload)).note(show::name(&message.group)),
             state,
-            Cell::number(message.id),
+            Cell::number(message.id).href(Page::Message(at).href()),
             Cell::count(message.failures),
             Cell::number(show::span(Some(message.age))),
         ]
@@ -218,7 +252,7 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
     Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)
         .missing(missing)
         .or_empty(empty)
-        .note(format!("Up to {each} from each partition."))
+        .note(format!("Up to {each} from each partition. An id opens the whole message."))
 }
 
 async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
@@ -230,7 +264,7 @@ async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
     all.sort_by_key(|(_, share)| Reverse(share.messages));
     let row = |(owner, share): &(u64, Breakdown)| {
         let oldest = Cell::number(show::span(Some(share.oldest)));
-        vec![Cell::code(format!("{owner:016x}")), Cell::count(share.messages), oldest]
+        vec![super::clients::link(*owner), Cell::count(share.messages), oldest]
     };
     Card::table("Consumers", &["Client", "In flight", "Oldest message"], all.iter().map(row))
         .or_empty("No consumer has a message in flight.")

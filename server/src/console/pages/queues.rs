@@ -1,17 +1,38 @@
 //! The console page that lists all queues and topics, with their depths and rates.
 
 use super::{Sources, in_api, with_prefix};
-use crate::console::limits::{LIST_PAGES_MAX, LIST_ROWS_MAX};
+use crate::console::limits::NAMES_LISTED_MAX;
+use crate::console::listing::{List, Listing};
 use crate::console::overview::Counted;
 use crate::console::routes::Page;
-use crate::console::sheet::{Action, Card, Care, Cell, Search, Sheet, Tile, Tone};
+use crate::console::sheet::{Action, Card, Care, Cell, Sheet, Tile, Tone};
 use crate::console::show;
-use client::topic::{Halt, QueueState, Stats, Totals};
+use client::topic::{Halt, QueueState, Summary, Totals};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-/// Each topic's sample from the page's previous rendering, by topic name: the time, the partition count and the
-/// counters.
+const LIST: List<'static> = List {
+    title: "Queues and topics",
+    columns: &[
+        "Queue",
+        "State",
+        "Ready",
+        "In flight",
+        "Delayed",
+        "Dead",
+        "Oldest",
+        "Pushed",
+        "Acked",
+        "Action",
+    ],
+    sortable: &["Queue", "Ready", "In flight", "Delayed", "Dead", "Oldest"],
+    order: "Sorted by backlog, with the messages of all subscriptions.",
+    page: Page::Queues,
+};
+
+/// Each topic's sample from the page's previous rendering, by topic name: the time, the number of partitions with those of
+/// its subscriptions, and the counters.
 #[derive(Default)]
 pub struct Rates(BTreeMap<Vec<u8>, (Instant, u64, Totals)>);
 
@@ -21,17 +42,19 @@ impl Rates {
     /// A placeholder is returned instead if a leader, a node's state or the topic's partition count has changed since
     /// then. The two samples might then come from different replicas. Each replica counts from its own start, so their
     /// difference would be meaningless.
-    pub fn of(&mut self, cx: &Sources<'_>, all: &[Stats]) -> Vec<[String; 2]> {
+    pub fn of(&mut self, cx: &Sources<'_>, all: &[Summary]) -> Vec<[String; 2]> {
         let changed = cx.overview.changes.front().map(|(at, _)| *at);
-        let now =
-            all.iter().map(|it| (Instant::now(), it.partitions.len() as u64, it.total.totals));
-        let now = all.iter().map(|it| it.name.clone()).zip(now).collect();
-        let before = std::mem::replace(&mut self.0, now);
-        let rate = |stats: &Stats, count: fn(&Totals) -> u64| {
-            let (at, partitions, totals) = before.get(&stats.name)?;
-            let is_alike = changed < Some(*at) && *partitions == stats.partitions.len() as u64;
+        let partitions_of =
+            |it: &Summary| u64::from(it.own.policy.partitions) * u64::from(it.subscriptions + 1);
+        let now = all
+            .iter()
+            .map(|it| (it.name.clone(), (Instant::now(), partitions_of(it), it.total.totals)));
+        let before = std::mem::replace(&mut self.0, now.collect());
+        let rate = |summary: &Summary, count: fn(&Totals) -> u64| {
+            let (at, partitions, totals) = before.get(&summary.name)?;
+            let is_alike = changed < Some(*at) && *partitions == partitions_of(summary);
             let more =
-                count(&stats.total.totals).checked_sub(count(totals)).filter(|_| is_alike)?;
+                count(&summary.total.totals).checked_sub(count(totals)).filter(|_| is_alike)?;
             Some(show::rate(more as f64 / at.elapsed().as_secs_f64()))
         };
         let both = |it| [rate(it, |it| it.pushed), rate(it, |it| it.acked)].map(show::or_nothing);
@@ -39,27 +62,23 @@ impl Rates {
     }
 }
 
-pub async fn list(cx: &Sources<'_>, prefix: &[u8], rates: &mut Rates) -> Sheet {
-    let (overview, mut shards) = (cx.overview, cx.overview.led_shards());
-    let has_more_shards = shards.len() > LIST_PAGES_MAX;
-    shards.truncate(LIST_PAGES_MAX);
-    let all = cx.ask(async |it| it.topics().list_some(prefix, shards, LIST_ROWS_MAX).await).await;
-    let card = all.map_or_else(
-        |why| Card::failed("Queues and topics", why),
-        |all| {
-            let partitions: usize = all.iter().map(|it| it.partitions.len()).sum();
-            let cut = "The list is incomplete, so a total may lack partitions. Open a topic to see all of it.";
-            let cut = (has_more_shards || partitions >= LIST_ROWS_MAX).then(|| cut.into());
-            table(&all, rates.of(cx, &all)).missing(cx.leaderless().into_iter().chain(cut))
-        },
-    );
-    let card = card.or_empty(match prefix {
+pub async fn list(cx: &Sources<'_>, listing: &Listing, rates: &mut Rates) -> Sheet {
+    let overview = cx.overview;
+    let prefix = listing.prefix();
+    let all = cx.ask_for_list(async |it| {
+        it.topics().summaries_in(prefix, overview.led_shards(), NAMES_LISTED_MAX).await
+    });
+    let card = match all.await {
+        Ok(all) => table(cx, listing, all, rates),
+        Err(why) => Card::failed(LIST.title, why),
+    };
+    let card = card.or_empty(match listing.search[..] {
         [] => "There are no queues. A push creates one: try tercet queue push mail hello",
-        _ => "No queue has this prefix.",
+        _ => "No queue matches.",
     });
     Sheet {
         lead: String::from("Ready, in-flight, delayed and dead-lettered messages."),
-        search: Search::new("Queue name prefix", prefix),
+        search: listing.field("Part of a name, or ^prefix"),
         tiles: vec![
             Tile::count("Ready", overview.led("messages_ready")).note(format!(
                 "{} of bodies in total",
@@ -77,18 +96,40 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8], rates: &mut Rates) -> Sheet {
     }
 }
 
-fn table(all: &[Stats], rates: Vec<[String; 2]>) -> Card {
+/// The queues are sorted by name already.
+fn sort(all: &mut [Summary], column: &str) {
+    let key: fn(&QueueState<'_>) -> u64 = match column {
+        "Queue" => return,
+        "Ready" => |it| it.ready,
+        "In flight" => |it| it.in_flight,
+        "Delayed" => |it| it.delayed,
+        "Dead" => |it| it.dead,
+        "Oldest" => |it| it.oldest_ms,
+        _ => |it| it.ready + it.in_flight + it.dead,
+    };
+    all.sort_by_cached_key(|it| Reverse(key(&it.total)));
+}
+
+fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut Rates) -> Card {
+    let cut = format!(
+        "Only {} queues are included. Search by ^prefix.",
+        show::count(NAMES_LISTED_MAX as u64)
+    );
+    let cut = (all.len() >= NAMES_LISTED_MAX).then_some(cut);
+    all.retain(|it| listing.finds(&it.name));
+    sort(&mut all, &listing.sort);
+
+    let shown = listing.rows(&all);
     let deepest = all.iter().map(|it| it.total.ready).max().unwrap_or(0).max(1);
-    let row = |(stats, [pushed, acked]): (&Stats, [String; 2])| {
-        let total = &stats.total;
-        let kind = match (total.version, total.policy.partitions) {
-            (0, _) => String::from("plain queue"),
-            (_, 1) => String::from("topic"),
-            (_, partitions) => format!("topic, {partitions} partitions"),
+    let row = |(summary, [pushed, acked]): (&Summary, [String; 2])| {
+        let total = &summary.total;
+        let state = match summary.is_default_unread() && total.halt == Halt::No {
+            true => Cell::badge("default unread", Tone::Warn),
+            false => state(total),
         };
         vec![
-            Cell::name(&stats.name, Page::Queue).note(kind),
-            state(total),
+            Cell::name(&summary.name, Page::Queue).note(kind(summary)),
+            state,
             Cell::count(total.ready).meter(total.ready as f64, deepest as f64),
             Cell::count(total.in_flight),
             Cell::count(total.delayed),
@@ -96,22 +137,38 @@ fn table(all: &[Stats], rates: Vec<[String; 2]>) -> Card {
             Cell::number(show::millis(total.oldest_ms)),
             Cell::number(pushed),
             Cell::number(acked),
-            Cell::action(redrive(&stats.name, total)),
+            Cell::action(redrive(&summary.name, total).map(|it| for_all(it, summary))),
         ]
     };
-    let columns = [
-        "Queue",
-        "State",
-        "Ready",
-        "In flight",
-        "Delayed",
-        "Dead",
-        "Oldest",
-        "Pushed",
-        "Acked",
-        "Action",
-    ];
-    Card::table("Queues and topics", &columns, all.iter().zip(rates).map(row))
+    let rows = shown.iter().zip(rates.of(cx, shown)).map(row).collect();
+    listing.table(&LIST, rows, all.len()).missing(cx.leaderless().into_iter().chain(cut))
+}
+
+fn kind(summary: &Summary) -> String {
+    let mut kind = match (summary.own.version, summary.own.policy.partitions) {
+        (0, _) => String::from("plain queue"),
+        (_, 1) => String::from("topic"),
+        (_, partitions) => format!("topic, {partitions} partitions"),
+    };
+    match summary.subscriptions {
+        0 => {}
+        1 => kind += ", 1 named subscription",
+        count => kind += &format!(", {count} named subscriptions"),
+    }
+    kind
+}
+
+/// Makes an action on a topic cover all its subscriptions.
+pub fn for_all(action: Action, summary: &Summary) -> Action {
+    if summary.subscriptions == 0 {
+        return action;
+    }
+    Action {
+        title: format!("{} with all its subscriptions", action.title),
+        url: format!("{}?all_subscriptions=true", action.url),
+        command: format!("{} --all-subscriptions", action.command),
+        ..action
+    }
 }
 
 pub fn state(standing: &QueueState<'_>) -> Cell {

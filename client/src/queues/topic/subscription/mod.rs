@@ -3,9 +3,12 @@
 //! A change goes to partition 0, and the servers copy it to the others. The client then waits for each partition, so that the
 //! change is in effect for every later send.
 
+mod coverage;
 mod options;
 mod stats;
 
+pub use coverage::Coverage;
+pub(super) use coverage::{ask, lacks_subscriptions};
 pub use options::{Condition, SubscriptionOptions};
 pub use stats::SubscriptionStats;
 
@@ -36,7 +39,7 @@ impl Topic {
     pub fn subscribe(
         &self,
         name: impl AsRef<[u8]>,
-        options: SubscriptionOptions,
+        mut options: SubscriptionOptions,
     ) -> Operation<Topic> {
         let (topic, subscription) = (self.whole_topic(), self.subscription(name));
         Operation::new(async move {
@@ -45,7 +48,17 @@ impl Topic {
             if options.is_temporary && subscription.handle.is_proxied() {
                 return Err(subscription.invalid(CHANGE, "a gateway's session cannot own one"));
             }
-            let partitions = topic.open().await?.policy.partitions;
+            let partitions = match topic.open().await {
+                Ok(known) => {
+                    options.take_inherited(&known.policy);
+                    known.policy.partitions
+                }
+                // The rights on an existing subscription are enough to declare it again.
+                Err(denied) if denied.code() == Some(Code::NotAllowed) && !options.inherits => {
+                    subscription.read().await.map_err(|_| denied)?.policy.partitions
+                }
+                Err(error) => return Err(error),
+            };
             let from_retained = options.from_retained;
             subscription.clone().set_subscription(options, Some(partitions)).await?;
             if from_retained {
@@ -191,14 +204,8 @@ impl Topic {
 
     /// Deletes the topic's named subscriptions, if the cluster has the feature.
     pub(super) async fn delete_subscriptions(&self) -> Result<(), Error> {
-        let found = match self.subscriptions().await {
-            Err(it) if matches!(it.code(), Some(Code::LevelTooLow | Code::UnknownKind)) => {
-                return Ok(());
-            }
-            found => found?,
-        };
-        for it in found.iter().filter(|it| it.name != DEFAULT) {
-            match self.subscription(&it.name).unsubscribe().await {
+        for name in self.subscription_names().await?.iter().filter(|it| *it != DEFAULT) {
+            match self.subscription(name).unsubscribe().await {
                 Err(error) if error.code() != Some(Code::SubscriptionUnknown) => return Err(error),
                 _ => {}
             }

@@ -72,6 +72,9 @@ pub struct SubscriptionOptions {
     drops_oldest: Option<bool>,
     pub(super) from_retained: bool,
     pub(super) is_temporary: bool,
+    pub(super) inherits: bool,
+    /// The topic's policy, once it was read, if the subscription inherits it.
+    inherited: Option<Policy>,
 }
 
 impl SubscriptionOptions {
@@ -90,6 +93,12 @@ impl SubscriptionOptions {
         SubscriptionOptions { policy: Some(Box::new(change)), ..self }
     }
 
+    /// Gives the subscription the topic's present policy, except for a pause, before [`SubscriptionOptions::policy`] changes
+    /// it. Otherwise a new subscription starts with the default policy.
+    pub fn inherit(self) -> Self {
+        SubscriptionOptions { inherits: true, ..self }
+    }
+
     /// Sets whether a full subscription drops its oldest messages, instead of making sends to the topic fail.
     pub fn drop_oldest(self, drops: bool) -> Self {
         SubscriptionOptions { drops_oldest: Some(drops), ..self }
@@ -105,6 +114,10 @@ impl SubscriptionOptions {
     /// 64 MiB in each partition.
     pub fn temporary(self) -> Self {
         SubscriptionOptions { is_temporary: true, ..self }
+    }
+
+    pub(super) fn take_inherited(&mut self, topic: &Policy) {
+        self.inherited = self.inherits.then_some(*topic);
     }
 
     pub(super) fn validate(&self) -> Result<(), &'static str> {
@@ -133,6 +146,10 @@ impl SubscriptionOptions {
         mut it: Subscription<'a>,
         filter: Option<&'a [u8]>,
     ) -> Subscription<'a> {
+        if let Some(inherited) = self.inherited {
+            let Policy { partitions, settled, dedup_ms, paused, .. } = it.policy;
+            it.policy = Policy { partitions, settled, dedup_ms, paused, ..inherited };
+        }
         self.policy.iter().for_each(|change| change(&mut it.policy));
         it.filter = filter.unwrap_or(it.filter);
         it.drops_oldest = self.drops_oldest.unwrap_or(it.drops_oldest);

@@ -18,7 +18,9 @@ impl Queues {
             let slot = self.message_rows.find(&id).expect("a message in flight has a row");
             let mut message = self.message_at(slot);
             self.unlink(registry, &message);
-            if let MessageState::InFlight { deadline, .. } = &mut self.message_row(&mut message).state {
+            if let MessageState::InFlight { deadline, .. } =
+                &mut self.message_row(&mut message).state
+            {
                 *deadline = *deadline + paused;
             }
             self.link(registry, &message);

@@ -13,7 +13,7 @@ const ANY_LOCK: &[Verb] = &[Verb::LockUse, Verb::LockInspect, Verb::LockForce];
 const INSPECT_LOCK: &[Verb] = &[Verb::LockInspect, Verb::LockForce];
 const USE_QUEUE: &[Verb] = &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage];
 const ANY_QUEUE: &[Verb] =
-    &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage, Verb::QueueInspect];
+    &[Verb::QueuePush, Verb::QueuePop, Verb::QueueManage, Verb::QueueInspect, Verb::QueueSubscribe];
 const ANY_CACHE: &[Verb] = &[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManage];
 /// The permissions that are implied by the permission to run scripts.
 const SCRIPT_STORAGE: &[(Verb, &[u8])] =
@@ -204,7 +204,7 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
         _ if lists_namespaces(request) => ANY_CACHE,
         (Family::Cache, _) if facts.reads => &[Verb::CacheRead],
         (Family::Cache, _) => &[Verb::CacheWrite],
-        (_, Status::KIND | ClusterRead::KIND) => &[Verb::ClusterRead],
+        (_, Status::KIND | ClusterRead::KIND | ClientList::KIND) => &[Verb::ClusterRead],
         (_, BackupBegin::KIND | BackupRead::KIND) => &[Verb::ClusterBackup],
         _ => &[Verb::ClusterAdmin],
     }

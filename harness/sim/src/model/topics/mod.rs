@@ -152,7 +152,8 @@ impl TopicModel {
         self.partitions.values_mut().for_each(|it| it.count_pause(clock, paused));
 
         let extended = |at: u64| if at > clock { at + paused } else { at };
-        let deadline = |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| extended(at.0));
+        let deadline =
+            |id| self.shadow.session_deadline(SessionId(id)).map_or(0, |at| extended(at.0));
         self.deadlines = sessions.map(|id| (id, deadline(id))).collect();
         self.woken.clear();
         self.shadow.set_index(entry.header.index.0);

@@ -243,6 +243,10 @@ impl Queues {
             self.link(registry, &message);
             self.record_event(registry, &message, Event::Pushed, 0);
         }
+        if !self.queues[topic].has_default() {
+            // The topic counts its pushes, although it gets no copy.
+            self.queues.rows_mut()[topic].totals.pushed += 1;
+        }
         for nth in 0..=self.queues[topic].subscriptions().len() {
             let queue =
                 nth.checked_sub(1).map_or(topic, |at| self.queues[topic].subscriptions()[at]);

@@ -1,5 +1,6 @@
 //! Read-only views of subscriptions.
 
+use crate::ids::SessionId;
 use crate::machine::ReadAt;
 use crate::machine::pagination::ListPage;
 use crate::machine::queues::show::LIST_LIMITS;
@@ -7,7 +8,7 @@ use crate::machine::queues::{Queue, Queues};
 use crate::machine::sessions::SessionRegistry;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
-use wire::message::SubscriptionList;
+use wire::message::{QueueSubscribe, SubscriptionList};
 use wire::queues::subscription::{self, Address};
 use wire::queues::{Policy, Row, Subscription, SubscriptionState, partition};
 
@@ -19,6 +20,28 @@ impl Queues {
         };
         let &Policy { partitions, settled, dedup_ms, .. } = self.queues[it.topic].policy();
         Policy { partitions, settled, dedup_ms, ..*row.policy() }
+    }
+
+    /// The names of partition 0 of a session's temporary subscriptions.
+    pub(in crate::machine) fn temporary_of(
+        &self,
+        session: SessionId,
+    ) -> impl Iterator<Item = &[u8]> {
+        let owned = self.temporary.range((session.0, 0)..=(session.0, u64::MAX));
+        owned.map(|(_, queue)| self.name_of(*queue))
+    }
+
+    /// Returns whether a request that sets a subscription would let it select more messages than it does. Returns `None` if
+    /// the request names another version than the present one.
+    pub(in crate::machine) fn widens_filter(&self, request: &QueueSubscribe<'_>) -> Option<bool> {
+        let is_live = |it: &u32| self.queues[*it].subscription().is_some_and(|it| !it.has_ended());
+        let queue = self.queues.find(request.name).filter(is_live)?;
+        if self.version(Some(queue)) != request.version {
+            return None;
+        }
+        let old = self.definition(queue).settings.filter;
+        let new = Subscription::only(request.subscription);
+        Some(!new.is_ok_and(|it| it.is_valid() && subscription::is_as_narrow(it.filter, old)))
     }
 
     /// Encodes the state of the subscription's partition with this name. Returns no bytes if there is none.

@@ -1,0 +1,67 @@
+//! Applies a command to one subscription of a topic or to all, and says which it covered.
+
+use super::{Scope, topic};
+use crate::output::{Failure, Output, name};
+use client::topic::{Coverage, Topic};
+use serde_json::Value;
+use std::ffi::OsStr;
+use wire::queues::subscription::DEFAULT;
+use wire::text::Readable;
+
+/// The most subscriptions that a line of text names.
+const NAMES_MAX: usize = 10;
+
+pub struct Covered(Coverage);
+
+impl Covered {
+    pub fn of(client: &Scope<'_>, name: &OsStr) -> Result<Covered, Failure> {
+        Ok(Covered(topic(client, name).coverage(client.covers_all).wait()?))
+    }
+
+    pub fn handles(&self) -> &[Topic] {
+        &self.0.handles
+    }
+
+    /// Adds the names of the subscriptions to a command's result.
+    pub fn add_to(&self, mut document: Value) -> Value {
+        document["subscriptions"] = self.0.covered.iter().map(|it| name(it)).collect();
+        document["subscriptions_left_out"] = self.0.left_out.iter().map(|it| name(it)).collect();
+        document
+    }
+
+    /// Says on standard error which subscriptions were covered, unless the topic has only its default one.
+    pub fn note(&self, output: &Output) -> Result<(), Failure> {
+        let Coverage { covered, left_out, .. } = &self.0;
+        if left_out.is_empty() && covered.iter().all(|it| it == DEFAULT) {
+            return Ok(());
+        }
+        let mut text = match &covered[..] {
+            [] => String::from("this covers no subscription"),
+            covered => format!("this covers {}", listed(covered)),
+        };
+        if !left_out.is_empty() {
+            text += &format!(
+                ", and not {}. See --all-subscriptions and --subscription",
+                listed(left_out)
+            );
+        }
+        output.note(&text)
+    }
+}
+
+pub fn listed(names: &[Vec<u8>]) -> String {
+    let mut shown: Vec<_> = names.iter().take(NAMES_MAX).map(|it| it.readable()).collect();
+    shown.extend((names.len() > NAMES_MAX).then(|| format!("{} more", names.len() - NAMES_MAX)));
+    format!("the subscription{} {}", if names.len() == 1 { "" } else { "s" }, shown.join(", "))
+}
+
+/// Warns if the command receives from a default subscription that was deleted.
+pub fn warn_of_deleted_default(topic: &Topic, output: &Output) -> Result<(), Failure> {
+    if !topic.lacks_default().wait().unwrap_or(false) {
+        return Ok(());
+    }
+    output.note(
+        "warning: the topic's default subscription was deleted, so it gets no messages. \
+         Choose another with --subscription",
+    )
+}

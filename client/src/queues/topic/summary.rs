@@ -1,0 +1,207 @@
+//! A topic as a whole: its counts together with those of all its subscriptions.
+
+use super::inspect::{add, nameless};
+use super::subscription::{ask, lacks_subscriptions};
+use super::{Page, QueueState, Stats, SubscriptionStats, Topic, Topics, Totals};
+use crate::runtime::call::Op;
+use crate::runtime::error::Error;
+use crate::runtime::operation::Operation;
+use crate::runtime::paging::Pages;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use wire::message::{QueueList, SubscriptionList};
+use wire::queues::subscription::{Address, DEFAULT};
+use wire::queues::{Halt, SubscriptionState, partition};
+
+/// The backlog, or the age of its oldest message, from which a default subscription without a consumer counts as unread.
+const UNREAD_MESSAGES: u64 = 1_000;
+const UNREAD_MS: u64 = 5 * 60 * 1_000;
+
+/// The counts of a plain queue, or of a topic with all its subscriptions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The name of the topic or queue.
+    pub name: Vec<u8>,
+    /// The counts of the topic's own partitions, as in [`Stats::total`]. They are those of its default subscription.
+    pub own: QueueState<'static>,
+    /// The same, together with the other subscriptions. A message counts once in each, except that `totals.pushed` counts
+    /// each push once.
+    pub total: QueueState<'static>,
+    /// The number of subscriptions besides the default one.
+    pub subscriptions: u32,
+}
+
+impl Summary {
+    /// Sums a topic's statistics and those of its subscriptions.
+    pub fn of(stats: &Stats, subscriptions: &[SubscriptionStats]) -> Summary {
+        let mut summary = Summary::new(stats.name.clone(), stats.total);
+        for it in subscriptions.iter().filter(|it| it.name != DEFAULT) {
+            summary.add_subscription(&it.stats.total);
+            summary.subscriptions += 1;
+        }
+        summary
+    }
+
+    /// True if the topic has other subscriptions, and messages pile up in the default one without a consumer. Once it is
+    /// full, it stops the producers.
+    pub fn is_default_unread(&self) -> bool {
+        let QueueState { ready, in_flight, waiters, oldest_ms, .. } = self.own;
+        let piles_up = ready >= UNREAD_MESSAGES || ready > 0 && oldest_ms >= UNREAD_MS;
+        self.subscriptions > 0 && piles_up && in_flight + waiters == 0
+    }
+
+    fn new(name: Vec<u8>, own: QueueState<'static>) -> Summary {
+        Summary { name, own, total: own, subscriptions: 0 }
+    }
+
+    fn add_subscription(&mut self, state: &QueueState<'static>) {
+        let pushed = self.total.totals.pushed;
+        add(&mut self.total, state);
+        self.total.totals.pushed = pushed;
+    }
+}
+
+/// Summaries by name, while a listing is read.
+struct Summaries {
+    by_name: BTreeMap<Vec<u8>, Summary>,
+    names_max: usize,
+}
+
+impl Summaries {
+    /// Returns a topic's summary, which starts without counts. Returns `None` if there is no room for another.
+    fn of(&mut self, topic: &[u8], like: &QueueState<'static>) -> Option<&mut Summary> {
+        if !self.by_name.contains_key(topic) && self.by_name.len() < self.names_max {
+            self.by_name.insert(topic.to_vec(), Summary::new(topic.to_vec(), without_counts(like)));
+        }
+        self.by_name.get_mut(topic)
+    }
+
+    fn add_own(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
+        for row in page.rows::<QueueState<'_>>()?.into_iter().filter(|it| pages.is_new(it.name)) {
+            let state = nameless(row);
+            let Some(summary) = self.of(partition::topic(row.name, row.partition), &state) else {
+                continue;
+            };
+            add(&mut summary.own, &state);
+            add(&mut summary.total, &state);
+        }
+        Ok(())
+    }
+
+    fn add_subscriptions(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
+        for row in page.rows::<SubscriptionState<'_>>()? {
+            // The rows of default subscriptions have the names of their topics' partitions, and are counted already.
+            let Some(address) =
+                Address::parse(row.state.name).filter(|_| pages.is_new(row.state.name))
+            else {
+                continue;
+            };
+            let state = nameless(row.state);
+            let Some(summary) = self.of(address.topic, &state) else { continue };
+            summary.add_subscription(&state);
+            summary.subscriptions += u32::from(address.partition == 0);
+        }
+        Ok(())
+    }
+
+    async fn read(&mut self, listing: &Pages) -> Result<(), Error> {
+        let mut pages = listing.clone();
+        let mut continues = true;
+        while continues {
+            let (shard, cursor) = pages.next();
+            let page =
+                ask(&pages, shard, Op::new(QueueList { cursor, prefix: &pages.prefix })).await?;
+            self.add_own(&page, &mut pages)?;
+            continues = pages.advance(shard, page.cursor);
+        }
+        Ok(())
+    }
+
+    async fn read_subscriptions(&mut self, listing: &Pages) -> Result<(), Error> {
+        let mut pages = listing.clone();
+        let mut continues = true;
+        while continues {
+            let (shard, cursor) = pages.next();
+            let op = Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).at_present_level();
+            let page = match ask(&pages, shard, op).await {
+                Err(error) if lacks_subscriptions(&error) => return Ok(()),
+                page => page?,
+            };
+            self.add_subscriptions(&page, &mut pages)?;
+            continues = pages.advance(shard, page.cursor);
+        }
+        Ok(())
+    }
+}
+
+impl Topics {
+    /// Lists the queues and topics whose names start with `prefix`, sorted by name, each with all its subscriptions.
+    pub fn summaries(&self, prefix: impl Into<Vec<u8>>) -> Operation<Vec<Summary>> {
+        let mut pages = Pages::new(Arc::clone(&self.handle));
+        pages.prefix = prefix.into();
+        Operation::new(summaries(vec![pages], usize::MAX))
+    }
+
+    /// Like `summaries`, but reads only `shards`, and leaves out the names that it finds after the first `names_max`.
+    pub fn summaries_in(
+        &self,
+        prefix: impl Into<Vec<u8>>,
+        shards: Vec<u32>,
+        names_max: usize,
+    ) -> Operation<Vec<Summary>> {
+        let mut pages = Pages::new(Arc::clone(&self.handle));
+        pages.prefix = prefix.into();
+        let of_shard = |shard| {
+            pages.shard = Some(shard);
+            pages.clone()
+        };
+        Operation::new(summaries(shards.into_iter().map(of_shard).collect(), names_max))
+    }
+}
+
+impl Topic {
+    /// Reads the counts of the topic together with those of all its subscriptions that the caller may see.
+    pub fn summary(&self) -> Operation<Summary> {
+        let topic = self.whole_topic();
+        Operation::new(async move {
+            let stats = topic.stats().await?;
+            let mut subscriptions = Vec::new();
+            if stats.total.version > 0
+                && topic.subscription_names().await?.iter().any(|it| it != DEFAULT)
+            {
+                subscriptions = topic.subscriptions().await?;
+            }
+            Ok(Summary::of(&stats, &subscriptions))
+        })
+    }
+}
+
+async fn summaries(listings: Vec<Pages>, names_max: usize) -> Result<Vec<Summary>, Error> {
+    let mut summaries = Summaries { by_name: BTreeMap::new(), names_max };
+    for listing in &listings {
+        summaries.read(listing).await?;
+    }
+    for listing in &listings {
+        summaries.read_subscriptions(listing).await?;
+    }
+    Ok(summaries.by_name.into_values().collect())
+}
+
+fn without_counts(state: &QueueState<'static>) -> QueueState<'static> {
+    QueueState {
+        halt: Halt::No,
+        has_strays: false,
+        ready: 0,
+        in_flight: 0,
+        delayed: 0,
+        dead: 0,
+        kept: 0,
+        bytes: 0,
+        groups: 0,
+        waiters: 0,
+        oldest_ms: 0,
+        totals: Totals::NONE,
+        ..*state
+    }
+}

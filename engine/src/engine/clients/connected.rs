@@ -1,0 +1,70 @@
+//! Lists an engine's client connections, with what their sessions hold in the shards that it leads.
+
+use crate::effects::Effects;
+use crate::engine::Engine;
+use crate::shard::Caller;
+use crate::shard::clients::connections::Listed;
+use alloc::vec::Vec;
+use wire::auth::Rights;
+use wire::auth::rules::{LOCK_LISTED, QUEUE_VISIBLE};
+use wire::message::{ClientList, QueueRows};
+use wire::queues::{Connection, Holding, Row};
+
+/// The most connections in one page.
+const CONNECTIONS_MAX: usize = 64;
+/// The most locks and queues that are listed for one connection.
+const HOLDINGS_MAX: usize = 16;
+
+impl Engine {
+    pub(super) fn on_client_list(
+        &mut self,
+        caller: Caller,
+        list: ClientList,
+        effects: &mut Effects,
+    ) {
+        let led = self.shards.iter().filter(|shard| shard.raft().is_leader());
+        let first_led = led.filter_map(|shard| shard.group().shard()).min();
+
+        let mut rows = Vec::new();
+        let mut cursor = 0;
+        if first_led == Some(list.shard) {
+            let rights = &self.shared.conns.tenant_of(caller.conn).rights;
+            let mut listed = self.shared.conns.listed_from(list.cursor);
+            for connection in listed.by_ref().take(CONNECTIONS_MAX) {
+                self.write_connection(&connection, rights, &mut rows);
+            }
+            cursor = listed.next().map_or(0, |it| it.index);
+        }
+
+        if self.check_reply_room(caller, rows.len(), effects) {
+            let reply = QueueRows { cursor, rows: &rows };
+            self.shared.responder(effects).reply(caller, QueueRows::KIND, |b| reply.encode(b));
+        }
+    }
+
+    fn write_connection(&self, connection: &Listed<'_>, rights: &Rights, rows: &mut Vec<u8>) {
+        let led =
+            self.shards.iter().filter(|it| it.raft().is_leader() && it.group().shard().is_some());
+        let holdings = led.flat_map(|shard| {
+            let machine = shard.state().machine();
+            connection
+                .session
+                .into_iter()
+                .flat_map(move |session| machine.holdings_of(session, HOLDINGS_MAX))
+        });
+        let is_visible = |it: &Holding<'_>| {
+            rights.allows(if it.is_lock { LOCK_LISTED } else { QUEUE_VISIBLE }, it.name)
+        };
+
+        let mut encoded = Vec::new();
+        holdings.filter(is_visible).take(HOLDINGS_MAX).for_each(|it| it.write(&mut encoded));
+        let row = Connection {
+            owner: connection.session.map_or(0, |it| wire::detail::owner(it.0)),
+            name: connection.label.name.as_bytes(),
+            address: connection.label.address.as_bytes(),
+            principal: connection.tenant.name.as_bytes(),
+            holdings: &encoded,
+        };
+        row.write(rows);
+    }
+}

@@ -1,0 +1,132 @@
+//! The state of a list in its page's URL: what is searched for, the order, and the page number.
+
+use super::limits::ROWS_MAX;
+use super::routes::Page;
+use super::sheet::{Card, Cell, Link, Search};
+use super::show;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct Listing {
+    /// A part of the names, or `^` and their prefix.
+    pub search: Vec<u8>,
+    /// The title of the column by which the list is sorted. Any other text selects the list's own order.
+    pub sort: String,
+    /// The number of pages before this one.
+    pub skipped: usize,
+}
+
+impl Listing {
+    pub fn of_prefix(prefix: &[u8]) -> Listing {
+        let search = if prefix.is_empty() { Vec::new() } else { [b"^", prefix].concat() };
+        Listing { search, ..Listing::default() }
+    }
+
+    /// Reads the parameters of a URL, which `given` looks up.
+    pub fn read(given: impl Fn(&str) -> Option<Vec<u8>>) -> Option<Listing> {
+        let search = Some(given("q")?).filter(|it| !it.is_empty());
+        let number = String::from_utf8(given("page")?).ok().and_then(|it| it.parse::<usize>().ok());
+        Some(Listing {
+            search: search.unwrap_or(Listing::of_prefix(&given("prefix")?).search),
+            sort: String::from_utf8_lossy(&given("sort")?).into_owned(),
+            skipped: number.unwrap_or(1).saturating_sub(1),
+        })
+    }
+
+    /// The parameters of its URL. Those with an empty value are left out.
+    pub fn parameters(&self) -> Vec<(&'static str, Vec<u8>)> {
+        let number = (self.skipped > 0).then(|| (self.skipped + 1).to_string()).unwrap_or_default();
+        vec![
+            ("q", self.search.clone()),
+            ("sort", self.sort.clone().into()),
+            ("page", number.into()),
+        ]
+    }
+
+    /// The prefix that the shards can filter by.
+    pub fn prefix(&self) -> &[u8] {
+        self.search.strip_prefix(b"^").unwrap_or_default()
+    }
+
+    /// True if the search finds this name. Only a prefix must match in case.
+    pub fn finds(&self, name: &[u8]) -> bool {
+        match &self.search[..] {
+            [] => true,
+            [b'^', prefix @ ..] => name.starts_with(prefix),
+            part => name.windows(part.len()).any(|it| it.eq_ignore_ascii_case(part)),
+        }
+    }
+
+    pub fn field(&self, label: &'static str) -> Option<Search> {
+        let text = String::from_utf8_lossy(&self.search).into_owned();
+        Some(Search { label, parameter: "q", text, sort: self.sort.clone() })
+    }
+
+    /// Returns the rows of this page. A page beyond the end is the last one.
+    pub fn rows<'a, T>(&self, all: &'a [T]) -> &'a [T] {
+        all.chunks(ROWS_MAX).nth(self.skipped_of(all.len())).unwrap_or_default()
+    }
+
+    fn skipped_of(&self, count: usize) -> usize {
+        self.skipped.min(count.saturating_sub(1) / ROWS_MAX)
+    }
+
+    /// Creates the table of this page's `rows`, out of `count`. The titles of the `sortable` columns are links.
+    pub fn table(&self, list: &List<'_>, rows: Vec<Vec<Cell>>, count: usize) -> Card {
+        let skipped = self.skipped_of(count);
+        let first = skipped * ROWS_MAX;
+        let place =
+            format!("{} to {} of {}.", first + 1, first + rows.len(), show::count(count as u64));
+        let order = match list.sortable.contains(&&self.sort[..]) {
+            true => format!("Sorted by {}.", self.sort.to_lowercase()),
+            false => String::from(list.order),
+        };
+        let note = if count > ROWS_MAX { format!("{place} {order}") } else { order };
+
+        let sorted_by = |column: &&str| {
+            let sorted =
+                Listing { search: self.search.clone(), sort: String::from(*column), skipped: 0 };
+            list.sortable.contains(column).then(|| (list.page)(sorted).href())
+        };
+        let to = |text, skipped| Link::new(text, (list.page)(Listing { skipped, ..self.clone() }));
+        let previous = skipped.checked_sub(1).map(|it| to("Previous", it));
+        let next = (first + rows.len() < count).then(|| to("Next", skipped + 1));
+
+        Card::whole_table(list.title, list.columns, rows)
+            .column_links(list.columns.iter().map(sorted_by).collect())
+            .links(previous.into_iter().chain(next).collect())
+            .note(note)
+    }
+}
+
+/// What is the same on each page of a list.
+pub struct List<'a> {
+    pub title: &'static str,
+    pub columns: &'a [&'a str],
+    pub sortable: &'a [&'a str],
+    /// A sentence about the list's own order.
+    pub order: &'static str,
+    pub page: fn(Listing) -> Page,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_search_finds_a_part_of_a_name_or_its_prefix() {
+        let finds = |search: &str| {
+            Listing { search: search.into(), ..Listing::default() }.finds(b"shop/Orders")
+        };
+        assert_eq!(
+            ["", "order", "^shop/", "^Orders", "mail"].map(finds),
+            [true, true, true, false, false]
+        );
+    }
+
+    #[test]
+    fn a_page_beyond_the_end_is_the_last() {
+        let all: Vec<usize> = (0..250).collect();
+        let first_of = |skipped| Listing { skipped, ..Listing::default() }.rows(&all)[0];
+        assert_eq!([0, 1, 2, usize::MAX].map(first_of), [0, 100, 200, 200]);
+    }
+}

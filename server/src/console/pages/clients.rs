@@ -1,0 +1,147 @@
+//! The console page that lists the connected clients, with their locks and the queues that they consume.
+
+use super::Sources;
+use crate::console::limits::{CONNECTIONS_LISTED_MAX, HOLDINGS_SHOWN_MAX};
+use crate::console::listing::{List, Listing};
+use crate::console::routes::Page;
+use crate::console::sheet::{Card, Cell, Sheet, Tile};
+use crate::console::show;
+use client::Connected;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use wire::queues::subscription::Address;
+
+const LIST: List<'static> = List {
+    title: "Connected clients",
+    columns: &["Name", "Address", "Principal", "Connections", "Sessions", "Locks", "Consumes"],
+    sortable: &["Name", "Address", "Principal", "Connections"],
+    order: "Those with locks or queues come first.",
+    page: Page::Clients,
+};
+
+/// A client's name, address and principal. The processes of one host that share these share a row.
+type Identity = [Vec<u8>; 3];
+
+#[derive(Default)]
+struct Holdings {
+    connections: u64,
+    owners: BTreeSet<u64>,
+    locks: BTreeSet<Vec<u8>>,
+    /// The name of each queue or topic, with the subscription if it is a named one.
+    queues: BTreeSet<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+pub async fn sheet(cx: &Sources<'_>, listing: &Listing) -> Sheet {
+    let sheet = Sheet {
+        lead: String::from(
+            "The clients of the shards' leaders. Those of HTTP and Redis appear as their node's gateway.",
+        ),
+        search: listing.field("Name, address, principal, lock or queue"),
+        ..Sheet::default()
+    };
+    let connections = cx.ask_for_list(async |client| {
+        let mut all = Vec::new();
+        for shard in cx.overview.led_shards() {
+            all.extend(
+                client.connected(shard, CONNECTIONS_LISTED_MAX.saturating_sub(all.len())).await?,
+            );
+        }
+        Ok(all)
+    });
+    let connections = match connections.await {
+        Ok(connections) => connections,
+        Err(why) => return Sheet { cards: vec![Card::failed(LIST.title, why)], ..sheet },
+    };
+
+    let count = connections.len();
+    let mut clients = by_client(connections);
+    let tiles = vec![
+        Tile::count("Clients", clients.len() as u64).note("by name, address and principal"),
+        Tile::count("Connections", count as u64),
+        Tile::count("Sessions", clients.iter().map(|(_, it)| it.owners.len() as u64).sum::<u64>()),
+    ];
+
+    clients.retain(|(identity, holdings)| is_found(listing, identity, holdings));
+    sort(&mut clients, &listing.sort);
+    let rows = listing.rows(&clients).iter().map(row).collect();
+    let cut = (count >= CONNECTIONS_LISTED_MAX)
+        .then(|| format!("Only the first {count} connections are included."));
+    let card =
+        listing.table(&LIST, rows, clients.len()).missing(cx.leaderless().into_iter().chain(cut));
+    Sheet { tiles, cards: vec![card.or_empty("No client matches.")], ..sheet }
+}
+
+/// Shows a session's owner number, which leads to its client.
+pub fn link(owner: u64) -> Cell {
+    let number = format!("{owner:016x}");
+    let page = Page::Clients(Listing { search: number.clone().into(), ..Listing::default() });
+    Cell::code(number).href(page.href())
+}
+
+fn by_client(connections: Vec<Connected>) -> Vec<(Identity, Holdings)> {
+    let mut clients = BTreeMap::<Identity, Holdings>::new();
+    for it in connections {
+        let holdings = clients.entry([it.name, it.address, it.principal]).or_default();
+        holdings.connections += 1;
+        holdings.owners.extend(Some(it.owner).filter(|owner| *owner > 0));
+        holdings.locks.extend(it.locks);
+        holdings.queues.extend(it.queues.iter().map(|name| queue_of(name)));
+    }
+    clients.into_iter().collect()
+}
+
+/// The topic and the subscription to which a partition belongs, judged by its name.
+fn queue_of(name: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {
+    if let Some(address) = Address::parse(name) {
+        return (address.topic.to_vec(), Some(address.subscription.to_vec()));
+    }
+    let digits = name.iter().rev().take_while(|it| it.is_ascii_digit()).count();
+    let topic = name[..name.len() - digits].strip_suffix(b"#").filter(|_| digits > 0);
+    (topic.unwrap_or(name).to_vec(), None)
+}
+
+fn is_found(listing: &Listing, identity: &Identity, holdings: &Holdings) -> bool {
+    let queues = holdings
+        .queues
+        .iter()
+        .flat_map(|(queue, subscription)| std::iter::once(queue).chain(subscription));
+    let is_owner = |owner: &u64| listing.finds(format!("{owner:016x}").as_bytes());
+    identity.iter().chain(&holdings.locks).chain(queues).any(|it| listing.finds(it))
+        || holdings.owners.iter().any(is_owner)
+}
+
+/// The clients are sorted by name already.
+fn sort(clients: &mut [(Identity, Holdings)], column: &str) {
+    match column {
+        "Name" => {}
+        "Address" => clients.sort_by(|(a, _), (b, _)| a[1].cmp(&b[1])),
+        "Principal" => clients.sort_by(|(a, _), (b, _)| a[2].cmp(&b[2])),
+        "Connections" => clients.sort_by_key(|(_, it)| Reverse(it.connections)),
+        _ => clients.sort_by_key(|(_, it)| it.locks.is_empty() && it.queues.is_empty()),
+    }
+}
+
+fn row(([name, address, principal], holdings): &(Identity, Holdings)) -> Vec<Cell> {
+    let only_owner = holdings.owners.first().filter(|_| holdings.owners.len() == 1);
+    let locks = holdings.locks.iter().map(|it| Cell::name(it, Page::Lock));
+    let queues = holdings.queues.iter().map(|(queue, subscription)| {
+        let page = Page::of_queue(queue, subscription.as_deref());
+        Cell::of_kind("name", page.title()).href(page.href())
+    });
+    vec![
+        Cell::of_kind("name", show::name(name))
+            .note(only_owner.map(|it| format!("{it:016x}")).unwrap_or_default()),
+        Cell::code(show::name(address)),
+        Cell::text(show::name(principal)),
+        Cell::count(holdings.connections),
+        Cell::count(holdings.owners.len() as u64),
+        first_of(locks),
+        first_of(queues),
+    ]
+}
+
+fn first_of(cells: impl ExactSizeIterator<Item = Cell>) -> Cell {
+    let more = cells.len().saturating_sub(HOLDINGS_SHOWN_MAX);
+    let note = if more > 0 { format!("and at least {more} more") } else { String::new() };
+    Cell::list(cells.take(HOLDINGS_SHOWN_MAX).collect()).note(note)
+}

@@ -1,0 +1,96 @@
+//! The console page for one message: its whole payload, its headers and its failures.
+
+use super::Sources;
+use super::queue::Shown;
+use crate::console::routes::{MessageAt, Page};
+use crate::console::sheet::{Card, Cell, Content, Link, Sheet, Tile, Tone};
+use crate::console::show;
+use client::topic::{NewMessage, Selection, SubQueue};
+
+pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
+    let of = Shown { name: &at.queue, subscription: at.subscription.as_deref() };
+    let sheet = Sheet {
+        kind: Some("Message"),
+        links: vec![Link::new("Its queue", Page::of_queue(of.name, of.subscription))],
+        ..Sheet::default()
+    };
+
+    let found = cx.ask(async |client| {
+        for sub_queue in [SubQueue::Live, SubQueue::Dead] {
+            let mut reader = of.handle(&client).peek(Selection::of(sub_queue).id(at.id));
+            if let Some(message) = reader.next(1).await?.pop() {
+                return Ok(Some((sub_queue, message)));
+            }
+        }
+        Ok(None)
+    });
+    let (sub_queue, message) = match found.await {
+        Ok(Some(found)) => found,
+        Ok(None) => {
+            let gone = "It is gone: it was acknowledged or removed, or has a new id as a dead letter or after a redrive.";
+            return Sheet { cards: vec![Card::new("Payload", Content::Empty(gone))], ..sheet };
+        }
+        Err(why) => return Sheet { cards: vec![Card::failed("Payload", why)], ..sheet },
+    };
+
+    let is_dead = sub_queue == SubQueue::Dead;
+    let command = format!(
+        "queue {} --id {} --json {}",
+        if is_dead { "dlq" } else { "peek" },
+        at.id,
+        of.arguments()
+    );
+    let payload = Card::new("Payload", Content::Text(show::text(&message.payload)))
+        .note(show::bytes(message.payload.len() as f64))
+        .command(command);
+    Sheet {
+        lead: format!(
+            "A {} whose push returned the id {}.",
+            if is_dead { "dead letter" } else { "message" },
+            message.first
+        ),
+        tiles: tiles(&message),
+        cards: vec![payload, headers(&message), failures(&message)],
+        ..sheet
+    }
+}
+
+fn tiles(message: &NewMessage) -> Vec<Tile> {
+    vec![
+        Tile::new("State", show::term(message.stage)),
+        Tile::new("Age", show::span(Some(message.age))),
+        Tile::count("Priority", message.priority),
+        Tile::count("Deliveries", message.delivery),
+        Tile::alarm("Failures", message.failures.into(), Tone::Bad),
+    ]
+}
+
+fn headers(message: &NewMessage) -> Card {
+    let row = |name: String, value: &[u8]| {
+        vec![Cell::of_kind("name", name), Cell::of_kind("name", show::name(value))]
+    };
+    let labels = [("(group)", &message.group), ("(tag)", &message.tag)];
+    let labels = labels
+        .into_iter()
+        .filter(|(_, value)| !value.is_empty())
+        .map(|(name, value)| row(name.into(), value));
+    let headers = message.headers.iter().map(|(name, value)| row(show::name(name), value));
+    Card::whole_table("Headers", &["Name", "Value"], labels.chain(headers).collect())
+        .or_empty("It has none.")
+        .half()
+}
+
+fn failures(message: &NewMessage) -> Card {
+    let rows = message.history.iter().map(|it| {
+        vec![
+            Cell::badge(show::term(it.event), Tone::Bad),
+            Cell::number(show::millis(it.after_ms)),
+            Cell::code(show::or_nothing(
+                (it.consumer > 0).then(|| format!("{:016x}", it.consumer)),
+            )),
+        ]
+    });
+    Card::table("Last failures", &["Cause", "After the push", "Client"], rows)
+        .or_empty("It has not failed.")
+        .half()
+}
