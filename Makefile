@@ -189,6 +189,10 @@ celery-test: debug-programs ## Test Celery and kombu on real nodes (WHAT=oldest:
 	$(call need,cargo cc python3)
 	$(call choose,test) $(ARGS)
 
+.PHONY: celery-oldest-test
+celery-oldest-test: ### The same as celery-test WHAT=oldest, for CI
+	$(MAKE) celery-test WHAT=oldest
+
 .PHONY: redis-test
 redis-test: debug-programs ## Run the test suites of redis-py and Redis against three nodes (needs tcl, apt and namespaces)
 	$(call need,python3 tclsh ip unshare)

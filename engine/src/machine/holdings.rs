@@ -12,23 +12,22 @@ impl Machine {
     pub fn holdings_of(&self, session: SessionId, most: usize) -> Vec<Holding<'_>> {
         let Some(slot) = self.registry.find_session(session) else { return Vec::new() };
         let owned = self.registry.owned_after(slot, 0, most).into_iter();
-        let waits =
-            self.registry.waits_of(slot).into_iter().take(most).map(|it| (0, Owned::Waiter(it)));
-
-        let queue = |name| Holding { is_lock: false, name };
-        let held = owned.chain(waits).filter_map(|(number, thing)| match thing {
-            Owned::Grant(grant) => {
-                Some(Holding { is_lock: true, name: self.locks.name_of_grant(grant) })
-            }
-            Owned::Message => Some(queue(self.queues.name_of_message(number))),
-            Owned::Waiter(waiter) => match self.registry.waiter(waiter).resource {
-                Resource::Queue(slot) => Some(queue(self.queues.name_of(slot))),
-                Resource::Lock(_) => None,
-            },
+        let locks = owned.filter_map(|(_, thing)| match thing {
+            Owned::Grant(grant) => Some(self.locks.name_of_grant(grant)),
+            Owned::Waiter(_) | Owned::Message => None,
         });
 
-        let mut all: Vec<_> =
-            held.chain(self.queues.temporary_of(session).take(most).map(queue)).collect();
+        let waiters = self.registry.waits_of(slot).into_iter().take(most);
+        let awaited = waiters.filter_map(|waiter| match self.registry.waiter(waiter).resource {
+            Resource::Queue(queue) => Some(self.queues.name_of(queue)),
+            Resource::Lock(_) => None,
+        });
+        let messages = self.registry.messages_of(slot).take(most);
+        let delivering = messages.map(|id| self.queues.name_of_message(id));
+        let queues = awaited.chain(delivering).chain(self.queues.temporary_of(session).take(most));
+
+        let mut all: Vec<_> = locks.map(|name| Holding { is_lock: true, name }).collect();
+        all.extend(queues.map(|name| Holding { is_lock: false, name }));
         all.retain(|it| !self.registry.is_foreign_row(it.name));
         all.sort_unstable_by_key(|it| (it.is_lock, it.name));
         all.dedup();

@@ -75,6 +75,7 @@ class Consumer(Generator[Message, None]):
     """The generator that `consume` returns."""
 
     def __init__(self, link: Link, open_consumer: Opener, idle: Duration) -> None:
+        self._link = link
         self._stop, self._is_waiting = _native.Stop(), False
         self._messages = _receive(link, open_consumer, idle, self._stop)
 

@@ -113,7 +113,7 @@ class _Source:
         if not (concurrency >= 1 and limit > 0 and seconds(grace) >= 0):
             raise InvalidArgument("concurrency must be at least 1, time_limit above 0, and grace at least 0")
         messages = self.consume(visibility=visibility, prefetch=prefetch, idle=idle)
-        return Worker(self._link, messages, handler, concurrency, limit, seconds(grace))
+        return Worker(messages, handler, concurrency, limit, seconds(grace))
 
     async def stats(self) -> QueueStats:
         """Returns the number of messages in each state."""

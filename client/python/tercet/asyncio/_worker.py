@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from .._signals import stopping
 from ..errors import TercetError
-from ._link import Link, log
+from ._link import log
 from ._messages import Consumer, Message
 from ._runtime import as_callback
 
@@ -23,14 +23,12 @@ class Worker:
 
     def __init__(
         self,
-        link: Link,
         messages: Consumer,
         handler: Callable[[Message], object],
         concurrency: int,
         time_limit: float,
         grace: float,
     ) -> None:
-        self._link = link
         self._messages, self._handler = messages, as_callback(handler)
         self._concurrency, self._time_limit, self._grace = concurrency, time_limit, grace
         self._deadline = math.inf
@@ -60,7 +58,7 @@ class Worker:
 
     async def _start_jobs(self) -> None:
         async with contextlib.aclosing(self._messages):
-            while self._deadline == math.inf and not await self._link.try_open():
+            while self._deadline == math.inf and not await self._messages._link.try_open():
                 pass
 
             while self._deadline == math.inf:

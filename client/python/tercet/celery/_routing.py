@@ -166,7 +166,8 @@ class Listener:
     def subscribe(self) -> "_native.Call[object]":
         conditions = [self._condition(key) for key in self.keys] if len(self.keys) <= _CONDITIONS_MAX else []
         manager = self._router.topic(self._exchange)._manager()
-        return manager.subscribe(str(self.subscription.name), conditions, False, True, True, self._settings)
+        name = str(self.subscription.name)
+        return manager.subscribe(name, conditions, False, True, (True, False), self._settings)
 
     def _condition(self, key: str) -> tuple[str, bytes, bool]:
         literal = {"direct": key, "fanout": "", "topic": re.split(r"\.?[*#]", key)[0]}[self._type]

@@ -109,10 +109,15 @@ impl Holdings {
         found
     }
 
+    /// The ids of the messages, in ascending order.
+    pub(super) fn messages(&self) -> impl Iterator<Item = u64> {
+        self.messages.iter().map(|((), id)| id)
+    }
+
     /// Returns all owned objects, ordered by fence, ticket or message id.
     pub(super) fn all(&self) -> Vec<(u64, Owned)> {
         let slots = self.older.iter().chain(&self.newer).map(|(number, it)| (*number, unpack(*it)));
-        let messages = self.messages.iter().map(|((), id)| (id, Owned::Message));
+        let messages = self.messages().map(|id| (id, Owned::Message));
         let mut all: Vec<_> = slots.chain(messages).collect();
         all.sort_unstable_by_key(|(number, _)| *number);
         all

@@ -257,6 +257,11 @@ impl SessionRegistry {
         self.sessions.table[session].owned.after(number, most)
     }
 
+    /// The ids of a session's messages in flight, in ascending order.
+    pub(in crate::machine) fn messages_of(&self, session: u32) -> impl Iterator<Item = u64> {
+        self.sessions.table[session].owned.messages()
+    }
+
     /// The lowest-numbered object that a session owns, with its number.
     pub(in crate::machine) fn first_owned(&self, session: u32) -> Option<(u64, Owned)> {
         self.sessions.table[session].owned.first()
