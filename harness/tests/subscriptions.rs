@@ -212,9 +212,10 @@ fn a_command_covers_the_default_subscription_or_all_and_says_which() {
     let on = &start();
     let dead = orders_with_backlog_in_subscriptions(on);
 
-    for command in ["pause", "resume", "purge", "redrive"] {
-        let said = notes(on, &format!("{command} orders"));
-        assert!(said.contains("and not the subscriptions audit, billing"), "{command}: {said}");
+    let changed_policy = ["pause orders", "resume orders"].map(|it| text(on, it, 0));
+    let changed_messages = ["purge orders", "redrive orders"].map(|it| notes(on, it));
+    for said in changed_policy.iter().chain(&changed_messages) {
+        assert!(said.contains("leaves out the subscriptions audit, billing"), "{said}");
     }
     assert_eq!(json(on, "ls orders")["ready_total"], 5);
 

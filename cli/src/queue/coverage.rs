@@ -29,23 +29,27 @@ impl Covered {
         document
     }
 
-    /// Says on standard error which subscriptions were covered, unless the topic has only its default one.
-    pub fn note(&self, output: &Output) -> Result<(), Failure> {
+    /// Says which subscriptions were covered, unless the topic has only its default one.
+    pub fn text(&self) -> Option<String> {
         let Coverage { covered, left_out, .. } = &self.0;
         if left_out.is_empty() && covered.iter().all(|it| it == DEFAULT) {
-            return Ok(());
+            return None;
         }
+
         let mut text = match &covered[..] {
             [] => String::from("this covers no subscription"),
             covered => format!("this covers {}", listed(covered)),
         };
         if !left_out.is_empty() {
-            text += &format!(
-                ", and not {}. See --all-subscriptions and --subscription",
-                listed(left_out)
-            );
+            text += &format!(", and leaves out {}", listed(left_out));
+            text += ". See --all-subscriptions and --subscription";
         }
-        output.note(&text)
+        Some(text)
+    }
+
+    /// Prints [`Covered::text`] on standard error.
+    pub fn note(&self, output: &Output) -> Result<(), Failure> {
+        self.text().map_or(Ok(()), |text| output.note(&text))
     }
 }
 

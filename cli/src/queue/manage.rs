@@ -78,8 +78,8 @@ fn pause(client: &Scope<'_>, name: &OsStr, paused: bool, output: &Output) -> Res
 
     let document = covered.add_to(about(name, format::policy(&policies[0])));
     let state = if paused { "paused" } else { "resumed" };
-    output.result(&document, &format!("{} is {state}", name.as_bytes().readable()))?;
-    covered.note(output)
+    let scope = covered.text().map(|it| format!(": {it}")).unwrap_or_default();
+    output.result(&document, &format!("{} is {state}{scope}", name.as_bytes().readable()))
 }
 
 fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failure> {
