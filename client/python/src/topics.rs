@@ -6,8 +6,8 @@ use crate::local::Local;
 use crate::queues::Topic;
 use client::text::kebab_case;
 use client::topic::{
-    Condition, Missed, NewMessage, OnFailure, Policy, Schedule, Scheduled, Selection, SubQueue,
-    SubscriptionOptions, SubscriptionStats, WhenFull,
+    Condition, MessageState, Missed, NewMessage, OnFailure, Policy, Schedule, Scheduled, Selection,
+    SubQueue, SubscriptionOptions, SubscriptionStats, WhenFull,
 };
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -214,6 +214,26 @@ impl Manager {
             )
         };
         Ok(Call::new(async move { Ok(all.await?.into_iter().map(row).collect::<Vec<_>>()) }))
+    }
+
+    /// Returns the bodies that contain the given bytes, of the messages that are not in flight.
+    fn waiting_bodies(&self, containing: Data<'_>) -> PyResult<Call> {
+        let mut reader = self.0.get()?.peek(Selection::of(SubQueue::Live));
+        let wanted = containing.0.to_vec();
+        let is_match = move |it: &NewMessage| {
+            it.stage != MessageState::InFlight
+                && it.payload.windows(wanted.len()).any(|window| window == wanted)
+        };
+
+        Ok(Call::new(async move {
+            let mut bodies = Vec::new();
+            while let page = reader.next(u32::MAX).await?
+                && !page.is_empty()
+            {
+                bodies.extend(page.into_iter().filter(&is_match).map(|it| Binary(it.payload)));
+            }
+            Ok(bodies)
+        }))
     }
 
     fn dead_letters(&self, most: Integer<u32>) -> PyResult<Call> {

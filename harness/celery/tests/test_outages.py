@@ -66,17 +66,20 @@ def test_a_task_waits_through_an_outage_in_a_process_that_has_never_connected():
         wait_for("the other successors", lambda: it.runs()["delayed"] and it.runs()["errback"])
 
 
-def test_an_idle_worker_logs_an_outage_and_stops_at_sigterm():
+@pytest.mark.parametrize("outage", [signal.SIGKILL, signal.SIGSTOP])
+def test_an_idle_worker_logs_an_outage_and_stops_at_sigterm(outage):
     with running(2) as cluster, deployed(f"tercet://{','.join(cluster.build.servers)}") as it:
-        worker = it.worker("--concurrency 1")
+        workers = [it.worker(f"--pool {pool} --concurrency 1") for pool in ["prefork", "threads", "gevent"]]
+        for node in cluster.nodes:
+            node.process.send_signal(outage)
+        wait_for("the warnings", lambda: it.logs().count("the cluster is unavailable") >= len(workers))
+
+        for worker in workers:
+            worker.terminate()
+
+        assert [worker.wait(TIMEOUT) for worker in workers] == [0] * len(workers)
         for node in cluster.nodes:
             node.kill()
-        wait_for("the warning", lambda: "the cluster is unavailable" in it.logs())
-
-        worker.terminate()
-
-        assert worker.wait(TIMEOUT) == 0
-        for node in cluster.nodes:
             node.start()
 
 
@@ -110,6 +113,43 @@ def test_tasks_wait_for_room_in_a_full_result_store(cluster):
 
         assert [result.get(TIMEOUT) for result in [parts, *results]] == [["part"], "plain", "chain"]
         assert it.runs() == {"part": 1, "plain": 1, "chain": 1}
+
+
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_time_limits_leave_out_the_wait_for_room_in_each_pool(cluster, pool):
+    cluster.tool(f"cache namespace set {pool} --budget 1MiB --eviction never")
+    url = f"tercet://{','.join(cluster.build.servers)}/{pool}"
+    limits = {"task_soft_time_limit": 4, "task_time_limit": 5}
+    with deployed(url, task_track_started=True, **limits) as it, tercet.Client(cluster.build.servers) as client:
+        it.worker(f"--pool {pool} --concurrency 2")
+        fill(client.cache, f"{pool}/old")
+        short = work.delay("short")
+        endless = work.delay("endless", 3600)
+        wait_for("the warning", lambda: "the store is full" in it.logs())
+        time.sleep(7)
+
+        cluster.tool(f"cache namespace set {pool} --budget 8MiB")
+
+        assert short.get(TIMEOUT) == "short"
+        with pytest.raises((exceptions.SoftTimeLimitExceeded, exceptions.TimeLimitExceeded)):
+            endless.get(TIMEOUT)
+        assert it.runs() == {"short": 1, "endless": 1}
+
+
+def test_a_first_worker_waits_for_room_to_store_its_bindings(cluster):
+    cluster.tool("cache namespace set first --budget 1MiB --eviction never")
+    url = f"tercet://{','.join(cluster.build.servers)}/first"
+    with deployed(url) as it, tercet.Client(cluster.build.servers) as client:
+        fill(client.cache, "first/old")
+        stopped, _ = it.spawn("worker --hostname stopped@test --concurrency 1")
+        it.spawn("worker --hostname patient@test --concurrency 1")
+        wait_for("the warnings", lambda: it.logs().count("the starting worker waits for room") >= 2)
+
+        stopped.terminate()
+        assert stopped.wait(TIMEOUT) == 0
+
+        cluster.tool("cache namespace set first --budget 8MiB")
+        assert add.delay(1, 2).get(TIMEOUT) == 3
 
 
 class Stalls:

@@ -38,6 +38,20 @@ def test_large_payloads_are_stored_in_pieces_that_go_with_them(url, prefix, clie
         wait_for("the removal of the pieces", lambda: not list(client.cache.keys(f"{prefix}/piece/")))
 
 
+def test_a_purge_deletes_the_pieces_of_its_tasks_alone(url, prefix, client):
+    with deployed(url, broker_transport_options=LARGE) as it:
+        kept = length.apply_async(["x" * 2 * MIB], queue="other")
+        pieces_kept = list(client.cache.keys(f"{prefix}/piece/"))
+        length.delay("x" * 2 * MIB)
+        length.apply_async(["x" * 2 * MIB], countdown=3000)
+
+        assert it.app.control.purge() == 2
+
+        assert sorted(client.cache.keys(f"{prefix}/piece/")) == sorted(pieces_kept)
+        it.worker("--queues other")
+        assert kept.get(TIMEOUT) == 2 * MIB
+
+
 def test_the_error_of_a_large_chord_names_the_option(url):
     with deployed(url) as it:
         it.worker()
@@ -46,10 +60,10 @@ def test_the_error_of_a_large_chord_names_the_option(url):
 
 
 def test_a_chord_outlives_its_ttl_while_parts_return(url):
-    with deployed(url, result_expires=6) as it:
+    with deployed(url, result_expires=6, broker_transport_options=LARGE, result_backend_transport_options=LARGE) as it:
         it.worker("--concurrency 1")
-        result = chord([work.s(str(number), 1) for number in range(12)], length.s())()
-        assert result.get(TIMEOUT) == 12
+        parts = [echo.s("x", 2 * MIB), *(work.s(str(number), 1) for number in range(12))]
+        assert chord(parts, length.s())().get(TIMEOUT) == 13
 
 
 def test_a_chord_whose_keys_are_gone_fails(url, prefix, client):

@@ -1,6 +1,7 @@
 """No task runs twice when the cluster is paused, or a worker is."""
 
 import contextlib
+import os
 import signal
 import threading
 import time
@@ -25,6 +26,8 @@ def cluster():
 def send(processes, number):
     for process in processes:
         process.send_signal(number)
+        if number == signal.SIGSTOP:
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)
 
 
 @contextlib.contextmanager
@@ -44,18 +47,36 @@ def options(**values):
     return {"broker_transport_options": values, "result_backend_transport_options": values}
 
 
-def test_a_publish_that_is_retried_in_a_stall_queues_one_task(cluster, url, prefix):
-    policy = {"max_retries": None, "interval_start": 0, "interval_step": 0, "interval_max": 0}
-    with deployed(url, task_publish_retry_policy=policy, **options(deadline=2, session_ttl=4)) as it:
+def test_a_publish_that_is_retried_in_a_stall_queues_one_task(cluster, url):
+    with deployed(url) as it:
         work.delay("before")
         send(nodes_of(cluster), signal.SIGSTOP)
-        threading.Timer(7, send, [nodes_of(cluster), signal.SIGCONT]).start()
+        threading.Timer(13, send, [nodes_of(cluster), signal.SIGCONT]).start()
 
         work.delay("stalled")
 
-        with tercet.Client(cluster.build.servers, deadline=30) as client:
-            assert client.queue(f"{prefix}/queue/celery").stats().ready == 2
-        assert not it.runs()
+        it.worker("--concurrency 1")
+        work.delay("after").get(TIMEOUT)
+        assert it.runs() == {"before": 1, "stalled": 1, "after": 1}
+
+
+def test_a_task_whose_caller_gave_up_is_not_queued_later(cluster, url, prefix):
+    with deployed(url, **options(deadline=2)) as it, tercet.Client(cluster.build.servers, deadline=30) as client:
+        work.delay("before")
+        for node in cluster.nodes:
+            node.kill()
+        # A call that is sent before the client has noticed the outage stays open.
+        with pytest.raises(tercet.DeadlineExceeded):
+            it.app.backend.get_state("any")
+        with contextlib.suppress(kombu.exceptions.OperationalError):
+            work.delay("given up")
+
+        for node in cluster.nodes:
+            node.start()
+        cluster.wait_until_ready()
+        work.apply_async(["after"], retry_policy={"max_retries": None})
+
+        assert client.queue(f"{prefix}/queue/celery").stats().ready == 2
 
 
 def test_running_and_reserved_tasks_run_once_through_a_stall(cluster, url, prefix):
@@ -105,3 +126,17 @@ def test_a_worker_starts_no_task_that_another_consumer_has_taken_over(cluster, u
 
         assert work.delay("later").get(TIMEOUT) == "later"
         assert it.runs() == {"running": 1, "later": 1}
+
+
+@pytest.mark.parametrize("pool", ["prefork", "threads", "gevent"])
+def test_a_warm_shutdown_acknowledges_its_last_task_in_each_pool(cluster, url, prefix, pool):
+    with deployed(url) as it, tercet.Client(cluster.build.servers, deadline=30) as client:
+        worker = it.worker(f"--pool {pool} --concurrency 1")
+        result = work.delay("last", 5)
+        wait_for("the task", it.runs)
+
+        worker.terminate()
+
+        assert worker.wait(TIMEOUT) == 0
+        assert result.get(TIMEOUT) == "last"
+        assert not any(client.queue(f"{prefix}/queue/celery").stats())

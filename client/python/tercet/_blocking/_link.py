@@ -76,10 +76,13 @@ class Link:
         """Logs an outage, and waits briefly before the caller tries again."""
         if self._is_closed:
             raise Closed("the client is closed. Create a new one") from error
+        self.report_outage(error)
+        sleep(_RETRY_PAUSE)
+
+    def report_outage(self, error: TercetError) -> None:
         if (now := time.monotonic()) >= self._warn_at:
             self._warn_at = now + _WARNING_INTERVAL
             log.warning("the cluster is unavailable, and the client keeps waiting: %s", error)
-        sleep(_RETRY_PAUSE)
 
     def through_outages(self, attempt: Callable[[], T]) -> T:
         while True:

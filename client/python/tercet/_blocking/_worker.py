@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from .._signals import stopping
 from ..errors import TercetError
-from ._link import Link, log
+from ._link import log
 from ._messages import Consumer, Message
 from ._runtime import as_callback
 
@@ -44,14 +44,12 @@ class Worker:
 
     def __init__(
         self,
-        link: Link,
         messages: Consumer,
         handler: Callable[[Message], object],
         concurrency: int,
         time_limit: float,
         grace: float,
     ) -> None:
-        self._link = link
         self._messages, self._handler = messages, as_callback(handler)
         self._concurrency, self._time_limit, self._grace = concurrency, time_limit, grace
         self._deadline = math.inf
@@ -87,7 +85,7 @@ class Worker:
 
     def _start_jobs(self) -> None:
         with contextlib.closing(self._messages):
-            while self._deadline == math.inf and not self._link.try_open():
+            while self._deadline == math.inf and not self._messages._link.try_open():
                 pass
 
             while self._deadline == math.inf:

@@ -23,8 +23,8 @@ class Client:
     connections. If the process crashes, its locks are released after `session_ttl`. A call is retried until its
     `deadline`, to which the time spent waiting for a lock or a message is added.
 
-    With `outlast_outages`, the client keeps its session and its messages through a pause or an outage of the cluster that
-    is longer than `session_ttl`, for up to 10 minutes. That ends with its first request for a lock.
+    With `outlast_outages`, the client keeps its session and its messages through a pause or an outage of the cluster
+    that is longer than `session_ttl`, for up to 10 minutes. That ends with its first request for a lock.
     """
 
     def __init__(

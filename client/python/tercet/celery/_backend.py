@@ -243,15 +243,15 @@ class Backend(KeyValueStoreBackend):
         if not (request.id and request.group):
             return
 
-        part = self._encode_part(request, state, result)
         chord = self._cluster.through_outages(lambda: self._chord(request.group))
+        part = self._encode_part(chord, request, state, result)
         self._cluster.through_outages(lambda: chord.renew_if_due(self.get_key_for_group(request.group)))
         self._cluster.through_outages(lambda: chord.record(request.id, request.group_index, part))
 
         was_begun = isinstance(request.chord, dict) and _BEGUN_FIELD in request.chord
         chord.finish_if_due(functools.partial(self._send_callback, request), was_begun)
 
-    def _encode_part(self, request: Any, state: str, result: Any) -> bytes:
+    def _encode_part(self, chord: Chord, request: Any, state: str, result: Any) -> bytes:
         def encoded(state: str, value: Any) -> bytes:
             part: bytes = ensure_bytes(self.encode([request.group_index, request.id, state, value]))
             return part
@@ -265,7 +265,14 @@ class Backend(KeyValueStoreBackend):
             if state not in states.EXCEPTION_STATES:
                 raise
             return encoded(state, self.encode_result(error, state))
+
+        self._cluster.through_outages(lambda: chord.keep(request.id, self._keys_of_result(request.id)))
         return encoded(_BY_REFERENCE, None)
+
+    def _keys_of_result(self, task_id: str) -> list[str]:
+        key = self.get_key_for_task(task_id)
+        reference = _reference(self._cluster.cache.get(key))
+        return [key] if reference is None else [key, *self._pieces.keys(reference)]
 
     def _send_callback(self, request: Any, parts: list[bytes] | None) -> None:
         callback = maybe_signature(request.chord, app=self.app)

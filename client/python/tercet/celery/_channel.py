@@ -153,7 +153,12 @@ class Channel(base.StdChannel):
         reserved = 0
         with contextlib.suppress(AccessDenied):
             reserved = Reserve(self._router).purge(queue)
-        return reserved + sum(run(it._open().cancel_all()) for it, _ in self._origins(queue))
+
+        references = self._router.waiting_pieces(queue)
+        cancelled = sum(run(it._open().cancel_all()) for it, _ in self._origins(queue))
+        for reference in references:
+            self._router.pieces.delete(reference)
+        return reserved + cancelled
 
     def queue_delete(self, queue: str, if_empty: bool = False, **_: Any) -> None:
         if if_empty and self._size(queue):
@@ -184,7 +189,7 @@ class Channel(base.StdChannel):
     def basic_publish(self, message: Envelope, exchange: str = "", routing_key: str = "", **_: Any) -> None:
         envelope = message._replace(exchange=exchange or "", routing_key=routing_key or "")
         if envelope.properties.get("delivery_mode") != _TRANSIENT_MODE or "task" in envelope.headers:
-            Publication.of(self._router, envelope).attempt()
+            Publication.attempt(self._router, envelope)
         elif (outbox := Outbox.current()) is not None:
             outbox.add_transient(functools.partial(self._router.publish_once, envelope))
         else:

@@ -6,6 +6,7 @@ All keys are below `PREFIX/chord/{GROUP}/`, in one shard:
 - `size` is the number of parts, `added` the number that tasks have added since, and `count` the number that returned.
 - `slots` numbers the attempts to record a part, and `slot/N` has the part if attempt N succeeded.
 - `part/INDEX/TASK` exists once that part is recorded.
+- `kept/TASK` lists the keys of a large result, which its part only refers to. They are renewed with the chord.
 - `renewed` lasts for half of the chord's TTL. A part that finds it gone renews all keys, which last for 1.5 TTLs. So a
   chord lives for as long as a part returns within each TTL.
 - `done` exists once the callback was sent. The lock of the same name is held while that happens, so if a worker dies
@@ -13,6 +14,7 @@ All keys are below `PREFIX/chord/{GROUP}/`, in one shard:
 """
 
 import contextlib
+import json
 import math
 from collections.abc import Callable
 from typing import NamedTuple
@@ -20,6 +22,7 @@ from urllib.parse import quote
 
 from ..errors import LockLost, TercetError, VersionMismatch
 from ._cluster import TIME_MAX, UNAVAILABLE, Cluster
+from ._time_limits import calling
 
 _COUNTERS = ["size", "added", "count", "slots"]
 _BATCH_MAX = 64
@@ -48,8 +51,13 @@ class Chord:
         batch.put(self._prefix + "renewed", "", ttl=self._renewal_interval).commit()
 
     def set_size(self, size: int) -> None:
+        """Never lowers the size. Celery 5.3 also sets it to that of a group which ends one of the chord's parts."""
         self._cache.delete(self._prefix + "done")
-        self._cache.put(self._prefix + "size", str(size), ttl=self.ttl)
+        key = self._prefix + "size"
+        try:
+            self._cache.put(key, str(size), ttl=self.ttl, if_absent=True)
+        except VersionMismatch:
+            self._cache.put(key, str(max(size, int(self._cache.get(key) or 0))), ttl=self.ttl)
 
     def add(self, task_id: str) -> None:
         batch = self._cluster.client.batch().put(f"{self._prefix}added/{task_id}", "", ttl=self.ttl, if_absent=True)
@@ -65,11 +73,23 @@ class Chord:
         with contextlib.suppress(VersionMismatch):
             batch.increment(self._prefix + "count", ttl=self.ttl).commit()
 
+    def keep(self, task_id: str, keys: list[str]) -> None:
+        """Lets the keys of a part's result last for as long as the chord."""
+        if self.ttl is None:
+            return
+        self._cache.put(f"{self._prefix}kept/{quote(str(task_id))}", json.dumps(keys), ttl=self.ttl)
+        for key in keys:
+            self._cache.touch(key, self.ttl)
+
     def renew_if_due(self, header_key: str) -> None:
         """Renews the chord's keys, and `header_key`, which has its header if that has nested groups."""
         if self.ttl is None or self._cache.get(self._prefix + "renewed") is not None:
             return
-        for key in [header_key, *self._cache.keys(self._prefix)]:
+        own_keys = list(self._cache.keys(self._prefix))
+        lists = self._cluster.get_many([it for it in own_keys if it.startswith(self._prefix + "kept/")])
+        kept_keys = [key for it in lists if it is not None for key in json.loads(it)]
+
+        for key in [header_key, *own_keys, *kept_keys]:
             self._cache.touch(key, self.ttl)
         self._cache.put(self._prefix + "renewed", "", ttl=self._renewal_interval)
 
@@ -91,7 +111,8 @@ class Chord:
         patiently = self._cluster.through_outages
         if patiently(lambda: self._due(was_begun)) is None:
             return
-        guard = self._cluster.locks.lock(self._prefix + "done", wait=math.inf).acquire()
+        with calling():
+            guard = self._cluster.locks.lock(self._prefix + "done", wait=math.inf).acquire()
         try:
             if (due := patiently(lambda: self._due(was_begun))) is None:
                 return

@@ -17,6 +17,7 @@ from .._blocking._link import TRANSIENT, log
 from .._blocking._runtime import run
 from ..errors import AccessDenied, BulkError, ConnectError, TercetError
 from ._options import Options
+from ._time_limits import calling
 
 T = TypeVar("T")
 
@@ -32,7 +33,7 @@ _URL = re.compile(r"(?P<scheme>tercets?)://(?:(?P<token>[^/?]*)@)?(?P<hosts>[^/?
 _DEFAULT_PREFIX = "celery"
 # The time in seconds for which a task waits for the cluster before it fails.
 _OUTAGE_WAIT = 300
-# The pause in seconds between a task's attempts to write to a full store.
+# The pause in seconds between two attempts to write to a full store.
 _FULL_PAUSE = 1
 # The shortest time in seconds between two warnings of one kind.
 _WARNING_INTERVAL = 30
@@ -115,6 +116,10 @@ class Cluster:
 
     def through_outages(self, attempt: Callable[[], T]) -> T:
         """Repeats `attempt` through an outage. Within a task, it also waits without a limit for room in the store."""
+        with calling():
+            return self._repeat(attempt)
+
+    def _repeat(self, attempt: Callable[[], T]) -> T:
         until = time.monotonic() + _OUTAGE_WAIT
         while True:
             try:
@@ -123,11 +128,14 @@ class Cluster:
                 if is_outage(error) and time.monotonic() <= until:
                     self.link.pause_after(error)
                 elif error.code == "state-full" and self.is_patient():
-                    self.warn("the store is full, and a task waits for room: %s", error)
-                    time.sleep(_FULL_PAUSE)
+                    self.pause_for_room("a task", error)
                     until = time.monotonic() + _OUTAGE_WAIT
                 else:
                     raise
+
+    def pause_for_room(self, waiter: str, refusal: TercetError) -> None:
+        self.warn("the store is full, and %s waits for room: %s", waiter, refusal)
+        time.sleep(_FULL_PAUSE)
 
     def warn(self, template: str, *arguments: object) -> None:
         """Logs a warning, unless it has just logged one with this template."""

@@ -49,7 +49,7 @@ class Ledger:
         self._finished.pop(key, None)
 
     def adopt(self, delivery: Delivery) -> bool:
-        """Lets a new delivery replace the lost one of a message that is held. Returns whether there is such a message."""
+        """Lets a new delivery replace the lost one of a message that is held. Returns whether there is one."""
         if delivery.key is None or (held := self._held.get(delivery.key)) is None:
             return False
         held.native = delivery.native

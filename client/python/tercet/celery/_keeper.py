@@ -12,6 +12,7 @@ import time
 from urllib.parse import quote
 
 from ..errors import AccessDenied, Closed, TercetError
+from ._cluster import is_outage
 from ._reserve import Reserve
 from ._routing import Router
 
@@ -65,9 +66,10 @@ class Keeper:
                     step()
                 except Closed:
                     return
-                except TercetError:
-                    # The next round repeats the step. The consumers report an outage.
-                    continue
+                except TercetError as error:
+                    # The next round repeats the step.
+                    if is_outage(error):
+                        self._router.cluster.link.report_outage(error)
 
     def _announce(self) -> None:
         cache = self._router.cluster.cache

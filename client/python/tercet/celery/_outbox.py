@@ -1,14 +1,11 @@
 """Runs the writes of a worker's event loop on threads, so that an outage or a full store does not block the loop."""
 
 import contextlib
-import os
 import queue
 import threading
 import time
 from collections.abc import Callable
 from typing import ClassVar
-
-from celery import current_task
 
 from .._blocking._link import log
 from ..errors import Closed, TercetError
@@ -23,13 +20,13 @@ Write = Callable[[], object]
 
 
 class Outbox:
-    """The writes of the thread that creates it. Those of each kind are made in order."""
+    """The writes of the thread that creates it, with all its greenlets. Those of each kind are made in order."""
 
     _of_loop: ClassVar["Outbox | None"] = None
 
     def __init__(self, cluster: Cluster) -> None:
         self._link = cluster.link
-        self._owner = os.getpid(), threading.get_ident()
+        self._owner = threading.get_native_id()
         self._transient: queue.Queue[Write] = queue.Queue(_TRANSIENT_MAX)
         self._lasting: queue.Queue[Write] = queue.Queue()
         for waiting in self._transient, self._lasting:
@@ -38,13 +35,13 @@ class Outbox:
     @classmethod
     def open(cls, cluster: Cluster) -> None:
         """Gives the calling thread, which runs a worker's event loop, its outbox."""
-        cls._of_loop = cls.current() or Outbox(cluster)
+        cls._of_loop = Outbox(cluster)
 
     @classmethod
     def current(cls) -> "Outbox | None":
-        """The outbox, if a worker's event loop is the caller. A task of the solo pool runs on that thread too."""
+        """The outbox, if a worker's event loop is the caller. Tasks of the solo and gevent pools share its thread."""
         outbox = cls._of_loop
-        if outbox is None or outbox._owner != (os.getpid(), threading.get_ident()) or current_task:
+        if outbox is None or outbox._owner != threading.get_native_id() or Cluster.is_patient():
             return None
         return outbox
 

@@ -1,11 +1,11 @@
 """Publishes a message once, however often kombu or a task retries that.
 
 An attempt that times out leaves its call open, and the next attempt waits for the same call. The session applies a call
-once, so the cluster stores no deduplication id.
+once, so the cluster stores no deduplication id. Between attempts only kombu's arguments refer to the call, so it ends
+when the caller gives up.
 """
 
 import collections
-import threading
 
 from .. import _native
 from .._blocking._runtime import run
@@ -29,33 +29,20 @@ class Publication:
         # The first target's copy, and the call that sends it.
         self._copy: Envelope | None = None
         self._call: _native.Call[str] | None = None
-        self._giving_up: threading.Timer | None = None
 
     @staticmethod
-    def of(router: Router, envelope: Envelope) -> "Publication":
-        """Returns the publication that an earlier attempt began, or a new one."""
-        earlier: Publication | None = envelope.properties.pop(_PROPERTY, None)
-        return earlier if earlier is not None and earlier._router is router else Publication(router, envelope)
+    def attempt(router: Router, envelope: Envelope) -> None:
+        """Continues the publication that an earlier attempt began, or begins one."""
+        publication: Publication | None = envelope.properties.pop(_PROPERTY, None)
+        if publication is None or publication._router is not router:
+            # With kombu's own properties it would be part of a reference cycle.
+            publication = Publication(router, envelope._replace(properties=envelope.properties.copy()))
 
-    def attempt(self) -> None:
-        if self._giving_up is not None:
-            self._giving_up.cancel()
         try:
-            self._router.cluster.call(self._send_all)
+            router.cluster.call(publication._send_all)
         except Exception:
-            self._await_retry()
+            envelope.properties[_PROPERTY] = publication
             raise
-
-    def _await_retry(self) -> None:
-        """Keeps the open call for one deadline. A task whose caller has given up must not be queued much later."""
-        self._envelope.properties[_PROPERTY] = self
-        if self._call is not None:
-            self._giving_up = threading.Timer(self._router.cluster.link.deadline, self._give_up)
-            self._giving_up.daemon = True
-            self._giving_up.start()
-
-    def _give_up(self) -> None:
-        self._call = None
 
     def _send_all(self) -> None:
         if self._targets is None:
@@ -87,5 +74,4 @@ class Publication:
         deadline = self._router.cluster.link.deadline
         if run(call, deadline) is None:
             self._call = call
-            del call
             raise OutcomeUnknown(f"the cluster has not confirmed the message within {deadline:g} s")

@@ -133,7 +133,7 @@ class Receiver:
             while self._arrived:
                 source, delivery = self._arrived.popleft()
                 if source.window.room() <= 0:
-                    # Each source fetches by itself, so together they can exceed their window. Another worker may be idle.
+                    # Together the sources can fetch more than their window. Another worker may be idle.
                     self.end(delivery, is_ack=False)
                     continue
                 has_delivered = True

@@ -1,6 +1,6 @@
 """Keeps what a task sends to a full queue, so that the task can finish and its worker can drain the queue.
 
-Each message is the cache key `PREFIX/reserve/{tasks}/QUEUE/TOKEN`, until a consumer's process has moved it to its queue.
+Each message is the cache key `PREFIX/reserve/{tasks}/QUEUE/TOKEN`, until a worker has moved it to its queue.
 """
 
 import secrets
@@ -47,4 +47,10 @@ class Reserve:
                 self._cluster.cache.delete(key)
 
     def purge(self, queue: str) -> int:
-        return sum(self._cluster.cache.delete(key) for key in self._cluster.cache.keys(self._prefix_of(queue)))
+        count = 0
+        for key in self._cluster.cache.keys(self._prefix_of(queue)):
+            reference = Envelope.decode(self._cluster.cache.get(key) or b"").pieces()
+            count += self._cluster.cache.delete(key)
+            if reference is not None:
+                self._router.pieces.delete(reference)
+        return count

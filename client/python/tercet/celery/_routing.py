@@ -14,6 +14,7 @@ import re
 import secrets
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
+from typing import ClassVar
 from urllib.parse import quote
 
 from .. import _native
@@ -53,6 +54,9 @@ class Bindings:
 
 
 class Router:
+    while_starting: ClassVar[Callable[[], None] | None] = None
+    """Set in a worker until it is ready. It then waits for room to store its bindings, and calls this meanwhile."""
+
     def __init__(self, cluster: Cluster, options: Options) -> None:
         self.cluster = cluster
         self.pieces = Pieces(cluster)
@@ -78,14 +82,23 @@ class Router:
     def change_bindings(self, exchange: str, change: Callable[[Bindings], None]) -> None:
         key, cache = self._name("bindings", exchange), self.cluster.cache
         self.cluster.require_no_eviction()
+        check_shutdown = Router.while_starting
         while True:
             stored, version = cache.entry(key) or (json.dumps(asdict(Bindings())).encode(), None)
             change(bindings := Bindings(**json.loads(stored)))
             if (changed := json.dumps(asdict(bindings)).encode()) == stored:
                 return
-            with contextlib.suppress(VersionMismatch):
+
+            try:
                 cache.put(key, changed, if_absent=version is None, if_version=version)
                 return
+            except VersionMismatch:
+                continue
+            except Refused as error:
+                if error.code != "state-full" or check_shutdown is None:
+                    raise
+                self.cluster.pause_for_room("the starting worker", error)
+                check_shutdown()
 
     def bind(self, queue: str, exchange: str, exchange_type: str | None, key: str) -> None:
         def add(bindings: Bindings) -> None:
@@ -127,6 +140,13 @@ class Router:
         ttl = None if envelope.delay() > TIME_MAX / 2 else TIME_MAX
         reference = self.pieces.store(envelope.payload, ttl)
         return envelope._replace(payload=b"", properties=envelope.properties | {PIECES_PROPERTY: reference})
+
+    def waiting_pieces(self, queue: str) -> list[str]:
+        """Returns the references to the large payloads of a queue's messages that are not in flight."""
+        if not self._options.large_payloads:
+            return []
+        bodies = run(_native.Manager(self.queue(queue)._open()).waiting_bodies(PIECES_PROPERTY))
+        return [reference for it in bodies if (reference := Envelope.decode(it).pieces()) is not None]
 
     def send(self, queue: str | None, envelope: Envelope, dedup: str = "", deadline: float = 0) -> "_native.Call[str]":
         """Starts to send a copy to one of the `targets`. `deadline` replaces the client's, if it is longer."""

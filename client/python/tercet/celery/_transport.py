@@ -23,13 +23,9 @@ from ._routing import EXCHANGE_TYPES, Router
 _router = functools.cache(Router)
 
 
-def _is_worker() -> bool:
-    return "celery.worker.worker" in sys.modules
-
-
 # A worker imports the transport before it starts. Other programs are spared the import of the worker's modules.
 def _adapt_worker() -> None:
-    if _is_worker():
+    if "celery.worker.worker" in sys.modules:
         importlib.import_module("._worker", __package__).adapt_worker()
 
 
@@ -114,8 +110,6 @@ class Transport(base.Transport):
 
     def register_with_event_loop(self, connection: Self, loop: Any) -> None:
         self._hub = loop
-        if _is_worker():
-            Outbox.open(self.router.cluster)
         loop.add_reader(self.receiver.calls.fileno(), self.receiver.deliver)
 
     def drain_events(self, connection: Self, timeout: float | None = None, **_: Any) -> None:

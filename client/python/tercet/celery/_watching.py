@@ -71,7 +71,9 @@ class Follower:
         if now >= tick_at:
             tick_at = now + self._interval
             if self._on_interval is not None:
-                self._on_interval()
+                # Celery's callback reads the states of a chain's earlier tasks.
+                with contextlib.suppress(*UNAVAILABLE):
+                    self._on_interval()
         if self._until is not None and now >= self._until:
             raise exceptions.TimeoutError("The operation timed out.")
         calls = self._calls = self._calls or Calls()

@@ -1,16 +1,21 @@
 """What the transport changes in a Celery worker."""
 
 import functools
+import importlib
 import sys
 from typing import Any
 
 from celery import signals
+from celery.concurrency.asynpool import AsynPool
 from celery.worker import state
-from celery.worker.consumer import connection, mingle
+from celery.worker.consumer import Consumer, connection, mingle
 
 from .._blocking._link import log
 from ._channel import Channel
 from ._cluster import masked
+from ._outbox import Outbox
+from ._routing import Router
+from ._time_limits import adapt_gevent, adapt_prefork
 
 
 class _NotStarted(Exception):
@@ -22,7 +27,10 @@ def adapt_worker() -> None:
     # Celery lets a new worker ask the others for revoked tasks only on the transports that it lists.
     mingle.Mingle.compatible_transports.add("tercet")
     _hide_token_in_stats()
+    _acknowledge_at_shutdown()
     signals.worker_init.connect(_refuse_eventlet)
+    signals.celeryd_after_setup.connect(_on_start)
+    signals.worker_ready.connect(_on_ready)
     signals.task_received.connect(_guard_start)
 
 
@@ -42,10 +50,37 @@ def _hide_token_in_stats() -> None:
     connection.Connection.info = info
 
 
+def _acknowledge_at_shutdown() -> None:
+    """Sends the acks of tasks that finish in a warm shutdown, which Celery before 5.5 omits in the gevent pool."""
+    original = Consumer.shutdown
+
+    def shutdown(self: Any) -> None:
+        self.perform_pending_operations()
+        original(self)
+
+    Consumer.shutdown = shutdown
+
+
 def _refuse_eventlet(sender: Any, **_: Any) -> None:
     # Celery would only log any other exception from a signal's handler.
     if "eventlet" in str(sender.pool_cls) and sender.app.connection_for_read().transport.driver_type == "tercet":
         raise SystemExit("Tercet does not support the eventlet pool. Use --pool gevent, threads or prefork")
+
+
+def _on_start(instance: Any, **_: Any) -> None:
+    Router.while_starting = state.maybe_shutdown
+
+    if "gevent" in str(instance.pool_cls):
+        adapt_gevent(importlib.import_module("celery.concurrency.gevent"))
+    else:
+        adapt_prefork(AsynPool)
+
+
+def _on_ready(sender: Any, **_: Any) -> None:
+    Router.while_starting = None
+
+    if (transport := sender.connection.transport).driver_type == "tercet":
+        Outbox.open(transport.router.cluster)
 
 
 def _guard_start(sender: Any, request: Any, **_: Any) -> None:
