@@ -432,9 +432,12 @@ impl<A: ShardRequest> Core<A> {
                 Recovery::Unaffected => {}
             }
         }
+        // A shard that is paused extends the session, so its locks would stay held after the pause.
+        let close_limit =
+            if matches!(why, SessionEnd::Silent { .. }) { PATIENCE } else { CLOSE_MAX };
         for shard in shards {
             let ask = A::close_session(id);
-            self.register(now, shard, background(ask, key, CLOSE_MAX));
+            self.register(now, shard, background(ask, key, close_limit));
         }
         // A gateway's grants outlive its session. These calls have no caller, so the grants that they find are released.
         for ask in lookups {

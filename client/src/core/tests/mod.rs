@@ -274,6 +274,18 @@ fn a_session_outlasts_its_lease_until_the_client_asks_for_a_lock() {
 }
 
 #[test]
+fn a_session_that_was_given_up_is_closed_after_a_long_pause() {
+    let mut world = World::new(1);
+    world.open(ONE, 0);
+    for _ in 0..60 {
+        world.now = world.now + Duration::from_secs(1);
+        world.core.tick(world.now);
+    }
+
+    assert_eq!(world.core.calls_that(|call| call.ask.kind() == SessionClose::KIND).len(), 1);
+}
+
+#[test]
 fn a_call_keeps_its_sequence_across_connections_and_ignores_a_late_reply() {
     let mut world = World::new(1);
     world.open(ONE, 0);
