@@ -218,6 +218,7 @@ fn a_command_covers_the_default_subscription_or_all_and_says_which() {
         assert!(said.contains("leaves out the subscriptions audit, billing"), "{said}");
     }
     assert_eq!(json(on, "ls orders")["ready_total"], 5);
+    assert!(notes(on, "dlq orders").contains("dead letters of the subscription billing"));
 
     let trace = text(on, &format!("trace orders {dead} --all-subscriptions"), 0);
     for (subscription, event) in [("default", "acked"), ("audit", "pushed"), ("billing", "dead")] {
@@ -250,6 +251,12 @@ fn the_tool_reports_what_is_not_inherited_and_a_default_that_is_unread_or_delete
     text(on, "unsubscribe events default", 0);
     assert!(notes(on, "pop events").contains("default subscription was deleted"));
     assert!(!notes(on, "pop events --subscription a").contains("deleted"));
+
+    assert!(text(on, "pause events", 0).contains("delivering as before"));
+    assert!(!text(on, "ls events", 0).contains("paused"));
+    assert_eq!(topic.summary().wait()?.total.halt, client::topic::Halt::No);
+    text(on, "pause events --subscription a", 0);
+    assert!(text(on, "ls events", 0).contains("paused"));
     Ok(())
 }
 

@@ -22,6 +22,11 @@ impl Covered {
         &self.0.handles
     }
 
+    /// True if the topic has subscriptions, and none is covered.
+    pub fn misses_all(&self) -> bool {
+        self.0.covered.is_empty() && !self.0.left_out.is_empty()
+    }
+
     /// Adds the names of the subscriptions to a command's result.
     pub fn add_to(&self, mut document: Value) -> Value {
         document["subscriptions"] = self.0.covered.iter().map(|it| name(it)).collect();
@@ -68,4 +73,22 @@ pub fn warn_of_deleted_default(topic: &Topic, output: &Output) -> Result<(), Fai
         "warning: the topic's default subscription was deleted, so it gets no messages. \
          Choose another with --subscription",
     )
+}
+
+/// Names the topic's other subscriptions that have dead letters, if the command shows those of the default one.
+pub fn note_other_dead_letters(topic: &Topic, output: &Output) -> Result<(), Failure> {
+    if topic.subscription_name().is_some() {
+        return Ok(());
+    }
+    // A plain queue has no subscriptions, and the caller may have no right to list them.
+    let others = topic.subscriptions().wait().unwrap_or_default().into_iter();
+    let others = others.filter(|it| it.name != DEFAULT && it.stats.total.dead > 0);
+    let names: Vec<_> = others.map(|it| it.name).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    output.note(&format!(
+        "this leaves out the dead letters of {}. See --subscription",
+        listed(&names)
+    ))
 }

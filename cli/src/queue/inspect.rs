@@ -1,6 +1,6 @@
 //! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail` and `trace`.
 
-use super::coverage::Covered;
+use super::coverage::{Covered, note_other_dead_letters};
 use super::format::{self, HEAD};
 use super::{Scope, note_if_missing, topic};
 use crate::args::topic::{Inspect, SUB_QUEUES};
@@ -42,6 +42,7 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
             peek(topic(client, &name), filter.of(sub_queue), count)
         }
         Inspect::Dlq { name, filter, count } => {
+            note_other_dead_letters(&topic(client, &name), output)?;
             peek(topic(client, &name), filter.of(SubQueue::Dead), count)
         }
         Inspect::Replay { name, reader, since, from, count } => {

@@ -77,7 +77,11 @@ fn pause(client: &Scope<'_>, name: &OsStr, paused: bool, output: &Output) -> Res
     }
 
     let document = covered.add_to(about(name, format::policy(&policies[0])));
-    let state = if paused { "paused" } else { "resumed" };
+    let state = match (covered.misses_all(), paused) {
+        (true, _) => "delivering as before",
+        (false, true) => "paused",
+        (false, false) => "resumed",
+    };
     let scope = covered.text().map(|it| format!(": {it}")).unwrap_or_default();
     output.result(&document, &format!("{} is {state}{scope}", name.as_bytes().readable()))
 }

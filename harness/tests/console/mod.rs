@@ -111,11 +111,6 @@ struct Scene {
 impl Scene {
     fn new(setup: Setup) -> Scene {
         let mut setup = setup.shards(6);
-        // Screenshots show the data directory, so use a path that does not identify the user.
-        if std::env::var_os("TERCET_PICTURES").is_some() {
-            setup.config.data_dir =
-                std::env::temp_dir().join(format!("console-{}", std::process::id()));
-        }
         std::fs::create_dir_all(&setup.config.data_dir).expect("the directory is made");
 
         // Start the nodes through a script that passes one setting in a file and one in the environment, so that the
@@ -137,6 +132,16 @@ impl Scene {
         let cluster = setup.start();
         let client = shop::connect(&servers(&cluster)).expect("a client connects");
         Scene { client, browser: Browser::start(), cluster }
+    }
+
+    /// Screenshots show the data directory, so they use a path that does not identify the user.
+    fn for_pictures(mut setup: Setup) -> Scene {
+        if std::env::var_os("TERCET_PICTURES").is_some() {
+            let directory = std::env::temp_dir().join(format!("console-{}", std::process::id()));
+            let _absent = std::fs::remove_dir_all(&directory);
+            setup.config.data_dir = directory;
+        }
+        Scene::new(setup)
     }
 
     fn open(&self, page: &str) {
@@ -176,7 +181,7 @@ impl Scene {
 #[test]
 #[ignore = "make console-test runs it: it needs Chromium"]
 fn every_page_shows_the_cluster_light_and_dark_narrow_and_to_screen_readers() {
-    let scene = Scene::new(Setup::replicated(3));
+    let scene = Scene::for_pictures(Setup::replicated(3));
     let (browser, _shop) = (&scene.browser, Shop::open(&servers(&scene.cluster)).unwrap());
     for (page, shown) in PAGES {
         scene.open(page);
@@ -383,14 +388,53 @@ fn the_backlog_is_found_among_many_queues_and_a_message_opens_whole() {
 #[ignore = "make console-test runs it: it needs Chromium"]
 fn a_chart_opens_with_what_happened_before() {
     let scene = Scene::new(Setup::one_node());
+    let audit = scene.client.topic("jobs").subscribe("audit", Default::default()).wait().unwrap();
     scene.client.topic("jobs").send_all(["x"; 77]).wait().unwrap();
     // No page is open while the node records its first two samples.
     std::thread::sleep(Duration::from_secs(35));
-    scene.client.topic("jobs").purge(Selection::of(SubQueue::Live)).wait().unwrap();
+    for topic in [scene.client.topic("jobs"), audit] {
+        topic.purge(Selection::of(SubQueue::Live)).wait().unwrap();
+    }
 
-    scene.open("queue?name=jobs");
-    let heights = "new Set([...document.querySelector('#depth polyline').points].map(it => it.y))";
-    scene.browser.until(&format!("{heights}.size > 1"));
+    for page in ["queue?name=jobs", "subscription?topic=jobs&name=audit"] {
+        scene.open(page);
+        let heights =
+            "new Set([...document.querySelector('#depth polyline').points].map(it => it.y))";
+        scene.browser.until(&format!("{heights}.size > 1"));
+    }
+}
+
+#[test]
+#[ignore = "make console-test runs it: it needs Chromium"]
+fn large_messages_idle_consumers_and_dead_letters_of_subscriptions_are_shown() {
+    let scene = Scene::new(Setup::one_node());
+    let topic = scene.client.topic("scans");
+    topic.create(Policy { partitions: 1, ..Policy::DEFAULT }).wait().unwrap();
+    let archive = topic.subscribe("archive", Default::default()).wait().unwrap();
+    for payload in ["first", &"x".repeat(1_040_000), &"y".repeat(1_040_000), "the last"] {
+        topic.send(payload).wait().unwrap();
+    }
+    archive
+        .pop(ConsumerOptions::DEFAULT, TIMEOUT)
+        .wait()
+        .unwrap()
+        .unwrap()
+        .reject()
+        .wait()
+        .unwrap();
+
+    scene.open("queue?name=scans");
+    scene.browser.until_shown("#messages", "the last");
+    scene.browser.until_shown("#dead-letters", "Named subscriptions have 1.");
+    scene.browser.until_shown("#messages", "Named subscriptions have 3.");
+
+    let idle = scene.client.topic("quiet").subscribe("watcher", Default::default()).wait().unwrap();
+    let mut consumer = idle.consumer(ConsumerOptions::DEFAULT);
+    let waiting = std::thread::spawn(move || consumer.next(2 * TIMEOUT).wait().map(drop));
+    scene.open("clients");
+    scene.browser.until_shown("#connected-clients", "watcher of quiet");
+    scene.client.topic("quiet").send("the end").wait().unwrap();
+    waiting.join().unwrap().unwrap();
 }
 
 #[test]

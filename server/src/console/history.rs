@@ -1,11 +1,13 @@
 //! The last hour of the cluster's counters and of its deepest queues, with which charts start when a page opens.
 
 use super::limits::{
-    DEPTHS_RECORDED_MAX, HISTORY_MAX, NAMES_LISTED_MAX, RECORD_EVERY, WORK_ONE_IN,
+    DEPTHS_RECORDED_MAX, HISTORY_MAX, NAMES_LISTED_MAX, RECORD_EVERY, TOPICS_RECORDED_MAX,
+    WORK_ONE_IN,
 };
 use super::overview::{Overview, Poller, Sample};
 use crate::gateway::Gateway;
 use crate::http::{sleep, spawn};
+use client::Client;
 use client::topic::Summary;
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -66,13 +68,39 @@ impl History {
         self.samples.borrow().clone()
     }
 
-    /// A queue's recorded depths, oldest first.
-    pub fn depths_of(&self, name: &[u8]) -> VecDeque<(Instant, Depth)> {
-        let key = self.hash.hash_one(name);
+    /// The recorded depths of a queue or of a topic's subscription, oldest first.
+    pub fn depths_of(
+        &self,
+        name: &[u8],
+        subscription: Option<&[u8]>,
+    ) -> VecDeque<(Instant, Depth)> {
+        let key = self.key(name, subscription);
+        let whole_key = self.key(name, None);
         let depth = |it: &Depths| {
-            Some((it.at, it.by_name.get(&key).copied().or(it.is_whole.then_some([0; 2]))?))
+            let was_empty = it.is_whole && !it.by_name.contains_key(&whole_key);
+            Some((it.at, it.by_name.get(&key).copied().or(was_empty.then_some([0; 2]))?))
         };
         self.depths.borrow().iter().filter_map(depth).collect()
+    }
+
+    fn key(&self, name: &[u8], subscription: Option<&[u8]>) -> u64 {
+        self.hash.hash_one((name, subscription))
+    }
+
+    /// Returns the depths of the deepest subscriptions of the first topics, by their keys.
+    async fn of_subscriptions(&self, client: &Client, topics: &[Summary]) -> Vec<(u64, Depth)> {
+        let mut all = Vec::new();
+        for topic in topics.iter().filter(|it| it.subscriptions > 0).take(TOPICS_RECORDED_MAX) {
+            let handle = client.topic(&topic.name[..]).without_creating();
+            for it in handle.subscriptions().await.unwrap_or_default() {
+                let key = self.key(&topic.name, Some(&it.name));
+                all.push((key, [it.stats.total.ready, it.stats.total.in_flight]));
+            }
+        }
+
+        all.sort_by_key(|(_, [ready, in_flight])| Reverse(ready + in_flight));
+        all.truncate(DEPTHS_RECORDED_MAX);
+        all
     }
 
     /// Returns `None` if the queues cannot be listed.
@@ -82,23 +110,19 @@ impl History {
             return None;
         }
         let mut all = Vec::new();
+        let mut by_name = BTreeMap::new();
         if overview.led("messages_ready") + overview.led("messages_in_flight") > 0 {
-            all = gateway
-                .client()
-                .await
-                .ok()?
-                .topics()
-                .summaries_in("", shards, NAMES_LISTED_MAX)
-                .await
-                .ok()?;
+            let client = gateway.client().await.ok()?;
+            all = client.topics().summaries_in("", shards, NAMES_LISTED_MAX).await.ok()?;
+            all.sort_by_key(|it| Reverse(it.total.ready + it.total.in_flight));
+            by_name.extend(self.of_subscriptions(&client, &all).await);
         }
 
         let is_cut = all.len() >= NAMES_LISTED_MAX;
         let depth = |it: &Summary| [it.total.ready, it.total.in_flight];
         all.retain(|it| depth(it) != [0; 2]);
-        all.sort_by_key(|it| Reverse(it.total.ready + it.total.in_flight));
         let deepest = all.iter().take(DEPTHS_RECORDED_MAX);
-        let by_name = deepest.map(|it| (self.hash.hash_one(&it.name[..]), depth(it))).collect();
+        by_name.extend(deepest.map(|it| (self.key(&it.name, None), depth(it))));
 
         let mut depths = self.depths.borrow_mut();
         depths.retain(|it| it.at.elapsed() <= HISTORY_MAX);

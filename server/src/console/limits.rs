@@ -13,8 +13,10 @@ pub const HISTORY_MAX: Duration = Duration::from_secs(3600);
 pub const RECORD_EVERY: Duration = Duration::from_secs(15);
 /// The time for which an open page keeps each of its more frequent samples.
 pub const DETAILED_FOR: Duration = Duration::from_secs(60);
-/// The number of queues whose depths the history has at each time.
+/// The number of queues, and of subscriptions, whose depths the history has at each time.
 pub const DEPTHS_RECORDED_MAX: usize = 200;
+/// The number of topics whose subscriptions are read for the history.
+pub const TOPICS_RECORDED_MAX: usize = 20;
 /// The history lists the queues for at most one in this many seconds.
 pub const WORK_ONE_IN: u32 = 100;
 /// The window over which a rate is computed.

@@ -34,7 +34,7 @@ impl Listing {
 
     /// The parameters of its URL. Those with an empty value are left out.
     pub fn parameters(&self) -> Vec<(&'static str, Vec<u8>)> {
-        let number = (self.skipped > 0).then(|| (self.skipped + 1).to_string()).unwrap_or_default();
+        let number = if self.skipped > 0 { (self.skipped + 1).to_string() } else { String::new() };
         vec![
             ("q", self.search.clone()),
             ("sort", self.sort.clone().into()),

@@ -5,6 +5,7 @@
 
 use super::{Caller, lock, unix_ms};
 use crate::config::{Config, ConfigError, SecurityMode};
+use crate::telemetry::logs::AUDIT_TARGET;
 use crossbeam::channel::{Receiver, Sender};
 use engine::audit::{Event, Outcome};
 use serde::Serialize;
@@ -19,8 +20,6 @@ use std::time::{Duration, Instant};
 use tracing::{info, warn};
 use wire::Code;
 
-/// The target of audit records in the node's log.
-const LOG_TARGET: &str = "audit";
 /// The maximum number of audit records that may be queued for writing.
 const QUEUED_MAX: usize = 4_096;
 /// The maximum number of denials that are recorded per second.
@@ -140,7 +139,7 @@ impl Audit {
             // both the text and the JSON log format quote and escape `str` fields.
             Sink::Log => {
                 let address = address.map(tracing::field::display);
-                info!(target: LOG_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");
+                info!(target: AUDIT_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");
             }
             Sink::File(jobs) => {
                 let (time, node) = (timestamp(unix_ms()), self.node);

@@ -7,7 +7,7 @@ use crate::runtime::call::Op;
 use crate::runtime::error::Error;
 use crate::runtime::operation::Operation;
 use crate::runtime::paging::Pages;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wire::message::{QueueList, SubscriptionList};
 use wire::queues::subscription::{Address, DEFAULT};
@@ -40,6 +40,7 @@ impl Summary {
             summary.add_subscription(&it.stats.total);
             summary.subscriptions += 1;
         }
+        summary.add_own_halt(subscriptions.iter().any(|it| it.name == DEFAULT));
         summary
     }
 
@@ -52,7 +53,14 @@ impl Summary {
     }
 
     fn new(name: Vec<u8>, own: QueueState<'static>) -> Summary {
-        Summary { name, own, total: own, subscriptions: 0 }
+        Summary { name, own, total: QueueState { halt: Halt::No, ..own }, subscriptions: 0 }
+    }
+
+    /// Call it last. The pause of a default subscription that was deleted stops no delivery.
+    fn add_own_halt(&mut self, has_default: bool) {
+        if self.own.halt != Halt::No && (has_default || self.subscriptions == 0) {
+            self.total.halt = self.own.halt;
+        }
     }
 
     fn add_subscription(&mut self, state: &QueueState<'static>) {
@@ -65,6 +73,8 @@ impl Summary {
 /// Summaries by name, while a listing is read.
 struct Summaries {
     by_name: BTreeMap<Vec<u8>, Summary>,
+    /// The topics that have a default subscription.
+    with_default: BTreeSet<Vec<u8>>,
     names_max: usize,
 }
 
@@ -84,7 +94,7 @@ impl Summaries {
                 continue;
             };
             add(&mut summary.own, &state);
-            add(&mut summary.total, &state);
+            add(&mut summary.total, &QueueState { halt: Halt::No, ..state });
         }
         Ok(())
     }
@@ -92,11 +102,16 @@ impl Summaries {
     fn add_subscriptions(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
         for row in page.rows::<SubscriptionState<'_>>()? {
             // The rows of default subscriptions have the names of their topics' partitions, and are counted already.
-            let Some(address) =
-                Address::parse(row.state.name).filter(|_| pages.is_new(row.state.name))
-            else {
+            let Some(address) = Address::parse(row.state.name) else {
+                let topic = partition::topic(row.state.name, row.state.partition);
+                if self.by_name.contains_key(topic) {
+                    self.with_default.insert(topic.to_vec());
+                }
                 continue;
             };
+            if !pages.is_new(row.state.name) {
+                continue;
+            }
             let state = nameless(row.state);
             let Some(summary) = self.of(address.topic, &state) else { continue };
             summary.add_subscription(&state);
@@ -178,12 +193,17 @@ impl Topic {
 }
 
 async fn summaries(listings: Vec<Pages>, names_max: usize) -> Result<Vec<Summary>, Error> {
-    let mut summaries = Summaries { by_name: BTreeMap::new(), names_max };
+    let mut summaries =
+        Summaries { by_name: BTreeMap::new(), with_default: BTreeSet::new(), names_max };
     for listing in &listings {
         summaries.read(listing).await?;
     }
     for listing in &listings {
         summaries.read_subscriptions(listing).await?;
+    }
+
+    for (name, summary) in &mut summaries.by_name {
+        summary.add_own_halt(summaries.with_default.contains(name));
     }
     Ok(summaries.by_name.into_values().collect())
 }

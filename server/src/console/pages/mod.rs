@@ -59,7 +59,8 @@ impl Renderer {
     ) -> Renderer {
         let (rates, value) = Default::default();
         let depths = match &page {
-            Page::Queue(name) => queue::Depths(history.depths_of(name)),
+            Page::Queue(name) => queue::Depths(history.depths_of(name, None)),
+            Page::Subscription(name, it) => queue::Depths(history.depths_of(name, Some(it))),
             _ => queue::Depths::default(),
         };
         Renderer { gateway, settings, page, rates, depths, value }

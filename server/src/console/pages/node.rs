@@ -81,6 +81,9 @@ fn log() -> Card {
         [] => Content::Empty("Nothing has been logged. The log setting selects the level."),
         lines => Content::Log(lines.iter().rev().map(line).collect()),
     };
-    let note = format!("The last {} lines, newest first. Times are UTC.", logs::TAIL_LINES_MAX);
+    let note = format!(
+        "The last {} lines, newest first, without audit records. Times are UTC.",
+        logs::TAIL_LINES_MAX
+    );
     Card::new("Log", content).note(note)
 }

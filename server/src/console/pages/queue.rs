@@ -15,7 +15,7 @@ use client::topic::{
 };
 use futures_lite::future::zip;
 use std::cmp::Reverse;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::{Instant, SystemTime};
 
 /// The samples of a queue's depth, oldest first. Each rendering of the page adds one.
@@ -78,7 +78,7 @@ pub async fn sheet(
     let mut sheet = Sheet { kind: Some(kind), ..Sheet::default() };
     let stats = match cx.ask(async |client| it.handle(&client).stats().await).await {
         Ok(stats) => stats,
-        Err(why) => return Sheet { cards: vec![Card::failed("Partitions", why)], ..sheet },
+        Err(why) => return Sheet { cards: without_stats(cx, it, why).await, ..sheet },
     };
     let is_topic = stats.total.version > 0 && it.subscription.is_none();
     let subscribed = match is_topic {
@@ -106,8 +106,8 @@ pub async fn sheet(
     sheet.cards = vec![
         depths.card(total),
         consumers.command(command("stats")).half(),
-        dead.command(command("dlq")),
-        live.command(command("peek")),
+        dead.missing(elsewhere(&summary, |it| it.dead)).command(command("dlq")),
+        live.missing(elsewhere(&summary, live_count)).command(command("peek")),
         partitions(&stats).command(command("stats")),
         policy(total),
     ];
@@ -117,6 +117,30 @@ pub async fn sheet(
         sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
     }
     sheet
+}
+
+/// A viewer who may not read the topic may still have rights on some of its subscriptions.
+async fn without_stats(cx: &Sources<'_>, of: Shown<'_>, why: String) -> Vec<Card> {
+    let mut cards = vec![Card::failed("Partitions", why)];
+    if of.subscription.is_none()
+        && let Ok(visible) = cx.ask(async |client| of.handle(&client).subscriptions().await).await
+        && !visible.is_empty()
+    {
+        cards.insert(0, subscriptions(of, Ok(visible)));
+    }
+    cards
+}
+
+/// Says how many of the counted messages a list leaves out, because it has those of the default subscription.
+fn elsewhere(summary: &Summary, count: fn(&QueueState<'_>) -> u64) -> Option<String> {
+    let others = count(&summary.total) - count(&summary.own);
+    let text =
+        || format!("Named subscriptions have {}. Their pages show them.", show::count(others));
+    (others > 0).then(text)
+}
+
+fn live_count(state: &QueueState<'_>) -> u64 {
+    state.ready + state.in_flight + state.delayed
 }
 
 fn lead(it: Shown<'_>, summary: &Summary) -> String {
@@ -160,7 +184,7 @@ fn actions(name: &[u8], total: &QueueState<'_>, paused: &[bool]) -> Vec<Action> 
     let purge =
         "All messages are permanently removed, including those in flight. Dead letters are kept.";
     let purge = action(name, "Purge", purge).map(|it| Action { care: Care::Destroys, ..it });
-    let has_messages = total.ready + total.in_flight + total.delayed > 0;
+    let has_messages = live_count(total) > 0;
     let all = [redrive(name, total), pause, resume, purge.filter(|_| has_messages)];
     all.into_iter().flatten().collect()
 }
@@ -191,10 +215,12 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
     match subscribed {
         Ok(mut all) => {
             all.sort_by_key(|it| {
-                Reverse(it.stats.total.ready + it.stats.total.in_flight + it.stats.total.dead)
+                let total = &it.stats.total;
+                Reverse((total.halt != Halt::No, total.dead, total.ready + total.in_flight))
             });
             Card::table("Subscriptions", &columns, all.iter().map(row))
                 .or_empty("The topic has no subscription, so nobody gets its messages.")
+                .note("Sorted by state, dead letters and backlog.")
         }
         Err(why) => Card::failed("Subscriptions", why),
     }
@@ -208,10 +234,11 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
             "There are none. A message is dead-lettered when it is rejected, expires or fails too often.",
             |it| it.dead,
         ),
-        _ => ("Messages", "There are none.", |it| it.ready + it.in_flight + it.delayed),
+        _ => ("Messages", "There are none.", live_count),
     };
     let partitions = stats.partitions.iter().filter(|it| count(it) > 0).count();
     let each = (MESSAGE_ROWS / partitions.max(1)).max(1);
+    let wanted = stats.partitions.iter().map(|it| each.min(count(it) as usize)).sum::<usize>();
     let row = |message: &NewMessage| {
         let state = match message.history.last().filter(|_| sub_queue == SubQueue::Dead) {
             Some(last) => Cell::badge(show::term(last.event), Tone::Bad),
@@ -232,21 +259,29 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
     };
     let (mut rows, mut bytes) = (Vec::new(), 0);
     let is_whole = cx.ask(async |client| {
-        // Each call reads the next partition that has messages.
+        // Each call reads the next partition that has messages. A reply with large messages has fewer than were asked for.
         let mut reader = of.handle(&client).peek(Selection::of(sub_queue));
-        for _ in 0..partitions {
+        let mut shown = BTreeMap::<u32, usize>::new();
+        for _ in 0..partitions + MESSAGE_ROWS {
+            if rows.len() >= wanted {
+                break;
+            }
             if bytes >= MESSAGES_BYTES_MAX {
                 return Ok(false);
             }
             let batch = reader.next(each as u32).await?;
+            let Some(first) = batch.first() else { break };
+            let of_partition = shown.entry(first.id.partition).or_default();
+            let added = batch.len().min(each - *of_partition);
+            *of_partition += added;
             bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
-            rows.extend(batch.iter().map(row));
+            rows.extend(batch[..added].iter().map(row));
         }
         Ok(true)
     });
     let missing = match is_whole.await {
         Ok(true) => None,
-        Ok(false) => Some(String::from("The messages are large, so later partitions are omitted.")),
+        Ok(false) => Some(String::from("The messages are large, so some are omitted.")),
         Err(why) => Some(why),
     };
     Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)

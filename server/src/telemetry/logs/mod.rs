@@ -16,6 +16,8 @@ use text::TextFields;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::prelude::*;
 
+/// The target of audit records in the log.
+pub const AUDIT_TARGET: &str = "audit";
 /// The number of log lines that are kept in memory.
 pub const TAIL_LINES_MAX: usize = 200;
 /// The maximum size of a line in the tail of recent log lines, in bytes.
@@ -54,7 +56,7 @@ pub fn tail() -> Vec<String> {
 }
 
 /// Creates a tracing layer that copies each log line into the in-memory buffer of recent lines, as text regardless of
-/// the log format.
+/// the log format. It leaves out audit records, because they have names that a viewer of the console may not see.
 fn kept<S>() -> impl tracing_subscriber::Layer<S>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
@@ -63,7 +65,7 @@ where
         .fmt_fields(TextFields)
         .with_ansi(false)
         .with_target(false)
-        .with_writer(|| Tail)
+        .with_writer((|| Tail).with_filter(|line| line.target() != AUDIT_TARGET))
 }
 
 /// A writer that appends to the in-memory buffer of recent log lines. Each write must be one whole line.
@@ -99,11 +101,17 @@ mod tests {
     }
 
     #[test]
-    fn the_tail_keeps_the_beginnings_of_the_last_lines() {
+    fn the_tail_keeps_the_beginnings_of_the_last_lines_without_audit_records() {
         for number in 0..=TAIL_LINES_MAX {
             let line = format!("{number} {}\n", "x".repeat(TAIL_LINE_BYTES_MAX));
             Tail.write_all(line.as_bytes()).unwrap();
         }
+        let subscriber = tracing_subscriber::registry().with(kept());
+        tracing::subscriber::with_default(
+            subscriber,
+            || tracing::info!(target: AUDIT_TARGET, "a name"),
+        );
+
         let tail = tail();
         assert_eq!((tail.len(), tail[0].len()), (TAIL_LINES_MAX, TAIL_LINE_BYTES_MAX));
         assert!(tail[0].starts_with("1 x"));
