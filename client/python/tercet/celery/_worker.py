@@ -8,7 +8,7 @@ from typing import Any
 from celery import signals
 from celery.concurrency.asynpool import AsynPool
 from celery.worker import state
-from celery.worker.consumer import Consumer, connection, mingle
+from celery.worker.consumer import connection, mingle
 
 from .._blocking._link import log
 from ._channel import Channel
@@ -27,11 +27,11 @@ def adapt_worker() -> None:
     # Celery lets a new worker ask the others for revoked tasks only on the transports that it lists.
     mingle.Mingle.compatible_transports.add("tercet")
     _hide_token_in_stats()
-    _acknowledge_at_shutdown()
     signals.worker_init.connect(_refuse_eventlet)
     signals.celeryd_after_setup.connect(_on_start)
     signals.worker_ready.connect(_on_ready)
     signals.task_received.connect(_guard_start)
+    signals.task_received.connect(_acknowledge_directly)
 
 
 def _hide_token_in_stats() -> None:
@@ -48,17 +48,6 @@ def _hide_token_in_stats() -> None:
         return stats
 
     connection.Connection.info = info
-
-
-def _acknowledge_at_shutdown() -> None:
-    """Sends the acks of tasks that finish in a warm shutdown, which Celery before 5.5 omits in the gevent pool."""
-    original = Consumer.shutdown
-
-    def shutdown(self: Any) -> None:
-        self.perform_pending_operations()
-        original(self)
-
-    Consumer.shutdown = shutdown
 
 
 def _refuse_eventlet(sender: Any, **_: Any) -> None:
@@ -81,6 +70,13 @@ def _on_ready(sender: Any, **_: Any) -> None:
 
     if (transport := sender.connection.transport).driver_type == "tercet":
         Outbox.open(transport.router.cluster)
+
+
+def _acknowledge_directly(sender: Any, request: Any, **_: Any) -> None:
+    """In the gevent pool, Celery 5.3 defers an ack for up to 2 s, and drops it in a warm shutdown."""
+    if sender.hub is None and isinstance(request.message.channel, Channel):
+        request._on_ack = request.message.ack_log_error
+        request._on_reject = request.message.reject_log_error
 
 
 def _guard_start(sender: Any, request: Any, **_: Any) -> None:
