@@ -31,7 +31,9 @@ def call():
     singles, results = iter(LABELS[CHORDS * PARTS :]), []
     for header in headers:
         results.append((header, chord([work.s(label, 0.05) for label in header], echo.s())()))
-        results += [(label, work.delay(label, 0.05)) for label in itertools.islice(singles, 90)]
+        results += [(label, work.delay(label, 0.05)) for label in itertools.islice(singles, 40)]
+    # The chords come first, because a full store refuses to begin one.
+    results += [(label, work.delay(label, 0.05)) for label in singles]
     assert ResultSet([result for _, result in results]).get(500) == [expected for expected, _ in results]
 
 
