@@ -249,12 +249,13 @@ impl Raft {
         if !stale && !matches!(follower.state, ProgressState::Snapshot(_)) {
             let (index, term) = (Index(m.index), Term(m.index_term));
             follower.floor = stamp + Duration::from_nanos(1);
+            let agreed = self.log.last_with_term_at_most(index, term);
             if index < follower.promised {
-                self.on_reverted(from, index, out);
+                self.on_reverted(from, agreed.unwrap_or(index), out);
                 return self.confirm();
             }
             follower.promised = follower.matched;
-            match self.log.last_with_term_at_most(index, term) {
+            match agreed {
                 Some(agreed) if agreed >= follower.matched => {
                     follower.probe(agreed.next(), Due::NowWithEntry);
                 }
