@@ -11,8 +11,9 @@
 //! replica compares it with its own.
 //!
 //! A snapshot shows only its last term. So a conflict goes unnoticed if the leader's log in memory begins after this
-//! replica's commit index. With equal terms, it also does if the repeated entry is lost or no longer in memory. The
-//! next state check then finds that the replica has diverged, and its files are set aside.
+//! replica's commit index. With equal terms, it also does if the repeated entry is lost or no longer in memory, or if
+//! a leader's first append begins exactly at the end of this log. The next state check then finds that the replica has
+//! diverged, and its files are set aside.
 
 use super::Raft;
 use super::output::{Event, Output};

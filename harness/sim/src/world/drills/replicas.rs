@@ -67,6 +67,8 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
         rig.open(at)?;
     }
     let mut after = acquire(&mut rig, 30)?;
+    let length = |at| rig.replica(at).map_or(0, |it| it.raft().last_index().0);
+    let are_equally_long = reverted.iter().any(|at| length(*at).abs_diff(length(intact)) <= 3);
     if is_away {
         rig.reconnect(intact);
     }
@@ -74,6 +76,10 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
     after.extend(acquire(&mut rig, 5)?);
     rig.pass(SETTLES)?;
 
+    // In a repeated term, a leader's append can continue the intact log exactly. Then only the state check notices.
+    if is_away && are_equally_long && rig.members[intact].set_aside > 0 {
+        return Ok(());
+    }
     if entry_at(&rig, intact, commit).is_some_and(|now| Some(now) != entry) {
         return Err(format!("the intact node has replaced its committed entry {commit}"));
     }
