@@ -1,5 +1,6 @@
 """The plain values that the blocking and the asyncio API share."""
 
+import inspect
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias, TypedDict
@@ -131,3 +132,8 @@ class Codec(Protocol):
     def dumps(self, value: Any, /) -> Data: ...
 
     def loads(self, data: bytes, /) -> Any: ...
+
+
+def refuse_generator(callback: object) -> None:
+    if inspect.isgeneratorfunction(callback) or inspect.isasyncgenfunction(callback):
+        raise TypeError("a callback must not contain `yield`, because calling it would not run it")

@@ -117,6 +117,14 @@ def test_a_blocking_client_refuses_a_callback_that_it_cannot_run(other, name):
         guard.on_lost(stop)
 
 
+def test_a_generator_is_no_callback(other, name):
+    def stop(reason):
+        yield
+
+    with other.lock(name) as guard, pytest.raises(TypeError, match="yield"):
+        guard.on_lost(stop)
+
+
 def test_closing_the_client_is_a_loss(client, name):
     with pytest.raises(tercet.LockLost), client.lock(name):
         client.close()

@@ -11,7 +11,7 @@ import pytest
 
 import tercet
 from harness.celery.deployment import deployed
-from harness.celery.tasks import work
+from harness.celery.tasks import gated, work
 from harness.compat.tools.nodes import TIMEOUT, wait_for
 from harness.redis.cluster import running
 
@@ -140,3 +140,17 @@ def test_a_warm_shutdown_acknowledges_its_last_task_in_each_pool(cluster, url, p
         assert worker.wait(TIMEOUT) == 0
         assert result.get(TIMEOUT) == "last"
         assert not any(client.queue(f"{prefix}/queue/celery").stats())
+
+
+def test_a_new_child_that_sends_a_task_in_a_stall_outlasts_its_time_limit(cluster, url):
+    with deployed(url, task_soft_time_limit=5) as it:
+        it.worker("--pool prefork --concurrency 1")
+        result = gated.delay("delay")
+        wait_for("the task", it.runs)
+
+        with paused(nodes_of(cluster)):
+            (it.scratch / "go").touch()
+            time.sleep(8)
+
+        assert result.get(TIMEOUT) == "delay"
+        wait_for("the task that it sent", lambda: it.runs()["delayed"])

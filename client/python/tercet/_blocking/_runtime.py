@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager
 from typing import Any, TypeVar, cast
 
 from .._native import Call
-from .._values import Duration
+from .._values import Duration, refuse_generator
 from . import _gevent
 
 T = TypeVar("T")
@@ -48,6 +48,7 @@ def as_callback(function: Callable[[T], object]) -> Callable[[T], object]:
     refusal = "a blocking client cannot await a callback. Pass a plain function, or use tercet.asyncio"
     if inspect.iscoroutinefunction(function):
         raise TypeError(refusal)
+    refuse_generator(function)
 
     def callback(argument: T) -> None:
         if inspect.iscoroutine(result := function(argument)):

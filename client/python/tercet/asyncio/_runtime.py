@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar, cast
 
 from .._native import Call, Wakeups
-from .._values import Duration, seconds
+from .._values import Duration, refuse_generator, seconds
 from ..errors import InvalidArgument
 
 T = TypeVar("T")
@@ -93,6 +93,7 @@ async def _run_within(call: Call[T], timeout: float) -> T | None:
 
 def as_callback(function: Callable[[T], object]) -> Callable[[T], Awaitable[None]]:
     """Accepts a plain function or a coroutine function."""
+    refuse_generator(function)
 
     async def callback(argument: T) -> None:
         if inspect.isawaitable(result := function(argument)):

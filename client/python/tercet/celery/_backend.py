@@ -19,6 +19,7 @@ from ._cluster import BYTES_MAX, TIME_MAX, UNAVAILABLE, Cluster, TooLarge, maske
 from ._options import parse_options
 from ._outbox import Outbox
 from ._pieces import Pieces, needs_pieces
+from ._time_limits import calling
 from ._watching import Follower
 
 Meta = dict[str, Any]
@@ -128,7 +129,7 @@ class Backend(KeyValueStoreBackend):
 
     def on_task_call(self, producer: object, task_id: str) -> None:
         """Reports a wrong setup to the caller, who would otherwise wait for a result that no worker can store."""
-        with contextlib.suppress(*UNAVAILABLE):
+        with calling(), contextlib.suppress(*UNAVAILABLE):
             self._cluster.require_no_eviction()
 
     def _store_result(

@@ -20,9 +20,10 @@ from kombu.asynchronous import get_event_loop
 _WAIT_MIN = 1
 # Prefork processes whose ids are equal modulo this number share a record, which can only lengthen a limit.
 _PROCESSES = 1 << 16
-_RECORD_BYTES = 16
+_RECORD_BYTES = 24
 _CALL_BEGAN = 0
 _WAIT_ENDED = 1
+_GRACE_BEGAN = 2
 
 _thread = threading.local()
 
@@ -49,8 +50,16 @@ class _Waits:
         return now if began and now - began >= _WAIT_MIN else self._times[_WAIT_ENDED]
 
     def left_of(self, limit: float) -> float:
-        """The seconds that remain of a limit, counted from the last wait."""
-        return self._waited_until() + limit - time.monotonic()
+        """The seconds that remain of a limit that has run out, counted from the last wait."""
+        now = time.monotonic()
+        if (left := self._waited_until() + limit - now) > 0:
+            return left
+
+        # The current call may turn out to be a wait. A task that makes short calls forever gets this grace once.
+        if self._times[_CALL_BEGAN] and now - self._times[_GRACE_BEGAN] > 2 * _WAIT_MIN:
+            self._times[_GRACE_BEGAN] = now
+            return _WAIT_MIN
+        return 0
 
 
 def calling() -> contextlib.AbstractContextManager[None]:
