@@ -249,7 +249,7 @@ messages! { REPLIES:
         /// number is repeated.
         last: u64 = 18,
         /// The invalidated keys, each preceded by its length as a u16. The near cache's own id among them asks it for a
-        /// [`CacheReport`], which it need not send.
+        /// `CacheReport`, which it need not send.
         keys: bytes = b"\x06\0user/1",
     }
 
