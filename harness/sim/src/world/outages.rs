@@ -1,16 +1,18 @@
 //! Wall clocks, persisted timestamps, and outages of the whole cluster.
 //!
-//! Every simulated start is a reboot, which resets the node's monotonic clock. So a node can measure an outage only by
-//! comparing its wall clock with a timestamp that it persisted. A crash may lose the latest timestamp.
+//! Every simulated start is a reboot, which resets the node's monotonic clock. So a node can
+//! measure an outage only by comparing its wall clock with a timestamp that it persisted. A crash
+//! may lose the latest timestamp.
 //!
 //! Some seeds add these tests:
 //!
-//! - While clients work, all nodes go down for seconds, and one node's wall clock jumps ahead at each boot. The usual
-//!   checkers verify that nothing expires early.
-//! - The run ends with one long outage. Each shard's ordinary clock must stand still during it. The shard's *expiry
-//!   clock*, which measures TTLs and message delays, must advance by the length of the outage.
-//! - Other seeds pause all nodes instead, while clients work and at the end. Each shard must extend its sessions and
-//!   deliveries by the time that its clock counted meanwhile.
+//! - While clients work, all nodes go down for seconds, and one node's wall clock jumps ahead at
+//!   each boot. The usual checkers verify that nothing expires early.
+//! - The run ends with one long outage. Each shard's ordinary clock must stand still during it. The
+//!   shard's *expiry clock*, which measures TTLs and message delays, must advance by the length of
+//!   the outage.
+//! - Other seeds pause all nodes instead, while clients work and at the end. Each shard must extend
+//!   its sessions and deliveries by the time that its clock counted meanwhile.
 
 use super::World;
 use super::events::Event;
@@ -22,11 +24,13 @@ use engine::ids::GroupId;
 use engine::outage::{MARGIN, regroup_stamps};
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use wire::random::Random;
 
 /// The cluster has long outages in one of every `OUTAGES_ONE_IN` runs.
 const OUTAGES_ONE_IN: u64 = 13;
-/// The first node's wall clock when a run begins: some seconds before 8:00 UTC, so that cron schedules fire.
+/// The first node's wall clock when a run begins: some seconds before 8:00 UTC, so that cron
+/// schedules fire.
 const FIRST_UNIX_MS: u64 = 1_800_000_000_000 - 5_600;
 /// The amount by which each node's wall clock is ahead of the previous node's.
 const SKEW_MS: u64 = 700;
@@ -36,11 +40,12 @@ const JUMP_MS: u64 = 60_000;
 const WALL_CLOCK_EVERY: Duration = Duration::from_secs(1);
 /// The longest time that an engine's persisted timestamp takes to become durable.
 const SAVE_MAX: Duration = Duration::from_millis(20);
-/// The time that `check_outage` lets the cluster run. Before the outage, it is enough for leaders to report their
-/// clocks twice. Afterwards, it is enough to elect leaders and add the outage to the shards' downtime.
+/// The time that `check_outage` lets the cluster run. Before the outage, it is enough for leaders
+/// to report their clocks twice. Afterwards, it is enough to elect leaders and add the outage to
+/// the shards' downtime.
 const CONVERGES_WITHIN: Duration = Duration::from_millis(2_500);
-/// The tolerance for late messages and stale timestamps when checking a measured outage, in addition to the engine's
-/// own safety margin.
+/// The tolerance for late messages and stale timestamps when checking a measured outage, in
+/// addition to the engine's own safety margin.
 const SLACK: Duration = Duration::from_millis(500);
 
 pub(super) struct Outages {
@@ -57,8 +62,8 @@ pub(super) struct Outages {
 #[derive(Default)]
 struct Stamps {
     stamp: Vec<u8>,
-    /// The previous timestamp, and the time at which `stamp` becomes durable. A power failure before that time restores
-    /// the previous timestamp.
+    /// The previous timestamp, and the time at which `stamp` becomes durable. A power failure
+    /// before that time restores the previous timestamp.
     older: Option<(Vec<u8>, Time)>,
     wall_clock_at: u64,
 }
@@ -76,14 +81,15 @@ impl Outages {
         self.engines.entry((at.node, at.engine)).or_default()
     }
 
-    /// Returns a node's wall-clock reading, in Unix milliseconds, when the simulator's true time is `world`.
+    /// Returns a node's wall-clock reading, in Unix milliseconds, when the simulator's true time is
+    /// `world`.
     pub(super) fn unix_ms(&self, world: Time, node: u32) -> u64 {
         let jumped = if node == self.wrong.0 { self.wrong.1 } else { 0 };
         FIRST_UNIX_MS + world.0 / 1_000_000 + u64::from(node) * SKEW_MS + jumped
     }
 
-    /// Gives an engine its node's wall-clock time if an update is due. `world` is the true time, and `now` is the
-    /// node's time.
+    /// Gives an engine its node's wall-clock time if an update is due. `world` is the true time,
+    /// and `now` is the node's time.
     pub(super) fn tell_wall_clock(
         &mut self,
         world: Time,
@@ -183,7 +189,7 @@ impl World {
             return Ok(());
         }
         self.until(self.now + CONVERGES_WITHIN)?;
-        let before = self.shard_clocks();
+        let before = self.clock_estimates();
         let logged_before = self.logged_pauses();
 
         let lasts = Duration::from_secs(self.outages.rng.u64(10..40));
@@ -192,20 +198,37 @@ impl World {
 
         let logged_after = self.logged_pauses();
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
-            let (Some([before, _]), Some([after, _])) = pair else {
+            let (Some(before), Some([after, _])) = pair else {
                 return Err(Failure::Liveness(format!(
                     "shard {shard} has no leader around a pause"
                 )));
             };
-            let counted = after.saturating_sub(before);
+
+            // Any replica may lead after the pause, and continue from its own estimate.
+            let counted_min = after.saturating_sub(*before.end());
+            let counted_max = after.saturating_sub(*before.start());
             let logged = logged_after[shard] - logged_before[shard];
-            if logged > counted || logged + CONVERGES_WITHIN + SLACK < counted {
+            if logged > counted_max || logged + CONVERGES_WITHIN + SLACK < counted_min {
                 return Err(Failure::Safety(format!(
-                    "shard {shard}: its clock counted {counted:?} around a pause of {lasts:?}, and it logged a pause of {logged:?}"
+                    "shard {shard}: its clock counted {counted_min:?} to {counted_max:?} around a \
+                     pause of {lasts:?}, and it logged a pause of {logged:?}"
                 )));
             }
         }
         Ok(())
+    }
+
+    /// The range of the replicas' estimates of each shard's clock. They drift apart while a shard
+    /// is idle.
+    fn clock_estimates(&self) -> Vec<Option<RangeInclusive<Duration>>> {
+        let of_group = |group| {
+            let estimates = Vec::from_iter(self.replicas(group).map(|(node, shard)| {
+                let now = self.clocks[node as usize].read(self.now);
+                Duration::from_nanos(shard.clock(now).0)
+            }));
+            Some(*estimates.iter().min()?..=*estimates.iter().max()?)
+        };
+        (0..self.layout.shards).map(GroupId::of_shard).map(of_group).collect()
     }
 
     /// The total length of the pauses in each shard's log.
@@ -220,8 +243,9 @@ impl World {
         }
     }
 
-    /// Stops the converged cluster for a long time. Then checks that the outage advanced each shard's expiry clock,
-    /// which measures TTLs and message delays, but not the shard's ordinary clock.
+    /// Stops the converged cluster for a long time. Then checks that the outage advanced each
+    /// shard's expiry clock, which measures TTLs and message delays, but not the shard's ordinary
+    /// clock.
     pub(super) fn check_outage(&mut self) -> Result<(), Failure> {
         if !self.has_long_outages() {
             return Ok(());
@@ -232,9 +256,10 @@ impl World {
         self.schedule_power_failure(Duration::ZERO, lasts);
         self.until(self.now + lasts + 2 * CONVERGES_WITHIN)?;
         let passed = self.now.since(began);
-        // `drift` is the most that a fast or slow node clock can add to the measurements below. It builds up while the
-        // nodes run (`passed - lasts`). It also affects the wall-clock times at both ends of the outage, because an
-        // engine extrapolates each from a reading that is up to `WALL_CLOCK_EVERY` old.
+        // `drift` is the most that a fast or slow node clock can add to the measurements below. It
+        // builds up while the nodes run (`passed - lasts`). It also affects the wall-clock times at
+        // both ends of the outage, because an engine extrapolates each from a reading that is up to
+        // `WALL_CLOCK_EVERY` old.
         let off = self.conditions.clocks_off_millionths_max.unsigned_abs();
         let drift = (passed - lasts + 2 * WALL_CLOCK_EVERY) * off / 1_000_000;
         for (shard, pair) in before.into_iter().zip(self.shard_clocks()).enumerate() {
@@ -256,7 +281,8 @@ impl World {
         Ok(())
     }
 
-    /// Returns `[clock, expiry clock]` for each shard, read from its leader, or `None` for a shard without a leader.
+    /// Returns `[clock, expiry clock]` for each shard, read from its leader, or `None` for a shard
+    /// without a leader.
     fn shard_clocks(&self) -> Vec<Option<[Duration; 2]>> {
         let of_leader = |group| {
             let (node, shard) = self.replicas(group).find(|(_, it)| it.raft().is_leader())?;
