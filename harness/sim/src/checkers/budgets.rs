@@ -1,6 +1,7 @@
 //! Checks the loans between shards, in a run with little memory and disk space.
 //!
-//! - A shard never lends what it cannot evict, and no write takes that past the shard's limit. Only adding a TTL may.
+//! - A shard never lends what it cannot evict, and no write takes that past the shard's limit. Only
+//!   adding a TTL may.
 //! - No increase takes the sum of the committed limits past the cluster's budget.
 
 use super::Checker;
@@ -14,8 +15,10 @@ use wire::Kind;
 use wire::layout::Layout;
 use wire::message::{CacheConfigure, CacheHold, CacheSetPolicy};
 
-/// The requests that reserve room in the cache.
-const RESERVATIONS: [Kind; 3] = [CacheConfigure::KIND, CacheSetPolicy::KIND, CacheHold::KIND];
+/// The entries that reserve room in the cache. An adoption applies a namespace's new budget or
+/// policy to its existing keys.
+const RESERVATIONS: [Kind; 4] =
+    [CacheConfigure::KIND, CacheSetPolicy::KIND, kind::ADOPT, CacheHold::KIND];
 
 /// The parts of a shard's cache that may take it past its limit.
 #[derive(Clone, Copy)]
@@ -33,7 +36,8 @@ struct Claims {
 struct Excuses {
     /// True if the entry may have reserved room.
     reserves: bool,
-    /// The bytes by which new TTLs have raised the shard's floor. A TTL is never refused, because it frees its key later.
+    /// The bytes by which new TTLs have raised the shard's floor. A TTL is never refused, because
+    /// it frees its key later.
     timer_bytes: u64,
 }
 
@@ -41,15 +45,15 @@ struct Excuses {
 pub(crate) struct BudgetChecker {
     /// The cluster's budget for the cache, and for message bodies, in bytes.
     budget: u64,
-    /// True if every node has a replica of every shard. The budget for message bodies is that of each node, so otherwise
-    /// the shards may together have more.
+    /// True if every node has a replica of every shard. The budget for message bodies is that of
+    /// each node, so otherwise the shards may together have more.
     is_fully_replicated: bool,
     /// The newest committed limits of each shard.
     reports: BTreeMap<u32, Report>,
     /// The number of splits since each shard last accepted a grant.
     splits: BTreeMap<u32, u32>,
-    /// For each shard, the bytes that splits have added to the sum of limits since its last grant. The next grant may have been
-    /// planned without them.
+    /// For each shard, the bytes that splits have added to the sum of limits since its last grant.
+    /// The next grant may have been planned without them.
     unplanned: BTreeMap<u32, PerResource<u64>>,
     /// The claims of each shard after its last entry.
     claims: BTreeMap<u32, Claims>,
@@ -114,7 +118,8 @@ impl BudgetChecker {
         Ok(())
     }
 
-    /// Notes that a shard has accepted a grant. If it has had `splits` since the last one, it now counts with its whole limit.
+    /// Notes that a shard has accepted a grant. If it has had `splits` since the last one, it now
+    /// counts with its whole limit.
     fn note_grant(&mut self, shard: u32, splits: u32, limits: PerResource<u64>) {
         for other in self.reports.keys().filter(|it| **it != shard) {
             let unplanned = self.unplanned.entry(*other).or_default();
@@ -124,8 +129,9 @@ impl BudgetChecker {
         }
     }
 
-    /// Each half of a split may keep up to its parent's whole limit, while a grant still arrives that was planned without
-    /// the split. So a half that has accepted no grant yet counts with half of its limit.
+    /// Each half of a split may keep up to its parent's whole limit, while a grant still arrives
+    /// that was planned without the split. So a half that has accepted no grant yet counts with
+    /// half of its limit.
     fn check_sum(&self, borrower: u32, resource: usize) -> Result<(), String> {
         let counted =
             |(shard, report): (&u32, &Report)| report.demands[resource].limit >> self.splits[shard];
