@@ -1,33 +1,45 @@
-//! A linearizability checker. It searches for an order of all calls, each placed between its invocation and its reply, in which
-//! a sequential specification gives the same replies.
+//! A linearizability checker. It searches for an order of all calls, each placed between its
+//! invocation and its reply, in which a sequential specification gives the same replies.
 //!
 //! # How it works
 //!
-//! This is Wing and Gong's algorithm with Lowe's improvements. Invocations and replies are in a list, ordered by time. The first
-//! call that the specification accepts is removed together with its reply. On reaching the reply of a call that was not removed,
-//! the search backtracks. Each combination of removed calls and state is tried only once. A call with an unknown outcome has its
-//! reply at the end of time, so it may take effect at any later point, or never.
+//! This is Wing and Gong's algorithm with Lowe's improvements. Invocations and replies are in a
+//! list, ordered by time. The first call that the specification accepts is removed together with
+//! its reply. On reaching the reply of a call that was not removed, the search backtracks. Each
+//! combination of removed calls and state is tried only once. A call with an unknown outcome has
+//! its reply at the end of time, so it may take effect at any later point, or never.
 //!
-//! Such calls would multiply the search, so they are tried last. A state is also skipped if it was reached before by the same
-//! answered calls and only some of the same unknown ones, because the others could still follow.
+//! Such calls would multiply the search, so they are tried last. A state is also skipped if it was
+//! reached before by the same answered calls and only some of the same unknown ones, because the
+//! others could still follow.
+//!
+//! Concurrent reads would multiply it too. A read that fits the current state is taken at once, and
+//! no other place is tried for it.
 //!
 //! # Sources
 //!
-//! Wing and Gong, Testing and Verifying Concurrent Objects, 1993. Lowe, Testing for Linearizability, 2017.
+//! Wing and Gong, Testing and Verifying Concurrent Objects, 1993. Lowe, Testing for
+//! Linearizability, 2017.
 
 use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::Hash;
 
-/// The maximum number of steps in a search. A longer search fails the run, because it has proved nothing.
+/// The maximum number of steps in a search. A longer search fails the run, because it has proved
+/// nothing.
 const STEPS_MAX: u64 = 20_000_000;
 
 /// The sequential specification of an object.
 pub trait Spec: Clone + Eq + Hash {
     /// A call with its outcome.
     type Call: Debug;
-    /// Returns the state after the call, or `None` if the call's outcome is impossible in this state.
+    /// Returns the state after the call, or `None` if the call's outcome is impossible in this
+    /// state.
     fn step(&self, call: &Self::Call) -> Option<Self>;
+    /// True if the call only observes the object, so that no other call depends on its place.
+    fn is_read(_call: &Self::Call) -> bool {
+        false
+    }
 }
 
 /// A call, and the interval in which it took effect.
@@ -35,7 +47,8 @@ pub trait Spec: Clone + Eq + Hash {
 pub struct Call<C> {
     /// The time of the invocation.
     pub invoked: u64,
-    /// The time of the reply. `None` if the outcome is unknown, so the call may never have taken effect.
+    /// The time of the reply. `None` if the outcome is unknown, so the call may never have taken
+    /// effect.
     pub replied: Option<u64>,
     /// The operation and its outcome.
     pub what: C,
@@ -53,7 +66,8 @@ pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), Strin
     let mut choices: Vec<(usize, M)> = Vec::new();
     let mut farthest = None;
 
-    // Each position has two passes over the calls that may come next: the answered ones, and then the others.
+    // Each position has two passes over the calls that may come next: the answered ones, and then
+    // the others.
     let mut at = list.first();
     let mut wants_answered = true;
     for _ in 0..STEPS_MAX {
@@ -83,24 +97,33 @@ pub fn linearize<M: Spec>(start: M, calls: &[Call<M::Call>]) -> Result<(), Strin
             continue;
         }
 
-        // This is the reply to a call that is not linearized yet. Backtrack, or fail if no choice is left.
+        // This is the reply to a call that is not linearized yet. Backtrack, or fail if no choice
+        // is left.
         farthest = farthest.max(Some(event));
-        let Some((call, before)) = choices.pop() else {
-            let farthest = farthest.expect("it was just set");
-            let Event::Reply(call) = list.event(farthest) else { unreachable!("answers only") };
-            return Err(format!("no order explains {:?}", calls[call]));
+        let call = loop {
+            let Some((call, before)) = choices.pop() else {
+                let farthest = farthest.expect("it was just set");
+                let Event::Reply(call) = list.event(farthest) else { unreachable!("answers only") };
+                return Err(format!("no order explains {:?}", calls[call]));
+            };
+
+            let had_no_effect = M::is_read(&calls[call].what) && before == state;
+            state = before;
+            unexplained += usize::from(calls[call].replied.is_some());
+            visited.leave(call);
+            list.put_back(call);
+            if !had_no_effect {
+                break call;
+            }
         };
-        state = before;
         wants_answered = calls[call].replied.is_some();
-        unexplained += usize::from(wants_answered);
-        visited.leave(call);
-        list.put_back(call);
         at = list.after(list.call_at(call));
     }
     Err(format!("no order was found in {STEPS_MAX} steps"))
 }
 
-/// True if the last choice has an unknown outcome, and `call` leads to `next` without it too. The search tries that anyway.
+/// True if the last choice has an unknown outcome, and `call` leads to `next` without it too. The
+/// search tries that anyway.
 fn hides_last<M: Spec>(
     calls: &[Call<M::Call>],
     choices: &[(usize, M)],
@@ -112,11 +135,13 @@ fn hides_last<M: Spec>(
     })
 }
 
-/// The calls that are linearized so far, and the combinations of calls and state that the search has reached.
+/// The calls that are linearized so far, and the combinations of calls and state that the search
+/// has reached.
 struct Visited<M> {
     answered: Taken,
     unknown: Taken,
-    /// Maps the answered calls and a state to the sets of unknown calls with which they were reached.
+    /// Maps the answered calls and a state to the sets of unknown calls with which they were
+    /// reached.
     reached: HashMap<(Taken, M), Vec<Taken>>,
 }
 
@@ -125,7 +150,8 @@ impl<M: Spec> Visited<M> {
         Visited { answered: Taken::new(calls), unknown: Taken::new(calls), reached: HashMap::new() }
     }
 
-    /// Adds a call that leads to `state`. Returns false, and adds nothing, if that cannot lead anywhere new.
+    /// Adds a call that leads to `state`. Returns false, and adds nothing, if that cannot lead
+    /// anywhere new.
     fn enter(&mut self, call: usize, is_answered: bool, state: &M) -> bool {
         let taken = if is_answered { &mut self.answered } else { &mut self.unknown };
         taken.insert(call);
@@ -173,8 +199,8 @@ enum Event {
     Reply(usize),
 }
 
-/// A doubly linked list of invocations and replies, ordered by time. A call's two events are removed together, and
-/// calls are put back in reverse order.
+/// A doubly linked list of invocations and replies, ordered by time. A call's two events are
+/// removed together, and calls are put back in reverse order.
 struct List {
     events: Vec<Event>,
     /// The positions of each call's invocation and reply in `events`.
@@ -262,6 +288,10 @@ mod tests {
                 Action::Read(value) => (value == self.0).then(|| self.clone()),
             }
         }
+
+        fn is_read(call: &Action) -> bool {
+            matches!(call, Action::Read(_))
+        }
     }
 
     fn call(what: Action, invoked: u64, replied: u64) -> Call<Action> {
@@ -325,8 +355,19 @@ mod tests {
     }
 
     #[test]
+    fn many_concurrent_reads_do_not_exhaust_the_search() {
+        // The search takes `Write(1)` too early, and learns that only after all the reads.
+        let mut calls = vec![call(Write(1), 0, 100), call(Write(2), 1, 2)];
+        calls.extend((0..40).map(|_| call(Read(2), 3, 50)));
+        calls.push(call(Read(1), 60, 70));
+
+        assert_eq!(check(&calls), Ok(()));
+    }
+
+    #[test]
     fn a_wrong_choice_early_is_undone() {
-        // The checker tries `Write(1)` first, but the reads require it to come last, which forces backtracking.
+        // The checker tries `Write(1)` first, but the reads require it to come last, which forces
+        // backtracking.
         let mut calls: Vec<Call<Action>> = (1..=8).map(|n| call(Write(n), 0, 100)).collect();
         calls.extend((2..=8).rev().map(|n| call(Read(n), 101 - n, 101 - n)));
         calls.push(call(Read(1), 101, 102));

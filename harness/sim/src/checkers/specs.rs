@@ -1,5 +1,5 @@
-//! The sequential specifications of a cache entry and of a lock, and the code that extracts the calls on each key or
-//! lock from a run's history.
+//! The sequential specifications of a cache entry and of a lock, and the code that extracts the
+//! calls on each key or lock from a run's history.
 
 use super::linearizability::{Call, Spec, linearize};
 use crate::workload::calls::{Action, Claim, Expect, PERMITS_MAX, POLICY_KEYS, Record, Seen};
@@ -29,10 +29,11 @@ impl Room<'_> {
     }
 }
 
-/// Checks that each key is linearizable, including conditional writes, and that its versions increase.
+/// Checks that each key is linearizable, including conditional writes, and that its versions
+/// increase.
 ///
-/// A key may vanish once its TTL has passed on a clock that runs fast by `off_millionths` parts per million. With
-/// `Room::Scarce`, it may be evicted at any time.
+/// A key may vanish once its TTL has passed on a clock that runs fast by `off_millionths` parts per
+/// million. With `Room::Scarce`, it may be evicted at any time.
 ///
 /// # Errors
 /// If no valid linearization exists, returns a description of the call that cannot be placed.
@@ -93,32 +94,32 @@ pub fn keys(records: &[Record], off_millionths: u32, room: Room<'_>) -> Result<(
         }
         by_key.entry(*key).or_default().push(call(record, what));
     }
-    // Do not check `POLICY_KEYS` here. Such a key can also expire under its namespace's policy, or when the key's owner
-    // ends. Only the reference model knows when either happens.
+    // Do not check `POLICY_KEYS` here. Such a key can also expire under its namespace's policy, or
+    // when the key's owner ends. Only the reference model knows when either happens.
     by_key.retain(|key, _| !POLICY_KEYS.contains(key));
     forget_listed(&mut by_key, records);
     by_key.values_mut().for_each(|calls| number_unseen_puts(calls, room));
     linearize_each("key", by_key, || (KeyState { value: None, newest: 0 }, 0))
 }
 
-/// Excludes the keys that `Action::Apply` may write. The specification does not cover operation lists, so only the
-/// reference model checks those keys.
+/// Excludes the keys that `Action::Apply` may write. The specification does not cover operation
+/// lists, so only the reference model checks those keys.
 fn forget_listed(by_key: &mut BTreeMap<u8, Vec<Call<KeyOp>>>, records: &[Record]) {
     if records.iter().any(|record| matches!(record.action, Action::Apply { .. })) {
         by_key.retain(|key, _| *key >= SHARED_KEYS);
     }
 }
 
-/// Turns each unconditional put that got no reply, and whose value nobody read, into an `UnseenPut`, numbered in order
-/// of invocation.
+/// Turns each unconditional put that got no reply, and whose value nobody read, into an
+/// `UnseenPut`, numbered in order of invocation.
 ///
-/// Such puts are interchangeable: an earlier one can take effect wherever a later one can. So the search applies them
-/// in numbered order instead of trying every subset.
+/// Such puts are interchangeable: an earlier one can take effect wherever a later one can. So the
+/// search applies them in numbered order instead of trying every subset.
 fn number_unseen_puts(calls: &mut [Call<KeyOp>], room: Room<'_>) {
     let distinct = calls.iter().filter_map(|call| match call.what {
         KeyOp::Read { value, .. } => Some(value),
-        // A put with a TTL is not interchangeable with other puts, because its value may vanish. With `Room::Scarce`
-        // any value may vanish, so the TTL makes no difference.
+        // A put with a TTL is not interchangeable with other puts, because its value may vanish.
+        // With `Room::Scarce` any value may vanish, so the TTL makes no difference.
         KeyOp::Expire { value } if room != Room::Scarce => value,
         _ => None,
     });
@@ -151,8 +152,8 @@ fn earliest_expiry(write: &Record, off_millionths: u32) -> u64 {
 /// If no valid linearization exists, returns a description of the call that cannot be placed.
 pub fn locks(records: &[Record]) -> Result<(), String> {
     let mut released: BTreeMap<(u8, u64), &Record> = BTreeMap::new();
-    // The grants, by (lock, fencing token). Reentrant acquires return the same token, and their replies may arrive in
-    // any order, so all acquires with one token are merged into one grant.
+    // The grants, by (lock, fencing token). Reentrant acquires return the same token, and their
+    // replies may arrive in any order, so all acquires with one token are merged into one grant.
     let mut granted: BTreeMap<(u8, u64), Grant> = BTreeMap::new();
     let mut shared: Vec<(u8, Call<LockOp>)> = Vec::new();
     let unknown_acquires = unknown_acquires(records);
@@ -179,7 +180,8 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
                 grant.exclusive |= exclusive;
                 grant.times += 1;
             }
-            // An upgrade gets a new fencing token, so it counts as a release and an exclusive acquire.
+            // An upgrade gets a new fencing token, so it counts as a release and an exclusive
+            // acquire.
             (Action::Convert { lock, fence, exclusive: true, .. }, Seen::Done { token, .. })
                 if token != *fence =>
             {
@@ -207,9 +209,10 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
         let what = LockOp::Release { fence };
         of_lock.push(match released.get(&(lock, fence)) {
             Some(record) if times == 1 => call(record, what),
-            // It is unknown when this grant ended. Either no release was confirmed, or the lock was acquired
-            // reentrantly and may have stayed held after the release. Add the release without a reply, so that the
-            // search may end the grant at any time, as a session expiry would.
+            // It is unknown when this grant ended. Either no release was confirmed, or the lock was
+            // acquired reentrantly and may have stayed held after the release. Add the release
+            // without a reply, so that the search may end the grant at any time, as a session
+            // expiry would.
             _ => Call { invoked, replied: None, what },
         });
     }
@@ -219,9 +222,9 @@ pub fn locks(records: &[Record]) -> Result<(), String> {
     linearize_each("lock", locks, || Lock { holders: Vec::new(), newest: 0 })
 }
 
-/// Returns, for each client and lock, the invocation time of the first acquire with an unknown outcome. That acquire
-/// may have been granted, and a later reentrant acquire then returns the same grant. The grant may therefore begin as
-/// early as the returned time.
+/// Returns, for each client and lock, the invocation time of the first acquire with an unknown
+/// outcome. That acquire may have been granted, and a later reentrant acquire then returns the same
+/// grant. The grant may therefore begin as early as the returned time.
 fn unknown_acquires(records: &[Record]) -> BTreeMap<(u32, u8), u64> {
     let mut unknown_acquires = BTreeMap::new();
     for record in records {
@@ -253,7 +256,8 @@ fn linearize_each<M: Spec>(
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct KeyState {
-    /// The version and the value, if the key exists. The version is `None` if its writer got no reply.
+    /// The version and the value, if the key exists. The version is `None` if its writer got no
+    /// reply.
     value: Option<(Option<u64>, u64)>,
     /// The highest version that the key is known to have had.
     newest: u64,
@@ -267,8 +271,8 @@ enum KeyOp {
         version: Option<u64>,
         expect: Expect,
     },
-    /// A put that got no reply and whose value nobody read. Such puts take effect in order, and `nth` is the number of
-    /// them that precede this one.
+    /// A put that got no reply and whose value nobody read. Such puts take effect in order, and
+    /// `nth` is the number of them that precede this one.
     UnseenPut {
         value: u64,
         nth: u32,
@@ -290,7 +294,8 @@ enum KeyOp {
     Touch {
         version: Option<u64>,
     },
-    /// An expiry or an eviction. It can happen only while the key has `value`, or with any value if that is `None`.
+    /// An expiry or an eviction. It can happen only while the key has `value`, or with any value if
+    /// that is `None`.
     Expire {
         value: Option<u64>,
     },
@@ -318,7 +323,8 @@ impl KeyState {
     }
 }
 
-/// The specification's state is that of the key, plus the number of `UnseenPut`s that have taken effect.
+/// The specification's state is that of the key, plus the number of `UnseenPut`s that have taken
+/// effect.
 impl Spec for (KeyState, u32) {
     type Call = KeyOp;
 
@@ -329,6 +335,10 @@ impl Spec for (KeyState, u32) {
             _ => *unseen,
         };
         Some((state.after(call)?, unseen))
+    }
+
+    fn is_read(call: &KeyOp) -> bool {
+        matches!(call, KeyOp::Read { .. } | KeyOp::Miss | KeyOp::Mismatch { .. })
     }
 }
 
@@ -409,8 +419,8 @@ enum LockOp {
     Acquire {
         mode: Mode,
         fence: u64,
-        /// The fencing token of the lock's previous grant, or 0. Tokens must increase, so the search tries the grants
-        /// only in that order.
+        /// The fencing token of the lock's previous grant, or 0. Tokens must increase, so the
+        /// search tries the grants only in that order.
         after: u64,
     },
     Release {
@@ -575,8 +585,8 @@ mod tests {
         };
         assert_eq!(locks(&twice(false)), Ok(()));
         assert!(locks(&twice(true)).is_err());
-        // Without the releases, the two exclusive grants are valid: the first holder's session may have expired before
-        // the second grant.
+        // Without the releases, the two exclusive grants are valid: the first holder's session may
+        // have expired before the second grant.
         assert_eq!(locks(&twice(true)[..2]), Ok(()));
     }
 
@@ -592,7 +602,8 @@ mod tests {
         assert!(locks(&upgraded).is_err());
         let back = [release(3, 4, 6), convert(true, 7), release(12, 13, 7)];
         assert_eq!(locks(&[&shared[..], &back].concat()), Ok(()));
-        // A shared grant during an exclusive one is a violation, unless the exclusive holder has downgraded first.
+        // A shared grant during an exclusive one is a violation, unless the exclusive holder has
+        // downgraded first.
         let one = [acquire(0, 1, true, 5), acquire(6, 7, false, 6), release(8, 9, 5)];
         assert!(locks(&one).is_err());
         assert_eq!(locks(&[&one[..], &[convert(false, 5)]].concat()), Ok(()));
@@ -600,8 +611,8 @@ mod tests {
 
     #[test]
     fn many_grants_at_once_are_ordered_by_their_fences() {
-        // The fencing tokens of these 64 concurrent acquires are in reverse order of invocation. The search must follow
-        // the tokens, because there are too many orders to try.
+        // The fencing tokens of these 64 concurrent acquires are in reverse order of invocation.
+        // The search must follow the tokens, because there are too many orders to try.
         let grants: Vec<_> = (0..64).map(|n| acquire(n, 100, false, 100 - n)).collect();
         assert_eq!(locks(&grants), Ok(()));
     }
