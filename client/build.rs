@@ -1,8 +1,8 @@
-//! Always enables the `edge` feature on Linux, so that `Client` is available there even with `default-features =
-//! false`.
+//! Always enables the `edge` feature on Linux, so that `Client` is available there even with
+//! `default-features = false`.
 //!
-//! This needs a build script because Cargo cannot enable a feature for one target only. A build script cannot add
-//! dependencies, so `Cargo.toml` also lists the feature's dependencies for Linux.
+//! This needs a build script because Cargo cannot enable a feature for one target only. A build
+//! script cannot add dependencies, so `Cargo.toml` also lists the feature's dependencies for Linux.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

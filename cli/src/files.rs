@@ -12,11 +12,12 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub const PRIVATE: u32 = 0o600;
 /// The mode of a file that anybody may read.
 pub const PUBLIC: u32 = 0o644;
-/// The number of bytes written between two syncs. One large sync would delay a WAL on the same disk.
+/// The number of bytes written between two syncs. One large sync would delay a WAL on the same
+/// disk.
 const SYNC_BYTES: usize = 2 << 20;
 
-/// A file that is written under a temporary name until `create` or `replace` moves it to its final path. Dropping it
-/// earlier deletes it.
+/// A file that is written under a temporary name until `create` or `replace` moves it to its final
+/// path. Dropping it earlier deletes it.
 pub struct Staged {
     path: PathBuf,
     temporary: PathBuf,
@@ -25,7 +26,8 @@ pub struct Staged {
 }
 
 impl Staged {
-    /// Creates an empty temporary file in the same directory as `path`, with exactly the permissions `mode`.
+    /// Creates an empty temporary file in the same directory as `path`, with exactly the
+    /// permissions `mode`.
     pub fn new(path: &Path, mode: u32) -> io::Result<Staged> {
         let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_nanos();
         let mut temporary = path.as_os_str().to_owned();
@@ -40,7 +42,8 @@ impl Staged {
     pub fn create(self) -> io::Result<()> {
         self.file.sync_all()?;
         match renameat_with(CWD, &self.temporary, CWD, &self.path, RenameFlags::NOREPLACE) {
-            // NFS does not support `RENAME_NOREPLACE`. Fall back to a hard link, which also fails if the path exists.
+            // NFS does not support `RENAME_NOREPLACE`. Fall back to a hard link, which also fails
+            // if the path exists.
             Err(rustix::io::Errno::INVAL) => fs::hard_link(&self.temporary, &self.path)?,
             renamed => renamed?,
         }
@@ -93,7 +96,8 @@ pub fn create(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     write().map_err(|why| failed(path, &why))
 }
 
-/// Replaces a file's content. An existing file keeps its owner and mode, so that its readers can still read it.
+/// Replaces a file's content. An existing file keeps its owner and mode, so that its readers can
+/// still read it.
 pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let write = || {
         let mut staged = Staged::new(&followed(path), mode)?;

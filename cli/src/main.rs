@@ -1,8 +1,8 @@
 //! `tercet`: Tercet's command-line tool.
 //!
-//! `args` declares the command line. Each command has a module of its name, which calls the `client` library and prints through
-//! `output`. Results go to standard output and everything else to standard error; with `--json` both are JSON. `tercet --help` lists
-//! the exit statuses.
+//! `args` declares the command line. Each command has a module of its name, which calls the
+//! `client` library and prints through `output`. Results go to standard output and everything else
+//! to standard error; with `--json` both are JSON. `tercet --help` lists the exit statuses.
 
 mod args;
 mod auth;

@@ -1,4 +1,5 @@
-//! `tercet completions` and `tercet man`: shell completions and man pages, generated from the command-line definitions.
+//! `tercet completions` and `tercet man`: shell completions and man pages, generated from the
+//! command-line definitions.
 
 use crate::Done;
 use crate::args::Args;

@@ -2,8 +2,8 @@
 
 use client::{Code, Error, Node, Probe, Transport};
 
-/// Probes every node, and returns one result per node. A permission error fails the whole call, because as a per-node
-/// error it would make the nodes appear to be down.
+/// Probes every node, and returns one result per node. A permission error fails the whole call,
+/// because as a per-node error it would make the nodes appear to be down.
 pub fn probe_all(
     transport: &Transport,
     nodes: &[Node],

@@ -1,4 +1,5 @@
-//! Signal handling. A terminating signal closes the session before the process exits, and signals that were ignored at startup stay ignored.
+//! Signal handling. A terminating signal closes the session before the process exits, and signals
+//! that were ignored at startup stay ignored.
 
 use crate::output::Failure;
 use client::Client;
@@ -17,8 +18,9 @@ pub const CLOSE_MAX: Duration = Duration::from_secs(2);
 /// Set once a termination signal has arrived.
 static IS_ENDING: AtomicBool = AtomicBool::new(false);
 
-/// Makes a termination signal close the client before the process exits. Closing cancels the client's waits and
-/// releases anything that was granted meanwhile. A second signal exits immediately.
+/// Makes a termination signal close the client before the process exits. Closing cancels the
+/// client's waits and releases anything that was granted meanwhile. A second signal exits
+/// immediately.
 pub fn close_client(client: &Client) -> Result<(), Failure> {
     let mut signals = Signals::new(not_ignored(&ENDING)?)?;
     let mut open = Some(client.clone());
@@ -35,7 +37,8 @@ pub fn close_client(client: &Client) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Blocks forever if a signal is terminating the process, so that the results of interrupted calls are not reported.
+/// Blocks forever if a signal is terminating the process, so that the results of interrupted calls
+/// are not reported.
 pub fn park_if_terminating() {
     while IS_ENDING.load(Ordering::SeqCst) {
         std::thread::park();
@@ -51,8 +54,8 @@ pub fn end_by(signal: i32) -> ! {
     std::process::exit(128 + signal)
 }
 
-/// Returns the signals in `signals` that were not ignored at startup. A process started by `nohup` or as a shell's
-/// background job inherits some ignored signals.
+/// Returns the signals in `signals` that were not ignored at startup. A process started by `nohup`
+/// or as a shell's background job inherits some ignored signals.
 pub fn not_ignored(signals: &[i32]) -> Result<Vec<i32>, Failure> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

@@ -1,5 +1,5 @@
-//! `tercet status` shows node reachability and shard leaders, either once or as a stream of changes. It can also fetch
-//! the status from a node's HTTP port.
+//! `tercet status` shows node reachability and shard leaders, either once or as a stream of
+//! changes. It can also fetch the status from a node's HTTP port.
 
 use crate::Done;
 use crate::args::{Common, Status};
@@ -266,7 +266,8 @@ fn table(
             );
             let _ = writeln!(out, "{}", output.paint(&text, 33));
         }
-        // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the backend of every node.
+        // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the
+        // backend of every node.
         if status["io"] == "epoll" {
             let why = status["io_why"].as_str().unwrap_or_default().readable();
             let _ = writeln!(out, "node {} uses epoll: {why}", node.id);
@@ -295,7 +296,8 @@ fn table(
     out
 }
 
-/// Returns one line for each recent anonymous client. Such clients would be refused if security were required.
+/// Returns one line for each recent anonymous client. Such clients would be refused if security
+/// were required.
 fn anonymous_clients(statuses: &[Option<Value>]) -> String {
     let lists = statuses.iter().flatten().map(|it| &it["security"]["anonymous_clients"]);
     let mut clients = BTreeMap::new();
@@ -321,7 +323,8 @@ fn security_mode(status: &Value) -> &str {
     status["security"]["mode"].as_str().unwrap_or("open")
 }
 
-/// Returns one line for each shard that cannot read a page of messages, and one for each shard that has lost messages.
+/// Returns one line for each shard that cannot read a page of messages, and one for each shard that
+/// has lost messages.
 fn page_problems(view: &View, probes: &[Result<Probe, Error>], output: &Output) -> String {
     let lacking = view.groups(Group::lacks_pages).into_iter().map(|group| {
         (group, String::from("its leader can't read a page of messages, and no other replica has sent it. Start every replica, and read the leader's log"))
@@ -340,7 +343,8 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
     led.into_iter().map(|group| group - 1).collect()
 }
 
-/// Runs [`fetch`] on another thread, so that the deadline also covers name resolution and connecting.
+/// Runs [`fetch`] on another thread, so that the deadline also covers name resolution and
+/// connecting.
 fn fetch_within(url: &str, transport: &Transport, deadline: Duration) -> Result<String, String> {
     let (url, (sender, receiver)) = (url.to_owned(), std::sync::mpsc::sync_channel(1));
     let transport = transport.clone();

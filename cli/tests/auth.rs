@@ -1,5 +1,5 @@
-//! Tests of `tercet auth`, `tercet provision scraper` and `tercet status --http`. They run against a mock TLS server
-//! whose only state is an access policy.
+//! Tests of `tercet auth`, `tercet provision scraper` and `tercet status --http`. They run against
+//! a mock TLS server whose only state is an access policy.
 
 use crate::init::{printed, tool};
 use crate::rotation::Dir;

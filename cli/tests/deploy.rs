@@ -1,5 +1,5 @@
-//! Tests of the Debian and Kubernetes install scripts, which call `tercet init`. A new installation must have security
-//! enabled, and an existing one must keep its security mode.
+//! Tests of the Debian and Kubernetes install scripts, which call `tercet init`. A new installation
+//! must have security enabled, and an existing one must keep its security mode.
 
 use crate::init::{mode, printed};
 use crate::rotation::Dir;
@@ -21,8 +21,8 @@ fn unpacked(test: &str) -> Dir {
     root
 }
 
-/// Runs the package's `postinst` script in `root`. Returns the contents of the node secret that `security.env` then
-/// names, or `None` if there is no `security.env`.
+/// Runs the package's `postinst` script in `root`. Returns the contents of the node secret that
+/// `security.env` then names, or `None` if there is no `security.env`.
 fn configure(root: &Dir, old_version: &str) -> Option<String> {
     let mut command = Command::new("sh");
     command.args([&format!("{ROOT}/deploy/systemd/postinst"), "configure", old_version]);
@@ -51,8 +51,8 @@ fn the_package_leaves_an_upgraded_node_and_kept_data_open() {
     assert!(configure(&root, "").is_none());
 }
 
-/// A mock `kubectl`. It answers queries from environment variables, and prints mutating commands instead of running
-/// them.
+/// A mock `kubectl`. It answers queries from environment variables, and prints mutating commands
+/// instead of running them.
 const KUBECTL: &str = r#"kubectl() {
     case "$1 $2" in
     "get configmap") [ "$BEFORE" != error ] && printf %s "$BEFORE" ;;

@@ -32,7 +32,8 @@ pub fn mode(dir: &Dir, name: &str) -> u32 {
     fs::metadata(dir.path(name)).unwrap().permissions().mode() & 0o777
 }
 
-/// Checks that the files of `tercet init` agree on the token and the CA, and returns the admin's connection string.
+/// Checks that the files of `tercet init` agree on the token and the CA, and returns the admin's
+/// connection string.
 fn consistent(dir: &Dir) -> ConnectionString {
     let secret = NodeSecret::parse(&read(dir, "node-secret.pem")).unwrap();
     let admin = ConnectionString::parse(&read(dir, "admin.tercet")).unwrap();
@@ -112,8 +113,8 @@ fn a_lost_admin_token_is_replaced_under_the_same_ca() {
     assert_eq!(consistent(&dir).fingerprints(), first.fingerprints());
 }
 
-/// Runs `tercet provision nodes` as Compose's `init` service does, with `TERCET_SECURITY` set to `security`. Returns
-/// true if the nodes are configured with a node secret.
+/// Runs `tercet provision nodes` as Compose's `init` service does, with `TERCET_SECURITY` set to
+/// `security`. Returns true if the nodes are configured with a node secret.
 fn provision(dir: &Dir, security: &str) -> bool {
     let flags = ["--dir=.", "--scraper-dir=scraper", "--defaults=image.toml", "--data-dir=data"];
     let mut command = tool(dir, &["provision", "nodes", "--servers=a", "--json"]);

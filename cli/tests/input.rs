@@ -1,4 +1,5 @@
-//! Tests of the tool's input (arguments, environment and standard input), and of its output to a terminal.
+//! Tests of the tool's input (arguments, environment and standard input), and of its output to a
+//! terminal.
 
 use crate::fake::Fake;
 use crate::tool::{code, json, run, tercet};

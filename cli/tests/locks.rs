@@ -6,8 +6,8 @@ use crate::tool::{code, json, run};
 use std::process::Output;
 use std::sync::Arc;
 
-/// Builds a fake cluster in which two transactions are deadlocked and a third waits behind them. One further lock is
-/// held and has no waiters.
+/// Builds a fake cluster in which two transactions are deadlocked and a third waits behind them.
+/// One further lock is held and has no waiters.
 fn deadlocked() -> Arc<Fake> {
     let fake = Fake::new(1, 4);
     let mut memory = fake.memory.lock().unwrap();
@@ -68,8 +68,8 @@ fn a_chain_of_waits_is_followed_to_its_cycle() {
         "{why}"
     );
     let why = json(&run(&fake, &["lock", "why", "c", "--json"]));
-    // The client that holds `c` waits for `a` in a different transaction. `why` must follow that wait to the deadlock
-    // between `a` and `b`.
+    // The client that holds `c` waits for `a` in a different transaction. `why` must follow that
+    // wait to the deadlock between `a` and `b`.
     assert_eq!(why["waits"][0]["same_transaction"], false);
     assert_eq!(why["circles"][0].as_array().unwrap().len(), 2);
     assert_eq!(why["locks"].as_array().unwrap().len(), 3);

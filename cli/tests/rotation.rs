@@ -1,4 +1,5 @@
-//! Tests of `tercet cluster backup --keep --every`, against a fake cluster that speaks the real protocol.
+//! Tests of `tercet cluster backup --keep --every`, against a fake cluster that speaks the real
+//! protocol.
 
 use crate::fake::{Act, Fake, refuse};
 use crate::tool::{code, json, run, tercet};

@@ -1,7 +1,8 @@
-//! Tests `tercet lock run` with real commands: every process started under a lock must exit before the lock can be
-//! granted again.
+//! Tests `tercet lock run` with real commands: every process started under a lock must exit before
+//! the lock can be granted again.
 //!
-//! These tests check which processes end, and in which order. The supervisor's unit tests check when they do.
+//! These tests check which processes end, and in which order. The supervisor's unit tests check
+//! when they do.
 
 use crate::fake::{Act, Fake, refuse};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
@@ -67,8 +68,9 @@ fn under(mut command: Command, fake: &Fake, dir: &TestDir, script: &str) -> Comm
 
 /// Ensures that child processes do not ignore SIGINT or SIGHUP.
 ///
-/// Under `make test &` or `nohup`, the test process starts with one of these signals ignored, and its children would
-/// inherit that. This function installs a handler instead, which `exec` resets to the signal's default action.
+/// Under `make test &` or `nohup`, the test process starts with one of these signals ignored, and
+/// its children would inherit that. This function installs a handler instead, which `exec` resets
+/// to the signal's default action.
 pub fn unignore_signals() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -114,8 +116,8 @@ fn runs(pid: Pid) -> bool {
     stat.is_ok_and(|stat| !stat[stat.rfind(')').unwrap()..].starts_with(") Z"))
 }
 
-/// A script with four processes that each append to a file for as long as they run: the shell itself, a child, a
-/// grandchild, and a process in its own session. All ignore SIGTERM.
+/// A script with four processes that each append to a file for as long as they run: the shell
+/// itself, a child, a grandchild, and a process in its own session. All ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM
     write() { while :; do echo x >> $1; sleep 0.01; done; }
     echo $$ > zero.pid
@@ -336,8 +338,8 @@ fn a_command_under_nohup_outlives_its_terminal() {
     assert_eq!(dir.text("alive"), "alive\n");
 }
 
-/// A script that counts SIGINTs until the file `go` exists. It busy-waits, because a shell defers traps during `sleep`,
-/// and would count two signals in one sleep as one.
+/// A script that counts SIGINTs until the file `go` exists. It busy-waits, because a shell defers
+/// traps during `sleep`, and would count two signals in one sleep as one.
 const COUNTER: &str = "trap 'echo x >> got' INT; echo $$ > up; while [ ! -e go ]; do :; done";
 
 /// Stops the [`COUNTER`] script, and returns the number of SIGINTs that it received.
@@ -349,7 +351,8 @@ fn interrupts(dir: &TestDir) -> usize {
     dir.lines("got")
 }
 
-/// Opens a pseudo-terminal. Returns the master end, to which the test writes keystrokes, and the slave's path.
+/// Opens a pseudo-terminal. Returns the master end, to which the test writes keystrokes, and the
+/// slave's path.
 fn terminal() -> (File, PathBuf) {
     use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
     let terminal = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
@@ -366,8 +369,9 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
         let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("job-{round}")));
         let (mut keys, path) = terminal();
         let side = || File::options().read(true).write(true).open(&path).unwrap();
-        // `set -m` enables job control, so that the shell runs `tercet` as a foreground process group. The final loop
-        // keeps the shell running after `tercet` is stopped, until the test removes the file `tool`.
+        // `set -m` enables job control, so that the shell runs `tercet` as a foreground process
+        // group. The final loop keeps the shell running after `tercet` is stopped, until the test
+        // removes the file `tool`.
         let shell = "set -m; sh -c 'echo $$ > tool; exec \"$@\"' sh \"$@\"; while [ -e tool ]; do sleep 0.05; done";
         let mut command = Command::new("setsid");
         command.args(["--ctty", "--wait", "bash", "-c", shell, "bash"]);
@@ -393,7 +397,8 @@ fn job_control_does_not_keep_a_command_running_without_its_lock() {
 fn an_interrupt_reaches_a_command_in_a_terminal_once() {
     let (mut keys, path) = terminal();
     let side = || File::options().read(true).write(true).open(&path).unwrap();
-    // Three cases: Ctrl-C with and without the terminal as standard input, and SIGINT from another process.
+    // Three cases: Ctrl-C with and without the terminal as standard input, and SIGINT from another
+    // process.
     for (round, from) in ["<&0", "</dev/null", "<&0"].into_iter().enumerate() {
         let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("terminal-{round}")));
         let mut command = Command::new("setsid");
@@ -434,7 +439,8 @@ fn an_interrupt_to_the_tool_or_its_group_reaches_the_command_once() {
 #[test]
 fn a_signal_reaches_what_the_command_began() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("all"));
-    // The outer shell forwards no signals, so the inner shell gets SIGTERM only if the tool signals all descendants.
+    // The outer shell forwards no signals, so the inner shell gets SIGTERM only if the tool signals
+    // all descendants.
     let script = "trap : TERM; sh -c 'trap \"echo x > got; exit\" TERM; echo > up; while :; do sleep 0.01; done'; exit 4";
     let child = lock_run(&fake, &dir, &[], script).spawn().unwrap();
     wait::until("it runs", || dir.lines("up") == 1);
@@ -494,7 +500,8 @@ fn the_tool_dies_of_an_interrupt_only_together_with_its_command() {
 #[test]
 fn a_script_without_an_interpreter_line_gets_its_arguments() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("plain-script"));
-    // Another process writes the file. A child that another test forks could otherwise keep it open for writing.
+    // Another process writes the file. A child that another test forks could otherwise keep it open
+    // for writing.
     let write = "echo 'echo \"$1\" > got; exit 5' > job; chmod +x job";
     assert!(output(lock_run(&fake, &dir, &[], write).spawn().unwrap()).status.success());
 
@@ -508,7 +515,8 @@ fn a_script_without_an_interpreter_line_gets_its_arguments() {
 
 #[test]
 fn a_command_under_two_locks_gets_a_signal_once() {
-    // In the second round, the outer command is a shell that dies of the signal, and leaves the inner tool behind.
+    // In the second round, the outer command is a shell that dies of the signal, and leaves the
+    // inner tool behind.
     for (round, wrapper) in ["exec \"$@\"", "\"$@\"; exit"].into_iter().enumerate() {
         let (fake, dir) = (Fake::new(1, 1), TestDir::new(&format!("nested-{round}")));
         let tool = env!("CARGO_BIN_EXE_tercet");
@@ -542,7 +550,8 @@ fn a_signal_can_be_forwarded_to_the_command_alone() {
 #[test]
 fn a_command_of_another_user_is_reported_and_not_called_stopped() {
     let (fake, dir) = (Fake::new(1, 1), TestDir::new("other-user"));
-    // Only root can start a process of another user. It then gives up the right to signal that process.
+    // Only root can start a process of another user. It then gives up the right to signal that
+    // process.
     if !rustix::process::geteuid().is_root() {
         return;
     }

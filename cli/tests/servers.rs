@@ -1,5 +1,5 @@
-//! Tests of `--servers` and `TERCET_SERVERS`: reading them from files, and keeping tokens out of output and child
-//! processes.
+//! Tests of `--servers` and `TERCET_SERVERS`: reading them from files, and keeping tokens out of
+//! output and child processes.
 
 use crate::fake::{Act, Fake, refuse};
 use crate::init::{printed, tool};
@@ -74,7 +74,8 @@ fn a_child_command_does_not_receive_the_content_of_the_file() {
     let address = &fake.addresses()[0];
     fs::write(dir.path("servers"), address).unwrap();
     let mut command = tool(&dir, &["-s", "@servers", "lock", "run", "l", "--", "/usr/bin/env"]);
-    // The supervisor is also a `tercet` process. It must not try to read the missing file that `TERCET_SERVERS` names.
+    // The supervisor is also a `tercet` process. It must not try to read the missing file that
+    // `TERCET_SERVERS` names.
     let text = printed(&command.env("TERCET_SERVERS", "@gone").output().unwrap());
     assert!(text.contains("TERCET_SERVERS=@gone") && !text.contains(address), "{text}");
 }

@@ -98,9 +98,9 @@ fn a_message_whose_reader_has_gone_is_not_acknowledged() {
         assert_eq!(code(&pop.args(json).stdout(full).output().unwrap()), 7);
         assert!(fake.seen(QueueAck::KIND).is_empty());
     }
-    // If a pop without `--ack` cannot write its output, it must also return the message to the queue, because nobody
-    // has seen the ID and delivery number needed to acknowledge the message. The tool does that by closing its session,
-    // so expect one more `SessionClose`.
+    // If a pop without `--ack` cannot write its output, it must also return the message to the
+    // queue, because nobody has seen the ID and delivery number needed to acknowledge the message.
+    // The tool does that by closing its session, so expect one more `SessionClose`.
     assert_eq!(code(&run(&fake, &["queue", "push", "q", "three"])), 0);
     let closed = fake.seen(SessionClose::KIND).len();
     let popped = tercet(&fake, &["queue", "pop", "q"]).stdout(closed_pipe()).output().unwrap();
@@ -289,7 +289,8 @@ fn the_status_tells_who_answers_and_who_leads() {
 
 #[test]
 fn status_over_http_stops_connecting_at_the_deadline() {
-    // Fill the listener's backlog, so that the kernel drops further connection attempts and the tool's connect hangs.
+    // Fill the listener's backlog, so that the kernel drops further connection attempts and the
+    // tool's connect hangs.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     rustix::net::listen(&listener, 0).unwrap();
     let address = listener.local_addr().unwrap();

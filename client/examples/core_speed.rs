@@ -1,7 +1,9 @@
-//! Measures one call in the core, without a socket: `cargo run --release -p client --example core_speed`.
+//! Measures one call in the core, without a socket:
+//! `cargo run --release -p client --example core_speed`.
 //!
-//! One session keeps several puts in flight on one connection. Each gets a canned reply at once, so the figure covers
-//! [`Core::submit`], encoding the frame with its checksum, and [`Core::on_frame`].
+//! One session keeps several puts in flight on one connection. Each gets a canned reply at once, so
+//! the figure covers [`Core::submit`], encoding the frame with its checksum, and
+//! [`Core::on_frame`].
 
 use client::core::{
     Caller, Core, Event, LinkId, Moment, Outcome, Reply, SessionId, SessionKey, Settings,

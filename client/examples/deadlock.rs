@@ -1,5 +1,5 @@
-//! Two transfers that lock the same accounts in opposite order: `cargo run -p client --example deadlock`, with a node
-//! at 127.0.0.1:7400 or at `TERCET_SERVERS`.
+//! Two transfers that lock the same accounts in opposite order:
+//! `cargo run -p client --example deadlock`, with a node at 127.0.0.1:7400 or at `TERCET_SERVERS`.
 //!
 //! They deadlock. The cluster refuses the younger transaction, which releases its lock and retries.
 

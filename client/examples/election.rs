@@ -1,5 +1,6 @@
-//! Leader election: run `cargo run -p client --example election -- 10.0.0.1:80` on each host, with a node at
-//! 127.0.0.1:7400. Without an address, the program prints the current leader and each later one.
+//! Leader election: run `cargo run -p client --example election -- 10.0.0.1:80` on each host, with
+//! a node at 127.0.0.1:7400. Without an address, the program prints the current leader and each
+//! later one.
 
 use client::{Client, Error, LockGuard};
 use std::time::Duration;
@@ -8,7 +9,8 @@ use std::{env, iter, thread};
 /// The lock whose holder is the leader.
 pub const OFFICE: &str = "leader/{billing}";
 
-/// Waits until this process is the leader. It leads while the guard is valid, and resigns by releasing it.
+/// Waits until this process is the leader. It leads while the guard is valid, and resigns by
+/// releasing it.
 ///
 /// `address` is published to observers. It must have at most 50 bytes and no spaces.
 pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
@@ -26,7 +28,8 @@ pub fn campaign(client: &Client, address: &str) -> Result<LockGuard, Error> {
 pub fn leader(client: &Client) -> Result<Option<String>, Error> {
     let office = client.locks().show(OFFICE).wait()?;
     let Some(leader) = office.held.first() else { return Ok(None) };
-    // Take the last word, because the library prefixes the note with the host name and the process id.
+    // Take the last word, because the library prefixes the note with the host name and the process
+    // id.
     let note = String::from_utf8_lossy(&leader.note);
     Ok(note.rsplit(' ').next().map(String::from))
 }

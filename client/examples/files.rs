@@ -1,9 +1,10 @@
-//! A file with many readers or one writer, across hosts: `cargo run -p client --example files -- rates.txt`, with a
-//! node at 127.0.0.1:7400.
+//! A file with many readers or one writer, across hosts:
+//! `cargo run -p client --example files -- rates.txt`, with a node at 127.0.0.1:7400.
 //!
-//! A process may pause beyond the end of its lock and then write. So a companion file records the highest fencing token
-//! seen, and a write with a lower token is refused. The companion file is locked with `flock` for each single step, and
-//! the operating system unlocks it if the process is killed.
+//! A process may pause beyond the end of its lock and then write. So a companion file records the
+//! highest fencing token seen, and a write with a lower token is refused. The companion file is
+//! locked with `flock` for each single step, and the operating system unlocks it if the process is
+//! killed.
 
 use client::Client;
 use rustix::fs::{FlockOperation, flock};
@@ -18,7 +19,8 @@ pub fn read(client: &Client, path: &Path) -> Result<String, Box<dyn Error>> {
     let guard = client.lock(lock_of(path)).shared().acquire().wait()?;
     enter(path, guard.fence())?;
     let text = fs::read_to_string(path)?;
-    // Return the text only if the lock is still held, which proves that it was held during the whole read.
+    // Return the text only if the lock is still held, which proves that it was held during the
+    // whole read.
     guard.lost().map_or(Ok(text), |lost| Err(lost.into()))
 }
 
@@ -35,7 +37,8 @@ pub fn change(
     Ok(write(path, guard.fence(), &text)?)
 }
 
-/// Replaces the file, unless a higher fencing token has been recorded. A crash leaves either the old or the new text.
+/// Replaces the file, unless a higher fencing token has been recorded. A crash leaves either the
+/// old or the new text.
 pub fn write(path: &Path, fence: u64, text: &str) -> io::Result<()> {
     let (_fence_file, highest) = enter(path, fence)?;
     if fence < highest {
@@ -49,8 +52,8 @@ pub fn write(path: &Path, fence: u64, text: &str) -> io::Result<()> {
     fs::rename(new, path)
 }
 
-/// Locks the `.fence` file beside `path` until the returned file is dropped, and records `fence` in it. Also returns
-/// the highest fencing token seen, including `fence`.
+/// Locks the `.fence` file beside `path` until the returned file is dropped, and records `fence` in
+/// it. Also returns the highest fencing token seen, including `fence`.
 fn enter(path: &Path, fence: u64) -> io::Result<(File, u64)> {
     let mut fence_file = File::options();
     fence_file.read(true).write(true).create(true).truncate(false);
@@ -72,7 +75,8 @@ fn beside(path: &Path, end: &str) -> PathBuf {
     name.into()
 }
 
-/// Returns the name of the file's lock, which is the file's path. The path must therefore be the same on all hosts.
+/// Returns the name of the file's lock, which is the file's path. The path must therefore be the
+/// same on all hosts.
 fn lock_of(path: &Path) -> &[u8] {
     path.as_os_str().as_encoded_bytes()
 }

@@ -1,15 +1,17 @@
-//! A countdown latch: waiters continue once every part of a job is done. `cargo run -p client --example latch` waits,
-//! and `cargo run -p client --example latch -- eu` marks a part as done, with a node at 127.0.0.1:7400.
+//! A countdown latch: waiters continue once every part of a job is done.
+//! `cargo run -p client --example latch` waits, and `cargo run -p client --example latch -- eu`
+//! marks a part as done, with a node at 127.0.0.1:7400.
 //!
-//! A lock's value stores the names of the finished parts. Counting a part down twice is therefore harmless, and
-//! progress survives crashes.
+//! A lock's value stores the names of the finished parts. Counting a part down twice is therefore
+//! harmless, and progress survives crashes.
 
 use client::{Client, Error};
 use std::env;
 use std::time::Duration;
 
-/// The name of the lock whose value stores the latch, and of the cache key that waiters watch. The `{tag}` in the name
-/// limits that watch to one shard. A latch opens only once, so use a new name for each run.
+/// The name of the lock whose value stores the latch, and of the cache key that waiters watch. The
+/// `{tag}` in the name limits that watch to one shard. A latch opens only once, so use a new name
+/// for each run.
 pub const LATCH: &str = "import/{2026-12-22}";
 /// The parts of the job. Their names, separated by spaces, must fit in 256 bytes.
 pub const PARTS: [&str; 3] = ["asia", "eu", "us"];
@@ -25,8 +27,8 @@ pub fn count_down(client: &Client, part: &str) -> Result<(), Error> {
     if !done.contains(&part) {
         done.push(part);
     }
-    // Write the watched cache key to wake the waiters. They need the lock to read its value, so they see the value that
-    // the release below stores.
+    // Write the watched cache key to wake the waiters. They need the lock to read its value, so
+    // they see the value that the release below stores.
     client.cache().put(LATCH, []).ttl(WAIT).under(&guard).wait()?;
     guard.release_with(done.join(" ")).wait()
 }

@@ -38,7 +38,8 @@ fn main() -> Result<(), Error> {
     Ok(())
 }
 
-/// Reads the key until the near cache keeps it. A new near cache gets its lease only after its first read.
+/// Reads the key until the near cache keeps it. A new near cache gets its lease only after its
+/// first read.
 fn read_until_cached(near: &NearCache) -> Result<String, Error> {
     loop {
         let entry = near.get(KEY)?;

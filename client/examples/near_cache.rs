@@ -1,7 +1,8 @@
-//! Compares a near cache with a map that a watch invalidates: `cargo run -p client --example near_cache`, with a node
-//! at 127.0.0.1:7400.
+//! Compares a near cache with a map that a watch invalidates:
+//! `cargo run -p client --example near_cache`, with a node at 127.0.0.1:7400.
 //!
-//! The program changes a price 1,000 times, and counts how often each of them then returns the old price.
+//! The program changes a price 1,000 times, and counts how often each of them then returns the old
+//! price.
 
 use client::cache::Change;
 use client::{Cache, Client, Entry, Error};

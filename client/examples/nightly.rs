@@ -1,5 +1,5 @@
-//! A job that is started on every host and runs on one: `cargo run -p client --example nightly -- "$(date +%F)"`, with
-//! a node at 127.0.0.1:7400.
+//! A job that is started on every host and runs on one:
+//! `cargo run -p client --example nightly -- "$(date +%F)"`, with a node at 127.0.0.1:7400.
 
 use client::{Client, Code, Error, LockGuard};
 use std::env;
@@ -7,13 +7,14 @@ use std::time::Duration;
 
 /// The name of the lock for a job that runs at most once per period.
 pub const CLEANUP: &str = "jobs/cleanup";
-/// The name of the lock for a job that must complete each day. The lock's value stores the date of the last completed
-/// run.
+/// The name of the lock for a job that must complete each day. The lock's value stores the date of
+/// the last completed run.
 pub const REPORT: &str = "jobs/report";
 /// The maximum wait of one acquire.
 const WAIT: Duration = Duration::from_secs(600);
 
-/// Runs a job unless it is running, or started less than `interval` ago, on any host. Returns whether it ran.
+/// Runs a job unless it is running, or started less than `interval` ago, on any host. Returns
+/// whether it ran.
 ///
 /// The job is not retried if it fails or its host crashes.
 pub fn at_most_once(

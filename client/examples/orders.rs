@@ -1,9 +1,9 @@
-//! An example of a transactional outbox, a worker and a dead-letter redrive. Start a node at 127.0.0.1:7400, then run
-//! `cargo run -p client --example orders`.
+//! An example of a transactional outbox, a worker and a dead-letter redrive. Start a node at
+//! 127.0.0.1:7400, then run `cargo run -p client --example orders`.
 //!
-//! An order and its announcement are written atomically in one shard. A relay moves announcements to a topic that spans
-//! all shards, and a worker emails them. A message that keeps failing is dead-lettered, and is redriven once the cause
-//! is fixed.
+//! An order and its announcement are written atomically in one shard. A relay moves announcements
+//! to a topic that spans all shards, and a worker emails them. A message that keeps failing is
+//! dead-lettered, and is redriven once the cause is fixed.
 
 use client::topic::{ConsumerOptions, NewMessage, Outgoing, Policy, Selection, SubQueue};
 use client::{Client, Error};
@@ -29,8 +29,8 @@ pub fn place(client: &Client, customer: &str, order: &str) -> Result<(), Error> 
     client.batch().put(store).publish(&outbox, Outgoing::new(order).group(customer)).wait()
 }
 
-/// Moves the outbox's messages to the topic. If the relay crashes between a send and its ack, the next relay sends a
-/// duplicate, which is dropped within the policy's `dedup_ms`.
+/// Moves the outbox's messages to the topic. If the relay crashes between a send and its ack, the
+/// next relay sends a duplicate, which is dropped within the policy's `dedup_ms`.
 pub fn relay(client: &Client) -> Result<(), Error> {
     let mail = client.topic(MAIL);
     let mut outbox = client.topic(OUTBOX).without_creating().consumer(ConsumerOptions::DEFAULT);
@@ -42,7 +42,8 @@ pub fn relay(client: &Client) -> Result<(), Error> {
     outbox.drain().wait()
 }
 
-/// Passes each of the topic's messages to `mail`, which returns true if it handled the message successfully.
+/// Passes each of the topic's messages to `mail`, which returns true if it handled the message
+/// successfully.
 pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Result<(), Error> {
     let mut consumer =
         client.topic(MAIL).consumer(ConsumerOptions { prefetch: 16, ..ConsumerOptions::DEFAULT });
@@ -53,7 +54,8 @@ pub fn work(client: &Client, mut mail: impl FnMut(&NewMessage) -> bool) -> Resul
     consumer.drain().wait()
 }
 
-/// Moves a customer's dead letters back to the queue at a limited rate, and returns how many were moved.
+/// Moves a customer's dead letters back to the queue at a limited rate, and returns how many were
+/// moved.
 pub fn redrive(client: &Client, customer: &str) -> Result<u64, Error> {
     let theirs = Selection::of(SubQueue::Dead).group(customer);
     client.topic(MAIL).redrive(theirs, NonZeroU32::new(100)).wait()

@@ -1,7 +1,8 @@
-//! Shows that a near cache stays fresh while a plain map goes stale. One client, the shop, caches a price in both.
-//! Another client, the office, then changes the price.
+//! Shows that a near cache stays fresh while a plain map goes stale. One client, the shop, caches a
+//! price in both. Another client, the office, then changes the price.
 //!
-//! Run `cargo run -p client --example prices`, with a node at 127.0.0.1:7400 or at `TERCET_SERVERS`.
+//! Run `cargo run -p client --example prices`, with a node at 127.0.0.1:7400 or at
+//! `TERCET_SERVERS`.
 
 use client::{Client, Entry, Error};
 use std::collections::HashMap;

@@ -1,4 +1,5 @@
-//! A lock, a cache entry and a queue: `cargo run -p client --example quickstart`, with a node at 127.0.0.1:7400.
+//! A lock, a cache entry and a queue: `cargo run -p client --example quickstart`, with a node at
+//! 127.0.0.1:7400.
 
 use std::time::Duration;
 

@@ -1,8 +1,8 @@
-//! A lock also gives mutual exclusion between threads that share one client. Run `cargo run -p client --example
-//! threads`, with a node at 127.0.0.1:7400.
+//! A lock also gives mutual exclusion between threads that share one client. Run
+//! `cargo run -p client --example threads`, with a node at 127.0.0.1:7400.
 //!
-//! The threads allocate invoice numbers. No number is issued twice, even after a crash. A number is skipped if its
-//! thread fails before it receives the reply.
+//! The threads allocate invoice numbers. No number is issued twice, even after a crash. A number is
+//! skipped if its thread fails before it receives the reply.
 
 use client::{Client, Error};
 use std::thread;

@@ -44,21 +44,23 @@
 //!   applied.
 //! - A [`LockGuard`] is valid only if its shard's leader has confirmed a heartbeat that is no older
 //!   than the session's time to live (TTL).
-//! - An abandoned call (its [`Pending`] was dropped, or its deadline passed) leaves nothing held. The client gives back
-//!   any lock or message that the call later obtains.
-//! - A call that gives back a lock or a message (a release, an acknowledgement, a dropped guard) is retried until it is
-//!   answered or the session ends, even if its caller stops waiting. Capacity is reserved for such calls in the call
-//!   window and on the connection.
+//! - An abandoned call (its [`Pending`] was dropped, or its deadline passed) leaves nothing held.
+//!   The client gives back any lock or message that the call later obtains.
+//! - A call that gives back a lock or a message (a release, an acknowledgement, a dropped guard) is
+//!   retried until it is answered or the session ends, even if its caller stops waiting. Capacity
+//!   is reserved for such calls in the call window and on the connection.
 //! - All resource use is bounded, and `limits` names every bound. Closing or dropping the client
 //!   stops its threads at any point.
 //!
 //! # Limitations
-//! - In each shard, a session's open calls must fit in a *window* of 256 consecutive sequence numbers, or *slots*. Of
-//!   these, 64 are reserved for calls that give back a lock or a message. A waiting lock upgrade keeps its slot, so
-//!   once later calls have used the rest of the window, further calls wait for the upgrade. Waiting acquires have a
-//!   separate window, and a waiting pop gives up its slot and is sent again.
-//! - An abandoned pop keeps waiting in its shard until it is served or times out, and its message is then put back in
-//!   the queue immediately. An abandoned acquire or upgrade leaves the wait queue immediately.
+//! - In each shard, a session's open calls must fit in a *window* of 256 consecutive sequence
+//!   numbers, or *slots*. Of these, 64 are reserved for calls that give back a lock or a message. A
+//!   waiting lock upgrade keeps its slot, so once later calls have used the rest of the window,
+//!   further calls wait for the upgrade. Waiting acquires have a separate window, and a waiting pop
+//!   gives up its slot and is sent again.
+//! - An abandoned pop keeps waiting in its shard until it is served or times out, and its message
+//!   is then put back in the queue immediately. An abandoned acquire or upgrade leaves the wait
+//!   queue immediately.
 //!
 //! # Sources
 //! Exactly-once calls by session and sequence number: Ongaro, Consensus: Bridging Theory and
@@ -96,8 +98,8 @@ pub use wire::message::LockMode;
 pub use wire::topology::{Node, Placement};
 pub use wire::{Code, Detail};
 
-// An alias for a name that earlier releases exported. Unlike the names in `aliases`, it is also available without
-// `std`.
+// An alias for a name that earlier releases exported. Unlike the names in `aliases`, it is also
+// available without `std`.
 #[doc(hidden)]
 pub use self::core::Lost;
 

@@ -6,8 +6,9 @@ use std::process::Command;
 const CORE: &[&str] = &["--no-default-features"];
 const LIBRARY: &[&str] = &["--no-default-features", "--features", "edge"];
 
-/// Cargo unifies features across a build, and rkyv's features select its data format. If the client depended on rkyv,
-/// it could change the format of an application's own archives. So the client encodes messages without it.
+/// Cargo unifies features across a build, and rkyv's features select its data format. If the client
+/// depended on rkyv, it could change the format of an application's own archives. So the client
+/// encodes messages without it.
 #[test]
 fn linking_the_client_brings_no_rkyv() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/..");

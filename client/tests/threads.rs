@@ -35,7 +35,8 @@ fn no_thread_is_left() {
     }
 }
 
-/// All cases are in one test, because the client threads of a concurrent test would distort the counts.
+/// All cases are in one test, because the client threads of a concurrent test would distort the
+/// counts.
 #[test]
 fn nothing_is_left_of_a_client() {
     let fake = Fake::new(12, 12);

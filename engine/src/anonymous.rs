@@ -1,5 +1,5 @@
-//! Tracks the clients that recently used a node without a credential. An operator reviews this list before making
-//! credentials mandatory.
+//! Tracks the clients that recently used a node without a credential. An operator reviews this list
+//! before making credentials mandatory.
 
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
@@ -29,13 +29,14 @@ pub struct AnonymousClient {
     pub absent_for: Duration,
 }
 
-/// Maps each anonymous client to its number of open connections and the time at which one last closed.
+/// Maps each anonymous client to its number of open connections and the time at which one last
+/// closed.
 #[derive(Default)]
 pub struct AnonymousClients(BTreeMap<Label, (u32, Time)>);
 
 impl AnonymousClients {
-    /// Records a new anonymous connection. Returns false, and records nothing, if the list is full and all its clients
-    /// are still connected.
+    /// Records a new anonymous connection. Returns false, and records nothing, if the list is full
+    /// and all its clients are still connected.
     pub fn open(&mut self, label: &Label) -> bool {
         if self.0.len() >= LISTED_MAX && !self.0.contains_key(label) {
             let absent = self.0.iter().filter(|(_, (open, _))| *open == 0);

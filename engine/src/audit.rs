@@ -1,7 +1,9 @@
-//! Audit events: who administered the cluster, forced a lock, changed or purged a queue, took a backup, or was denied.
+//! Audit events: who administered the cluster, forced a lock, changed or purged a queue, took a
+//! backup, or was denied.
 //!
-//! The engine that answers a request reports it in [`Effects::audit`](crate::effects::Effects::audit). An event contains no token
-//! and no session id.
+//! The engine that answers a request reports it in
+//! [`Effects::audit`](crate::effects::Effects::audit). An event contains no token and no session
+//! id.
 
 use alloc::string::String;
 use wire::Code;
@@ -10,11 +12,13 @@ use wire::auth::TokenHash;
 /// One record of the audit log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// The principal's name: `anonymous` without a credential, and empty if the credential was not accepted.
+    /// The principal's name: `anonymous` without a credential, and empty if the credential was not
+    /// accepted.
     pub principal: String,
     /// The token that the client presented. Only its id is logged.
     pub token: Option<TokenHash>,
-    /// The action: `connect`, or a short description of the request kind, such as `revoke lock` or `drain node`.
+    /// The action: `connect`, or a short description of the request kind, such as `revoke lock` or
+    /// `drain node`.
     pub action: &'static str,
     /// The object of the action, as text. For a policy change, the list of differences.
     pub target: String,
@@ -33,9 +37,11 @@ pub enum Outcome {
     Failed(Code),
     /// The credential or the rights were insufficient.
     Denied(Code),
-    /// The request may or may not have taken effect, because the leader changed or the request was never answered.
+    /// The request may or may not have taken effect, because the leader changed or the request was
+    /// never answered.
     Unknown,
-    /// The HTTP or Redis port accepted the request. The engines audit the resulting operations separately.
+    /// The HTTP or Redis port accepted the request. The engines audit the resulting operations
+    /// separately.
     Received,
 }
 

@@ -1,7 +1,8 @@
 //! The I/O that the engine requests from its caller, as data.
 //!
-//! The engine fills an [`Effects`]. Once per event loop iteration, the caller carries it out in field order and passes the emptied value
-//! back. The engine itself holds back anything that must wait for a sync, so everything here may be sent immediately.
+//! The engine fills an [`Effects`]. Once per event loop iteration, the caller carries it out in
+//! field order and passes the emptied value back. The engine itself holds back anything that must
+//! wait for a sync, so everything here may be sent immediately.
 
 use crate::audit;
 use crate::ids::{ConnId, GroupId, Index, NodeId, Term};
@@ -16,27 +17,31 @@ use core::fmt;
 
 /// The actions for the engine's caller to carry out.
 ///
-/// Start `write` first, so that the disk works while the other actions are carried out. Then handle `peers`, `clients`
-/// and `closes`, in that order. The remaining fields may follow in any order.
+/// Start `write` first, so that the disk works while the other actions are carried out. Then handle
+/// `peers`, `clients` and `closes`, in that order. The remaining fields may follow in any order.
 #[derive(Default)]
 pub struct Effects {
-    /// A WAL write. Write and sync [`Engine::in_flight`](crate::engine::Engine::in_flight), store the high-water mark if the write has one,
-    /// then report `Input::Synced`. The engine requests no other write until then.
+    /// A WAL write. Write and sync [`Engine::in_flight`](crate::engine::Engine::in_flight), store
+    /// the high-water mark if the write has one, then report `Input::Synced`. The engine requests
+    /// no other write until then.
     pub write: Option<Write>,
     /// The bytes to send to each peer, by node id.
     pub peers: PeerOutbox,
     /// The bytes to send to each client, by connection index.
     pub clients: Outbox,
-    /// Client connections to close. For each, send its queued output, close it gracefully, then report `Input::Closed`.
-    /// The engine ignores further frames from these connections.
+    /// Client connections to close. For each, send its queued output, close it gracefully, then
+    /// report `Input::Closed`. The engine ignores further frames from these connections.
     pub closes: Vec<ConnId>,
     /// Events for the audit log.
     pub audit: Vec<audit::Event>,
-    /// The slots of free WAL segments whose files are to be removed, before any of `segments` is created.
+    /// The slots of free WAL segments whose files are to be removed, before any of `segments` is
+    /// created.
     pub surplus_segments: Vec<u32>,
-    /// The slots of WAL segments to create or recreate. Zero-fill and sync each file, then report `Input::SegmentReady`.
+    /// The slots of WAL segments to create or recreate. Zero-fill and sync each file, then report
+    /// `Input::SegmentReady`.
     pub segments: Vec<u32>,
-    /// Snapshot parts to write to disk, in order. Report `Input::SnapshotSaved` once a whole snapshot is written and synced.
+    /// Snapshot parts to write to disk, in order. Report `Input::SnapshotSaved` once a whole
+    /// snapshot is written and synced.
     pub saves: Vec<SnapshotPart>,
     /// Obsolete snapshots to delete. One that was abandoned lacks its last part.
     pub drops: Vec<(GroupId, Index)>,
@@ -44,26 +49,32 @@ pub struct Effects {
     pub reads: Vec<SnapshotRead>,
     /// The rare operations on other files.
     pub files: Vec<FileJob>,
-    /// Operations on the page files that store message bodies. Writes and removals must be done in order.
+    /// Operations on the page files that store message bodies. Writes and removals must be done in
+    /// order.
     pub pages: Vec<PageJob>,
-    /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]), store it in the manifest, and use those nodes
-    /// as peers from now on.
+    /// The cluster's new node list. Pass it to this node's other engines ([`EngineUpdate::Nodes`]),
+    /// store it in the manifest, and use those nodes as peers from now on.
     pub nodes: Option<Vec<u8>>,
-    /// The engine's latest clock readings, from which it measures its downtime after a restart. Save them in place of
-    /// the previous ones, and pass them to the restarted engine in `Input::Started`. The engine can also restart
-    /// without them.
+    /// The engine's latest clock readings, from which it measures its downtime after a restart.
+    /// Save them in place of the previous ones, and pass them to the restarted engine in
+    /// `Input::Started`. The engine can also restart without them.
     pub stamp: Option<Vec<u8>>,
-    /// Set if the cluster is at a feature level that this node does not support. The node must then stop.
+    /// Set if the cluster is at a feature level that this node does not support. The node must then
+    /// stop.
     pub outdated: Option<Outdated>,
-    /// Frames for this node's other engines, by engine number. Deliver each as `Input::Across`. Losing one is tolerated.
+    /// Frames for this node's other engines, by engine number. Deliver each as `Input::Across`.
+    /// Losing one is tolerated.
     pub across: Vec<(u32, Vec<u8>)>,
-    /// Events to report to operators. Some also go to this node's other engines ([`EngineUpdate::of`]).
+    /// Events to report to operators. Some also go to this node's other engines
+    /// ([`EngineUpdate::of`]).
     pub notes: Vec<Note>,
     /// The latency breakdowns of answered requests that were traced or slow.
     pub timings: Vec<Timing>,
-    /// Clients have requested the node's status. Collect it, then pass it in `Input::Report`. At most one request is outstanding.
+    /// Clients have requested the node's status. Collect it, then pass it in `Input::Report`. At
+    /// most one request is outstanding.
     pub report: Option<ReportWanted>,
-    /// The state may have grown much since the last measurement. Clear this, and pass the node's footprint in `Input::Footprint`.
+    /// The state may have grown much since the last measurement. Clear this, and pass the node's
+    /// footprint in `Input::Footprint`.
     pub wants_footprint: bool,
 }
 
@@ -95,7 +106,8 @@ pub struct ReportWanted;
 /// A read of a snapshot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotRead {
-    /// Verify the snapshot, and then pass it to `Input::SnapshotRead`. If it is unreadable, the node must stop.
+    /// Verify the snapshot, and then pass it to `Input::SnapshotRead`. If it is unreadable, the
+    /// node must stop.
     Whole(GroupId, Index),
     /// Pass one piece to `Input::PieceRead`.
     Piece(PieceRead),
@@ -112,8 +124,8 @@ pub struct PieceRead {
     pub piece: crate::raft::SnapshotPiece,
 }
 
-/// A part of a snapshot to write to disk. A group's parts arrive in order, and a part with offset 0 begins a new
-/// snapshot.
+/// A part of a snapshot to write to disk. A group's parts arrive in order, and a part with offset 0
+/// begins a new snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotPart {
     /// The Raft group whose snapshot this part belongs to.
@@ -142,7 +154,8 @@ pub enum FileJob {
         /// The last index included in the snapshot.
         index: Index,
     },
-    /// Store which leader lacks committed entries of a replica. Pass it in `Input::Conflict` after each start.
+    /// Store which leader lacks committed entries of a replica. Pass it in `Input::Conflict` after
+    /// each start.
     SaveConflict {
         /// The replica's group.
         group: GroupId,
@@ -186,7 +199,8 @@ pub enum PageJob {
         /// The page's number.
         page: u64,
     },
-    /// Rename a page file that is damaged, or whose replica has diverged, so that an operator can inspect it.
+    /// Rename a page file that is damaged, or whose replica has diverged, so that an operator can
+    /// inspect it.
     SetAside {
         /// The Raft group that owns the page.
         group: GroupId,
@@ -235,7 +249,8 @@ pub enum Note {
         /// The term for which this node campaigns.
         term: Term,
     },
-    /// A peer's clock rate differs too much from this node's, so lease reads are disabled for a while.
+    /// A peer's clock rate differs too much from this node's, so lease reads are disabled for a
+    /// while.
     ClockDrift {
         /// The peer whose clock rate differs.
         node: NodeId,
@@ -269,7 +284,8 @@ pub enum Note {
         /// The snapshot's size, in bytes.
         bytes: u64,
     },
-    /// A state check found that a replica's state hash differs from the majority's, or that no hash has a majority.
+    /// A state check found that a replica's state hash differs from the majority's, or that no hash
+    /// has a majority.
     StateDiffers {
         /// The Raft group whose replicas differ.
         group: GroupId,
@@ -353,17 +369,20 @@ pub enum Note {
         group: GroupId,
         /// The requested change.
         change: MemberChange,
-        /// The change's log index, or why it was refused. [`Note::Members`] follows once the change is committed.
+        /// The change's log index, or why it was refused. [`Note::Members`] follows once the change
+        /// is committed.
         answer: Result<Index, ChangeError>,
     },
-    /// This replica has applied a change of its group's members, or has installed a snapshot that contains one.
+    /// This replica has applied a change of its group's members, or has installed a snapshot that
+    /// contains one.
     Members {
         /// The Raft group whose members changed.
         group: GroupId,
         /// The membership change is at or before this log index.
         index: Index,
     },
-    /// A leader asked this node to create a replica of the group. The replica was created, or already existed.
+    /// A leader asked this node to create a replica of the group. The replica was created, or
+    /// already existed.
     ReplicaMade {
         /// The Raft group of the replica.
         group: GroupId,
@@ -380,7 +399,8 @@ pub enum Note {
         /// The number of the missing or damaged page.
         page: u64,
     },
-    /// No replica can read a page, so the leader has proposed to remove the messages whose bodies it stored.
+    /// No replica can read a page, so the leader has proposed to remove the messages whose bodies
+    /// it stored.
     MessagesLost {
         /// The group.
         group: GroupId,
@@ -389,7 +409,8 @@ pub enum Note {
         /// A summary of the lost messages.
         messages: alloc::boxed::Box<crate::machine::LostMessages>,
     },
-    /// A group's queues have nearly used up their memory budget, so the largest queues refuse new messages.
+    /// A group's queues have nearly used up their memory budget, so the largest queues refuse new
+    /// messages.
     QueuesFull {
         /// The Raft group that stores the queues.
         group: GroupId,
@@ -403,8 +424,8 @@ pub enum Note {
         /// The size of the message bodies, in bytes.
         bytes: u64,
     },
-    /// Queue partitions have stopped delivering, because their circuit breaker tripped or their dead-letter queue is
-    /// full.
+    /// Queue partitions have stopped delivering, because their circuit breaker tripped or their
+    /// dead-letter queue is full.
     QueuesHalted {
         /// The Raft group that stores the partitions.
         group: GroupId,
@@ -434,8 +455,8 @@ impl Note {
     }
 }
 
-/// An update from one engine for the other engines of its node. Each of those engines receives every update, in order,
-/// through `Input::of`.
+/// An update from one engine for the other engines of its node. Each of those engines receives
+/// every update, in order, through `Input::of`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EngineUpdate {
     /// A group's leader changed.
@@ -459,7 +480,8 @@ impl EngineUpdate {
     }
 }
 
-/// Output buffers for peers. Node ids can be arbitrarily large, so they are mapped to dense buffer indexes.
+/// Output buffers for peers. Node ids can be arbitrarily large, so they are mapped to dense buffer
+/// indexes.
 #[derive(Default)]
 pub struct PeerOutbox {
     /// The sorted ids of all peers that have a buffer.
@@ -505,7 +527,8 @@ impl PeerOutbox {
     }
 }
 
-/// Output buffers by destination. Each buffer is drained as a whole and reused, so the steady state allocates nothing.
+/// Output buffers by destination. Each buffer is drained as a whole and reused, so the steady state
+/// allocates nothing.
 #[derive(Default)]
 pub struct Outbox {
     buffers: Vec<Vec<u8>>,
@@ -522,8 +545,8 @@ impl Outbox {
             self.buffers.resize_with(at + 1, Vec::new);
         }
         let buffer = &mut self.buffers[at];
-        // Add `to` to `dirty` if its buffer is still empty. Every caller appends at least one byte to the returned
-        // buffer, so a later call finds it non-empty and does not add `to` again.
+        // Add `to` to `dirty` if its buffer is still empty. Every caller appends at least one byte
+        // to the returned buffer, so a later call finds it non-empty and does not add `to` again.
         if buffer.is_empty() {
             self.dirty.push(to);
         }
@@ -540,7 +563,8 @@ impl Outbox {
         self.dirty.is_empty()
     }
 
-    /// Passes each non-empty buffer to `each`, which may drain it or swap it for an empty one. Any remaining bytes are discarded.
+    /// Passes each non-empty buffer to `each`, which may drain it or swap it for an empty one. Any
+    /// remaining bytes are discarded.
     pub fn drain(&mut self, mut each: impl FnMut(u32, &mut Vec<u8>)) {
         for to in self.dirty.drain(..) {
             let buffer = &mut self.buffers[to as usize];

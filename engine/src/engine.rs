@@ -1,4 +1,5 @@
-//! [`Engine`]: one WAL and the shards that share it. A node's event loop and the simulator both drive this type.
+//! [`Engine`]: one WAL and the shards that share it. A node's event loop and the simulator both
+//! drive this type.
 
 mod access;
 mod audited;
@@ -80,38 +81,44 @@ pub struct EngineConfig {
     pub engines: u32,
     /// The number of shards at the cluster's bootstrap or restore. Splits do not change it.
     pub shards: u32,
-    /// The number of replicas per group, capped by the number of nodes. The cluster's settings override it.
+    /// The number of replicas per group, capped by the number of nodes. The cluster's settings
+    /// override it.
     pub replication: usize,
-    /// The zone, capacity and voting status that this node announces to the meta shard. The engine count in this
-    /// profile is ignored: the node announces [`EngineConfig::engines`].
+    /// The zone, capacity and voting status that this node announces to the meta shard. The engine
+    /// count in this profile is ignored: the node announces [`EngineConfig::engines`].
     pub profile: wire::cluster::Profile,
     /// The cluster's initial members.
     pub initial_members: Vec<InitialMember>,
-    /// The member list saved in this data directory, as a snapshot of the meta group's state. If it is empty, the
-    /// members are the initial ones.
+    /// The member list saved in this data directory, as a snapshot of the meta group's state. If it
+    /// is empty, the members are the initial ones.
     pub nodes: Vec<u8>,
-    /// The incarnation of this node's data directory; [`Incarnation::NONE`] for an engine that was rebuilt after
-    /// damage.
+    /// The incarnation of this node's data directory; [`Incarnation::NONE`] for an engine that was
+    /// rebuilt after damage.
     pub incarnation: Incarnation,
     /// The seed of all of the engine's randomness. It must differ at each start.
     pub seed: u64,
-    /// The key with which client-chosen names, keys and ids are hashed. It must differ at each start.
+    /// The key with which client-chosen names, keys and ids are hashed. It must differ at each
+    /// start.
     pub secret: Secret,
-    /// The lower bound of the election timeout: the time that a follower waits without a leader before it campaigns.
+    /// The lower bound of the election timeout: the time that a follower waits without a leader
+    /// before it campaigns.
     pub election_timeout_min: Duration,
-    /// The upper bound of the election timeout: the time that a follower waits without a leader before it campaigns.
+    /// The upper bound of the election timeout: the time that a follower waits without a leader
+    /// before it campaigns.
     pub election_timeout_max: Duration,
     /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// The time for which a group's preferred leader must keep up with the log before leadership is transferred to it.
+    /// The time for which a group's preferred leader must keep up with the log before leadership is
+    /// transferred to it.
     ///
-    /// It also sets a timeout for moving a replica: if the destination node has been down for twice this time, another
-    /// node is chosen.
+    /// It also sets a timeout for moving a replica: if the destination node has been down for twice
+    /// this time, another node is chosen.
     pub balance_after: Duration,
-    /// The time between two checks in which the replicas of a shard compare their state, and between two passes of
-    /// scrubbing.
+    /// The time between two checks in which the replicas of a shard compare their state, and
+    /// between two passes of scrubbing.
     pub check_every: Duration,
-    /// The highest feature level that this node accepts. It cannot exceed the highest level that the binary supports.
+    /// The highest feature level that this node accepts. It cannot exceed the highest level that
+    /// the binary supports.
     pub level_max: Level,
     /// The kinds of requests and entries that the build supports.
     pub kinds: Kinds,
@@ -121,13 +128,15 @@ pub struct EngineConfig {
     pub segment_bytes: u64,
     /// The maximum number of WAL segments. A nearly full disk lowers it.
     pub segments_max: u32,
-    /// The number to which a large state may raise `segments_max`. With `None`, the WAL's size does not follow the state.
+    /// The number to which a large state may raise `segments_max`. With `None`, the WAL's size does
+    /// not follow the state.
     pub segments_ceiling: Option<u32>,
     /// The cache budget of one shard, in bytes.
     pub cache_bytes_max: u64,
     /// The memory and disk budget for the queues of the whole node.
     pub queue_budget: QueueBudget,
-    /// The memory for the log entries that all of the engine's shards keep for lagging followers, in bytes.
+    /// The memory for the log entries that all of the engine's shards keep for lagging followers,
+    /// in bytes.
     pub log_bytes: u64,
     /// Selects the requests that are reported in `Effects::timings`.
     pub observed: Observed,
@@ -145,16 +154,17 @@ pub struct InitialMember {
 }
 
 impl EngineConfig {
-    /// Returns this data directory's incarnation (its random id), if [`EngineConfig::initial_members`] lists it. Only
-    /// then may the engine create its initial Raft groups. Returns `None` for a node that joined later or lost its
-    /// directory, and for an engine that was rebuilt after damage.
+    /// Returns this data directory's incarnation (its random id), if
+    /// [`EngineConfig::initial_members`] lists it. Only then may the engine create its initial Raft
+    /// groups. Returns `None` for a node that joined later or lost its directory, and for an engine
+    /// that was rebuilt after damage.
     pub fn initial_member_incarnation(&self) -> Option<Incarnation> {
         self.bootstrap_incarnation().filter(|founded| *founded == self.incarnation)
     }
 
-    /// Returns the incarnation that this node had when the cluster was founded, or `None` if it was not an initial
-    /// member. The node may since have lost that data directory and its replicas, so this can differ from
-    /// `self.incarnation`.
+    /// Returns the incarnation that this node had when the cluster was founded, or `None` if it was
+    /// not an initial member. The node may since have lost that data directory and its replicas, so
+    /// this can differ from `self.incarnation`.
     pub fn bootstrap_incarnation(&self) -> Option<Incarnation> {
         self.initial_members.iter().find(|m| m.node == self.node).map(|m| m.incarnation)
     }
@@ -173,16 +183,18 @@ impl EngineConfig {
 pub struct Disk<'a> {
     /// Every segment file: its slot and its bytes. A fresh directory has at least two, all zeros.
     pub segments: &'a [(u32, &'a [u8])],
-    /// The slots of the WAL segments whose files are sparse, in ascending order. The list is used only to schedule the
-    /// zero-filling of segments.
+    /// The slots of the WAL segments whose files are sparse, in ascending order. The list is used
+    /// only to schedule the zero-filling of segments.
     pub sparse: &'a [u32],
-    /// The contents of the files that store the high-water mark, which is a WAL position that recovery must reach.
+    /// The contents of the files that store the high-water mark, which is a WAL position that
+    /// recovery must reach.
     pub high_water_mark: Copies<'a>,
     /// Reads a snapshot that the WAL refers to.
     pub snapshot: &'a mut ReadSnapshot<'a>,
     /// All page files.
     pub pages: &'a [PageFile],
-    /// Stores the message bodies that the replay of the WAL has no memory for. With `None`, all stay in memory.
+    /// Stores the message bodies that the replay of the WAL has no memory for. With `None`, all
+    /// stay in memory.
     pub page_files: Option<&'a mut dyn PageFiles>,
 }
 
@@ -197,8 +209,9 @@ pub struct PageFile {
     pub bytes: u32,
 }
 
-/// Reads a snapshot that was saved through `Effects::saves`. It verifies all parts first, then passes the bytes on in
-/// pieces, to avoid a second copy of the state in memory. Returns false if the snapshot is missing or damaged.
+/// Reads a snapshot that was saved through `Effects::saves`. It verifies all parts first, then
+/// passes the bytes on in pieces, to avoid a second copy of the state in memory. Returns false if
+/// the snapshot is missing or damaged.
 pub type ReadSnapshot<'a> = dyn FnMut(GroupId, Index, &mut dyn FnMut(&[u8])) -> bool + 'a;
 
 /// One WAL and the shards that share it.
@@ -209,7 +222,8 @@ pub struct Engine {
     shards: Shards,
     /// The leader and members of each group as far as this engine knows them, by group id.
     known: Vec<KnownGroup>,
-    /// This engine's copy of the meta shard's state: the cluster's nodes, settings, placement and access policy.
+    /// This engine's copy of the meta shard's state: the cluster's nodes, settings, placement and
+    /// access policy.
     nodes: Meta,
     /// The target placement of each group's replicas, by group id.
     placement: Vec<Replicas>,
@@ -242,8 +256,8 @@ pub struct Engine {
     last_worked: usize,
 }
 
-/// Returns the target placement of all groups, as stored in `nodes`. If none is stored, computes one from the member
-/// list.
+/// Returns the target placement of all groups, as stored in `nodes`. If none is stored, computes
+/// one from the member list.
 fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
     if let Some(stored) = nodes.placement() {
         return stored.to_vec();
@@ -252,8 +266,8 @@ fn placements(config: &EngineConfig, nodes: &Meta) -> Vec<Replicas> {
     place(config.shards + 1, &members, config.replication, nodes.level())
 }
 
-/// Computes the nodes on which each group has replicas at bootstrap. The result must be the same in every build and at
-/// every feature level.
+/// Computes the nodes on which each group has replicas at bootstrap. The result must be the same in
+/// every build and at every feature level.
 fn initial_placement(config: &EngineConfig) -> Vec<Replicas> {
     let initial_members: Vec<NodeId> =
         config.initial_members.iter().map(|initial_member| initial_member.node).collect();
@@ -445,8 +459,8 @@ impl Engine {
         self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
     }
 
-    /// Ends a loop iteration. All inputs since the previous one are batched into one message per peer and at most one
-    /// WAL write.
+    /// Ends a loop iteration. All inputs since the previous one are batched into one message per
+    /// peer and at most one WAL write.
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
         self.advance(now, effects);
         if now >= self.split_at {
@@ -468,9 +482,9 @@ impl Engine {
             if known.leader != leader && shard.raft().is_leader() {
                 self.broadcast_at = now;
             }
-            // Record the leader that the local replica knows. During a split, the new shard's replica may know no
-            // leader while it is still copying the parent shard (`is_forming`). Keep `known.leader` in that case,
-            // because a peer may have announced it with `Leads`.
+            // Record the leader that the local replica knows. During a split, the new shard's
+            // replica may know no leader while it is still copying the parent shard (`is_forming`).
+            // Keep `known.leader` in that case, because a peer may have announced it with `Leads`.
             if leader.is_some() || !shard.is_forming() {
                 (known.leader, known.term) = (leader, shard.raft().term());
             }
@@ -511,9 +525,9 @@ impl Engine {
         self.shards.has_work()
     }
 
-    /// Does one slice of background work: creating or installing a snapshot, or freeing memory. Call it once after each
-    /// [`Engine::end_turn`], and carry out its effects in the same way. The shards are served round-robin, so none
-    /// starves.
+    /// Does one slice of background work: creating or installing a snapshot, or freeing memory.
+    /// Call it once after each [`Engine::end_turn`], and carry out its effects in the same way. The
+    /// shards are served round-robin, so none starves.
     pub fn work(&mut self, now: Time, slice: Slice, effects: &mut Effects) {
         let count = self.shards.len();
         let mut order = (1..=count).map(|after| (self.last_worked + after) % count);
@@ -523,7 +537,8 @@ impl Engine {
             .touch(at)
             .replica
             .work(&mut Step { now, shared: &mut self.shared, effects }, slice);
-        // Run the next iteration immediately, to continue the background work or to send its results.
+        // Run the next iteration immediately, to continue the background work or to send its
+        // results.
         self.wake_at = now;
     }
 
@@ -532,26 +547,27 @@ impl Engine {
         self.wake_at
     }
 
-    /// The bytes of the WAL write in progress. They neither move nor change from the moment `Effects::write` requests
-    /// the write until `Input::Synced` reports it.
+    /// The bytes of the WAL write in progress. They neither move nor change from the moment
+    /// `Effects::write` requests the write until `Input::Synced` reports it.
     pub fn in_flight(&self) -> &[u8] {
         self.shared.wal.in_flight()
     }
 
-    /// The WAL pages that a write torn by a crash may have touched. The caller must zero-fill and sync them before it
-    /// carries out the first write.
+    /// The WAL pages that a write torn by a crash may have touched. The caller must zero-fill and
+    /// sync them before it carries out the first write.
     pub fn torn(&self) -> &[Torn] {
         self.shared.wal.torn()
     }
 
-    /// Returns the high-water mark, which is a WAL position that recovery must reach. The caller must store it in both
-    /// high-water mark files before the first WAL write.
+    /// Returns the high-water mark, which is a WAL position that recovery must reach. The caller
+    /// must store it in both high-water mark files before the first WAL write.
     pub fn high_water_mark(&self) -> HighWaterMark {
         self.shared.wal.high_water_mark()
     }
 
-    /// Returns the next step of an orderly stop, which closes the WAL. `synced` is the position of the write that has
-    /// completed since the last input or step, if any. No write may be in progress, and no input may follow.
+    /// Returns the next step of an orderly stop, which closes the WAL. `synced` is the position of
+    /// the write that has completed since the last input or step, if any. No write may be in
+    /// progress, and no input may follow.
     pub fn close(&mut self, synced: Option<Position>) -> Closing {
         if let Some(position) = synced {
             self.shared.wal.on_synced(position);
@@ -609,9 +625,9 @@ impl Engine {
         let Some(at) = self.position_of(group) else {
             return self.answer_absent(peer, header, body, effects);
         };
-        // Drop a malformed message. Also drop an append if the WAL has no room for it or too many queue pages are
-        // unsaved; Raft sends it again. Heartbeats are never dropped for lack of room, or this follower would think
-        // that its leader is dead.
+        // Drop a malformed message. Also drop an append if the WAL has no room for it or too many
+        // queue pages are unsaved; Raft sends it again. Heartbeats are never dropped for lack of
+        // room, or this follower would think that its leader is dead.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
         let is_dropped = match &message {
             Message::Append(it) => {
@@ -636,9 +652,9 @@ impl Engine {
 
     /// True if the WAL has room for these entries from a leader.
     ///
-    /// Internal entries, which the leader proposes itself and not for a client, may also use the WAL's reserved space.
-    /// Otherwise a full WAL could stay full for ever: only committed entries can be freed, and a new leader commits
-    /// nothing until its internal `NOOP` entry is written.
+    /// Internal entries, which the leader proposes itself and not for a client, may also use the
+    /// WAL's reserved space. Otherwise a full WAL could stay full for ever: only committed entries
+    /// can be freed, and a new leader commits nothing until its internal `NOOP` entry is written.
     fn has_room(&self, entries: &[u8]) -> bool {
         let bytes = self.shared.proposed + entries.len();
         entries.is_empty()
@@ -646,12 +662,13 @@ impl Engine {
             || self.shared.wal.has_internal_room(bytes) && entry::are_internal(entries)
     }
 
-    /// True if `entries` must be refused because they include client entries and the replica has too many unsaved queue
-    /// pages.
+    /// True if `entries` must be refused because they include client entries and the replica has
+    /// too many unsaved queue pages.
     #[inline]
     fn has_page_backlog(&self, at: usize, entries: &[u8]) -> bool {
-        // `pages_bytes` is the shard's budget for queue pages. The leader refuses clients' pushes by the same check
-        // with the plain budget. A follower doubles the budget, so that it rarely has to drop the leader's entries.
+        // `pages_bytes` is the shard's budget for queue pages. The leader refuses clients' pushes
+        // by the same check with the plain budget. A follower doubles the budget, so that it rarely
+        // has to drop the leader's entries.
         self.shards[at].replica.is_backlogged(2 * self.shared.queue_share.pages_bytes)
             && !entry::are_internal(entries)
     }

@@ -34,11 +34,13 @@ pub const ENTRY_VERSION: u8 = 1;
 /// The kinds of log entries that are not one client request.
 pub mod kind {
     use wire::Kind;
-    /// The first entry of a leader's term, or after a pause. Its payload has up to two fields, and those that are left out
-    /// are 0. Below level 24, they are ignored.
+    /// The first entry of a leader's term, or after a pause. Its payload has up to two fields, and
+    /// those that are left out are 0. Below level 24, they are ignored.
     ///
-    /// 1. u64: the number of terms in which entries that a sole voter has lost may have issued fences, versions and ids.
-    /// 2. u64: the nanoseconds for which the group was paused. Sessions and deliveries are extended by that time.
+    /// 1. u64: the number of terms in which entries that a sole voter has lost may have issued
+    ///    fences, versions and ids.
+    /// 2. u64: the nanoseconds for which the group was paused. Sessions and deliveries are extended
+    ///    by that time.
     pub const NOOP: Kind = Kind(0x8000);
     /// Advances the group's clock, so that due timers fire. No payload.
     pub const TICK: Kind = Kind(0x8001);
@@ -48,44 +50,52 @@ pub mod kind {
     pub const MEMBERS: Kind = Kind(0x8003);
     /// Sets the group's feature level ([`Level`](crate::level::Level)). Payload: u32 level.
     pub const LEVEL: Kind = Kind(0x8004);
-    /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first message, then each
-    /// message as a u32 length and its bytes.
+    /// Delivers cross-shard messages. Payload: u32 source group, u64 sequence number of the first
+    /// message, then each message as a u32 length and its bytes.
     ///
-    /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`). Other shards can cause
-    /// any number of them, which must not use up the log space reserved for internal entries.
+    /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`).
+    /// Other shards can cause any number of them, which must not use up the log space reserved for
+    /// internal entries.
     pub const OUTBOX_DELIVER: Kind = Kind(0x7f00);
-    /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests propose it.
+    /// Sends a cross-shard message. Payload: u32 destination group, then the message. Only tests
+    /// propose it.
     #[cfg(any(test, feature = "simulator"))]
     pub const OUTBOX_SEND: Kind = Kind(0x7f01);
     /// Aborts one wait in a cross-shard deadlock cycle: [`Deadlock`](crate::machine::Deadlock).
     ///
-    /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`). Clients can cause any
-    /// number of them, which must not use up the log space reserved for internal entries.
+    /// The kind is below `NOOP`, so these entries count as client entries (see `is_internal`).
+    /// Clients can cause any number of them, which must not use up the log space reserved for
+    /// internal entries.
     pub const DEADLOCK: Kind = Kind(0x7f02);
     /// Several calls of clients: see [`run`](super::run).
     pub const RUN: Kind = Kind(0x7f03);
-    /// Records that another group has received this group's cross-shard messages. Payload: u32 group, u64 last sequence number.
+    /// Records that another group has received this group's cross-shard messages. Payload: u32
+    /// group, u64 last sequence number.
     pub const OUTBOX_ACK: Kind = Kind(0x8005);
-    /// Grants near caches a lease on cached entries. Payload: u64 expiry time on the group's clock. From level 11 on, the holders' 16-byte
-    /// ids follow in order. An empty list means that any near cache may hold the lease.
+    /// Grants near caches a lease on cached entries. Payload: u64 expiry time on the group's clock.
+    /// From level 11 on, the holders' 16-byte ids follow in order. An empty list means that any
+    /// near cache may hold the lease.
     pub const NEAR_CACHE_LEASE: Kind = Kind(0x8006);
-    /// Evicts the cache entries that the leader chose. Payload: u64 applied index of the leader, then for each cache entry u64 version, u16
-    /// key length, key.
+    /// Evicts the cache entries that the leader chose. Payload: u64 applied index of the leader,
+    /// then for each cache entry u64 version, u16 key length, key.
     pub const EVICT: Kind = Kind(0x8007);
-    /// Moves existing cache entries from the common memory budget to their namespace's new budget. Payload: u64 applied
-    /// index of the leader, then an [`Adoption`](crate::machine::Adoption): u64 version, u16 namespace length,
-    /// namespace, cache entries as in [`EVICT`].
+    /// Moves existing cache entries from the common memory budget to their namespace's new budget.
+    /// Payload: u64 applied index of the leader, then an [`Adoption`](crate::machine::Adoption):
+    /// u64 version, u16 namespace length, namespace, cache entries as in [`EVICT`].
     pub const ADOPT: Kind = Kind(0x800e);
-    /// Sets the memory and disk budgets of the shard's queues: [`QueueRoom`](crate::machine::QueueRoom).
+    /// Sets the memory and disk budgets of the shard's queues:
+    /// [`QueueRoom`](crate::machine::QueueRoom).
     pub const QUEUE_ROOM: Kind = Kind(0x8008);
     /// Fires a schedule that is due: [`ScheduleTick`](crate::machine::ScheduleTick).
     pub const SCHEDULE_FIRE: Kind = Kind(0x8009);
-    /// Advances the group's expiry clock, so that TTLs and delays include the time for which the group was down
-    /// ([`outage`](crate::outage)). Payload: u64 time that the clock must at least reach.
+    /// Advances the group's expiry clock, so that TTLs and delays include the time for which the
+    /// group was down ([`outage`](crate::outage)). Payload: u64 time that the clock must at least
+    /// reach.
     pub const OUTAGE: Kind = Kind(0x800a);
     /// Removes messages whose page no replica can read: [`PageLoss`](crate::machine::PageLoss).
     pub const PAGE_LOST: Kind = Kind(0x800d);
-    /// Makes topics send the cross-shard messages that are due. Payload: u32 number of shards in the cluster.
+    /// Makes topics send the cross-shard messages that are due. Payload: u32 number of shards in
+    /// the cluster.
     pub const TOPICS: Kind = Kind(0x800b);
     /// Records a node of the cluster in the meta group.
     pub const META_NODE: Kind = Kind(0x8010);
@@ -97,40 +107,44 @@ pub mod kind {
     pub const META_PROFILE: Kind = Kind(0x801b);
     /// Records the cluster's initial settings in the meta group.
     pub const META_SETTINGS: Kind = Kind(0x801c);
-    /// Gives a replica move a new target node, because the current target is down. Used in the meta group.
+    /// Gives a replica move a new target node, because the current target is down. Used in the meta
+    /// group.
     pub const META_REDIRECT: Kind = Kind(0x801d);
-    /// Rebalances the placement of replicas after `META_REDIRECT` entries have changed it. Used in the meta group. No
-    /// payload.
+    /// Rebalances the placement of replicas after `META_REDIRECT` entries have changed it. Used in
+    /// the meta group. No payload.
     pub const META_REBALANCE: Kind = Kind(0x801e);
-    /// Records the range of names that the shard owns. Each shard needs this entry only once. Payload: u32 shard, u32
-    /// number of shards at bootstrap.
+    /// Records the range of names that the shard owns. Each shard needs this entry only once.
+    /// Payload: u32 shard, u32 number of shards at bootstrap.
     pub const SHARD_RANGE: Kind = Kind(0x8012);
     /// Applies the cluster's settings to a shard: [`ShardSettings`](crate::machine::ShardSettings).
     pub const SHARD_SETTINGS: Kind = Kind(0x8013);
     /// Freezes the shard, for a split: [`Cut`](crate::machine::Cut).
     pub const SPLIT: Kind = Kind(0x8014);
-    /// Narrows a shard that is frozen for a split to one half of its hash range. Payload: u32 shard number of that
-    /// half.
+    /// Narrows a shard that is frozen for a split to one half of its hash range. Payload: u32 shard
+    /// number of that half.
     pub const SPLIT_TAKE: Kind = Kind(0x8015);
-    /// Drops rows that the shard no longer owns after a split. `machine/split/drops.rs` documents the payload.
+    /// Drops rows that the shard no longer owns after a split. `machine/split/drops.rs` documents
+    /// the payload.
     pub const SPLIT_DROP: Kind = Kind(0x8016);
     /// Resumes a shard that was paused for a split, and renews its sessions. No payload.
     pub const SPLIT_RESUME: Kind = Kind(0x8017);
     /// Ends a split, once the shard has dropped all rows that it no longer owns. No payload.
     pub const SPLIT_END: Kind = Kind(0x8018);
-    /// Makes each replica hash its state, so that comparing the hashes reveals a diverged replica. No payload.
+    /// Makes each replica hash its state, so that comparing the hashes reveals a diverged replica.
+    /// No payload.
     pub const STATE_CHECK: Kind = Kind(0x8019);
     /// Sets the shard's limits on the cache and queues: [`Grant`](crate::budget::Grant).
     pub const BUDGET: Kind = Kind(0x801f);
-    /// Sets the kinds of state that must not grow. Payload: u8 [`Shortage`](crate::budget::node::Shortage).
+    /// Sets the kinds of state that must not grow. Payload: u8
+    /// [`Shortage`](crate::budget::node::Shortage).
     pub const SHORTAGE: Kind = Kind(0x8020);
-    /// Applies a new subscription's filter to its copies of retained messages, and assigns them to their groups. The
-    /// payload is described in `machine/queues/topics/subscriptions/backfill.rs`.
+    /// Applies a new subscription's filter to its copies of retained messages, and assigns them to
+    /// their groups. The payload is described in `machine/queues/topics/subscriptions/backfill.rs`.
     pub const BACKFILL: Kind = Kind(0x8021);
 }
 
-/// True for the kinds from `NOOP` upwards, which the leader proposes on its own behalf. Such entries may use reserved
-/// log space when client entries have reached their limit.
+/// True for the kinds from `NOOP` upwards, which the leader proposes on its own behalf. Such
+/// entries may use reserved log space when client entries have reached their limit.
 pub const fn is_internal(kind: Kind) -> bool {
     kind.0 >= kind::NOOP.0
 }
@@ -239,10 +253,12 @@ pub fn read(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     Ok(entry)
 }
 
-/// Reads an entry without verifying its checksum. Use it for entries in memory that were verified on arrival.
+/// Reads an entry without verifying its checksum. Use it for entries in memory that were verified
+/// on arrival.
 ///
 /// # Errors
-/// [`EntryError::Short`] if the entry is incomplete, and [`EntryError::Version`] if its format version is unknown.
+/// [`EntryError::Short`] if the entry is incomplete, and [`EntryError::Version`] if its format
+/// version is unknown.
 #[inline]
 pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     let head = bytes.first_chunk::<ENTRY_HEADER_BYTES>().ok_or(EntryError::Short)?;
@@ -262,7 +278,8 @@ pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     Ok(Entry { header, payload: &bytes[ENTRY_HEADER_BYTES..], bytes })
 }
 
-/// Continues the checksum `sum` over sealed entries. It uses their own checksums, instead of reading their payloads again.
+/// Continues the checksum `sum` over sealed entries. It uses their own checksums, instead of
+/// reading their payloads again.
 pub fn append_sum(mut sum: u32, mut entries: &[u8]) -> u32 {
     while let Ok(entry) = read_unchecked(entries) {
         let (own, covered) = entry.bytes.split_at(4);

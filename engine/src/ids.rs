@@ -50,7 +50,8 @@ impl Term {
     }
 }
 
-/// The index of an entry in a group's Raft log. The first entry has index 1, and [`Index::ZERO`] precedes it.
+/// The index of an entry in a group's Raft log. The first entry has index 1, and [`Index::ZERO`]
+/// precedes it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Index(pub u64);
 
@@ -70,8 +71,8 @@ impl Index {
     }
 }
 
-/// A position in the WAL, expressed as a batch number. Numbers start at 1 and are never reused. A record is durable
-/// once its batch is synced.
+/// A position in the WAL, expressed as a batch number. Numbers start at 1 and are never reused. A
+/// record is durable once its batch is synced.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Position(pub u64);
 
@@ -80,7 +81,8 @@ impl Position {
     pub const ZERO: Position = Position(0);
 }
 
-/// The random id that a data directory or a joining replica gets when it is created. A wiped node returns with a different one.
+/// The random id that a data directory or a joining replica gets when it is created. A wiped node
+/// returns with a different one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub [u8; 16]);
 

@@ -1,13 +1,14 @@
 //! Feature levels: the formats and requests that every node of a cluster supports.
 //!
-//! During an upgrade, nodes run different builds. Anything in a log, a snapshot or a manifest that the previous build
-//! cannot read gets a new level, and is written only once the cluster has reached that level:
+//! During an upgrade, nodes run different builds. Anything in a log, a snapshot or a manifest that
+//! the previous build cannot read gets a new level, and is written only once the cluster has
+//! reached that level:
 //!
 //! 1. Nodes send each other the highest level that they support ([`wire::peer::FeatureLevel`]).
-//! 2. Once all nodes are reachable and support a higher level, the meta group's leader proposes it ([`kind::LEVEL`]).
-//!    It spreads with the member list.
-//! 3. Each shard's leader then proposes the level in its own log. The level's features may be used only after that
-//!    entry.
+//! 2. Once all nodes are reachable and support a higher level, the meta group's leader proposes it
+//!    ([`kind::LEVEL`]). It spreads with the member list.
+//! 3. Each shard's leader then proposes the level in its own log. The level's features may be used
+//!    only after that entry.
 //!
 //! | level | introduces |
 //! |---|---|
@@ -36,20 +37,21 @@
 //! | 23 | subscriptions of topics; snapshots of version 20 |
 //! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash |
 //!
-//! A build that does not support the cluster's level refuses to start. To keep a downgrade possible, an operator holds
-//! the level with `--level-max` until the new build has proved itself.
+//! A build that does not support the cluster's level refuses to start. To keep a downgrade
+//! possible, an operator holds the level with `--level-max` until the new build has proved itself.
 //!
-//! Each kind of request and of entry declares the level that introduced it ([`Kinds`]), and so does each option of a
-//! request's field ([`Request::level`]). A leader proposes a request only once its group has reached that level. Until
-//! then it replies [`Code::LevelTooLow`](wire::Code::LevelTooLow), which explains how to raise the level. So a replica
-//! never finds an unknown kind in its log. If it did, it would refuse an entry that replicas with a newer build apply,
-//! and their states would diverge.
+//! Each kind of request and of entry declares the level that introduced it ([`Kinds`]), and so does
+//! each option of a request's field ([`Request::level`]). A leader proposes a request only once its
+//! group has reached that level. Until then it replies
+//! [`Code::LevelTooLow`](wire::Code::LevelTooLow), which explains how to raise the level. So a
+//! replica never finds an unknown kind in its log. If it did, it would refuse an entry that
+//! replicas with a newer build apply, and their states would diverge.
 //!
 //! # Invariants
 //!
 //! - An entry never precedes the entry that raised its group to the level that it needs.
-//! - No replica appends an entry that raises the level above what it supports ([`Raft`](crate::raft::Raft) checks
-//!   that).
+//! - No replica appends an entry that raises the level above what it supports
+//!   ([`Raft`](crate::raft::Raft) checks that).
 //! - A level never falls.
 
 use crate::entry::kind;
@@ -63,23 +65,23 @@ use wire::{Kind, Request};
 pub struct Level(pub u32);
 
 impl Level {
-    /// The lowest feature level, which every build supports. A node is assumed to be at this level until it reports its
-    /// own.
+    /// The lowest feature level, which every build supports. A node is assumed to be at this level
+    /// until it reports its own.
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level(24);
     /// From this level on, snapshots and manifests record their feature level.
     pub const STORED_LEVEL: Level = Level(2);
-    /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended sessions are remembered for
-    /// a fixed time.
+    /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended
+    /// sessions are remembered for a fixed time.
     pub const BOUNDED_WORK: Level = Level(3);
-    /// From this level on, the meta group has more voters in a large cluster. This needs a feature level because a
-    /// leader that runs an older build would remove the additional voters.
+    /// From this level on, the meta group has more voters in a large cluster. This needs a feature
+    /// level because a leader that runs an older build would remove the additional voters.
     pub const META_VOTERS: Level = Level(3);
 
-    /// From this level on, the log records the stickiness period: how long a replica refuses to vote after it hears
-    /// from a leader ([`raft`](crate::raft)). Read leases depend on that period, so reads use ReadIndex at lower
-    /// levels.
+    /// From this level on, the log records the stickiness period: how long a replica refuses to
+    /// vote after it hears from a leader ([`raft`](crate::raft)). Read leases depend on that
+    /// period, so reads use ReadIndex at lower levels.
     pub const LEADER_STICKINESS: Level = Level(3);
     /// From this level on, the stored result of a refused call may include an error detail.
     pub const ERROR_DETAILS: Level = Level(4);
@@ -88,85 +90,99 @@ impl Level {
     pub const OUTBOX: Level = Level(4);
     /// From this level on, transactions can own locks.
     pub const TRANSACTIONS: Level = Level(5);
-    /// From this level on, leaders break cross-shard deadlocks, and there are semaphores, lock values and reads of
-    /// locks.
+    /// From this level on, leaders break cross-shard deadlocks, and there are semaphores, lock
+    /// values and reads of locks.
     pub const EXTENDED_LOCKS: Level = Level(6);
-    /// From this level on, several bugs in locks are fixed. Each use of this constant describes its fix.
+    /// From this level on, several bugs in locks are fixed. Each use of this constant describes its
+    /// fix.
     pub const LOCK_FIXES: Level = Level(7);
 
     /// From this level on, near caches can hold cache entries.
     pub const NEAR_CACHES: Level = Level(8);
-    /// From this level on, every change of a cache entry has a sequence number, including its removal.
+    /// From this level on, every change of a cache entry has a sequence number, including its
+    /// removal.
     pub const CACHE_WATCHES: Level = Level(9);
     /// From this level on, the leader chooses the cache entries to evict.
     pub const LEADER_EVICTION: Level = Level(10);
-    /// From this level on, namespaces have policies, near caches can own entries, and the log lists the lease holders.
+    /// From this level on, namespaces have policies, near caches can own entries, and the log lists
+    /// the lease holders.
     pub const CACHE_OWNERSHIP: Level = Level(11);
     /// From this level on, there are topics, and message bodies are stored in pages.
     pub const TOPICS: Level = Level(12);
-    /// From this level on, queued messages are limited by the disk budget, and messages in flight by the memory budget.
-    /// Snapshots pack several queued messages into one row.
+    /// From this level on, queued messages are limited by the disk budget, and messages in flight
+    /// by the memory budget. Snapshots pack several queued messages into one row.
     pub const BACKLOG_BUDGETS: Level = Level(13);
     /// From this level on, TTLs and delays count the time for which the cluster was down.
     pub const OUTAGES: Level = Level(14);
-    /// From this level on, the cache counts an entry's real size, and a namespace can forbid eviction.
+    /// From this level on, the cache counts an entry's real size, and a namespace can forbid
+    /// eviction.
     pub const EVICTION_CONTROL: Level = Level(14);
-    /// From this level on, a topic has an incarnation number, which distinguishes it from a deleted topic of the same
-    /// name. Also, servers rather than clients propagate a topic's policy to its partitions.
+    /// From this level on, a topic has an incarnation number, which distinguishes it from a deleted
+    /// topic of the same name. Also, servers rather than clients propagate a topic's policy to its
+    /// partitions.
     pub const TOPIC_INCARNATIONS: Level = Level(14);
-    /// From this level on, a lock that is unavailable because of its minimum hold time can be released by force.
+    /// From this level on, a lock that is unavailable because of its minimum hold time can be
+    /// released by force.
     pub const MINIMUM_HOLDS: Level = Level(14);
-    /// From this level on, losing a queue page (a file of message bodies) loses only the messages stored in it. Also,
-    /// page files have a format version, and schedules can name a time zone.
+    /// From this level on, losing a queue page (a file of message bodies) loses only the messages
+    /// stored in it. Also, page files have a format version, and schedules can name a time zone.
     pub const PAGE_SALVAGE: Level = Level(14);
-    /// From this level on, the meta shard refuses a new node whose id equals a member's modulo `NODE_ID_SPAN`.
+    /// From this level on, the meta shard refuses a new node whose id equals a member's modulo
+    /// `NODE_ID_SPAN`.
     pub const NODE_IDS: Level = Level(14);
 
-    /// From this level on, a gateway makes calls on behalf of an owner, and shards keep leases and idempotency records.
+    /// From this level on, a gateway makes calls on behalf of an owner, and shards keep leases and
+    /// idempotency records.
     pub const GATEWAYS: Level = Level(15);
 
-    /// From this level on, the meta shard keeps an access policy, and sessions belong to a principal.
+    /// From this level on, the meta shard keeps an access policy, and sessions belong to a
+    /// principal.
     pub const PRINCIPALS: Level = Level(16);
 
-    /// From this level on, shards can split, settings can change at run time, and nodes can have different engine
-    /// counts and zones.
+    /// From this level on, shards can split, settings can change at run time, and nodes can have
+    /// different engine counts and zones.
     pub const SCALING: Level = Level(17);
 
-    /// From this level on, shards apply lists of cache operations, and the access policy can grant the permission to
-    /// run scripts.
+    /// From this level on, shards apply lists of cache operations, and the access policy can grant
+    /// the permission to run scripts.
     pub const REDIS: Level = Level(18);
 
     /// From this level on:
     ///
-    /// - If a caller waits for a lock by polling through a gateway, a grant that is made between two polls is
-    ///   provisional: it lapses unless the caller claims it with another poll.
+    /// - If a caller waits for a lock by polling through a gateway, a grant that is made between
+    ///   two polls is provisional: it lapses unless the caller claims it with another poll.
     /// - An acquire with an idempotency key is granted only once, and can be cancelled.
-    /// - The state machine refuses an ack or nack of a message that was delivered to another principal.
+    /// - The state machine refuses an ack or nack of a message that was delivered to another
+    ///   principal.
     pub const PROVISIONAL_GRANTS: Level = Level(19);
     /// From this level on, a namespace's quota or budget records the principal that may raise it.
     pub const QUOTA_OWNERS: Level = Level(19);
-    /// From this level on, a zone may hold several voters of a shard. Also, a replica move whose target node is down is
-    /// redirected to another node.
+    /// From this level on, a zone may hold several voters of a shard. Also, a replica move whose
+    /// target node is down is redirected to another node.
     pub const ZONE_SHARING: Level = Level(19);
 
-    /// From this level on, shards lend their [budgets](crate::budget) to each other, and stop growing while one of their
-    /// nodes is short of memory or disk space.
+    /// From this level on, shards lend their [budgets](crate::budget) to each other, and stop
+    /// growing while one of their nodes is short of memory or disk space.
     pub const LENDING: Level = Level(20);
 
     /// From this level on, a leader logs calls in [runs](crate::entry::run).
     pub const RUNS: Level = Level(21);
 
-    /// From this level on, the Redis databases can change their layout, and large atomic groups are staged under holds.
+    /// From this level on, the Redis databases can change their layout, and large atomic groups are
+    /// staged under holds.
     pub const LAYOUTS: Level = Level(22);
 
     /// From this level on, topics have subscriptions, which share message bodies.
     pub const SUBSCRIPTIONS: Level = Level(23);
 
-    /// From this level on, a backfill's copy that expires before the filter was applied to it leaves no dead letter.
+    /// From this level on, a backfill's copy that expires before the filter was applied to it
+    /// leaves no dead letter.
     pub const UNFILTERED_EXPIRY: Level = Level(24);
-    /// From this level on, the writes of one batch to several namespaces that never evict must fit together.
+    /// From this level on, the writes of one batch to several namespaces that never evict must fit
+    /// together.
     pub const JOINT_GROWTH: Level = Level(24);
-    /// From this level on, a sole voter that may have lost the end of its log skips the numbers that it could have issued.
+    /// From this level on, a sole voter that may have lost the end of its log skips the numbers
+    /// that it could have issued.
     pub const SKIPPED_NUMBERS: Level = Level(24);
     /// From this level on, an outage counts towards the minimum hold times of locks.
     pub const HOLDS_COUNT_OUTAGES: Level = Level(24);
@@ -207,7 +223,8 @@ impl fmt::Display for Level {
 pub struct Kinds {
     /// The newest level that the build knows.
     build: Level,
-    /// For tests: a request kind, and the feature level to report as having introduced it instead of the real level.
+    /// For tests: a request kind, and the feature level to report as having introduced it instead
+    /// of the real level.
     late: Option<(Kind, Level)>,
 }
 
@@ -215,19 +232,22 @@ impl Kinds {
     /// The kinds that this build supports.
     pub const REAL: Kinds = Kinds { build: Level::NEWEST, late: None };
 
-    /// Simulates a build that supports feature levels up to `build`, and pretends that level `since` introduced `kind`.
-    /// The simulator uses this to model an older build that lacks a request.
+    /// Simulates a build that supports feature levels up to `build`, and pretends that level
+    /// `since` introduced `kind`. The simulator uses this to model an older build that lacks a
+    /// request.
     #[cfg(any(test, feature = "simulator"))]
     pub const fn of_build(build: Level, kind: Kind, since: Level) -> Kinds {
         Kinds { build, late: Some((kind, since)) }
     }
 
-    /// Returns the feature level that introduced `kind`, or `None` if this build does not support `kind`.
+    /// Returns the feature level that introduced `kind`, or `None` if this build does not support
+    /// `kind`.
     pub fn since(self, kind: Kind) -> Option<Level> {
         self.unless_late(kind, since(kind)?)
     }
 
-    /// Like [`Kinds::since`], but saves the lookup when the caller already has the request kind's `Facts`.
+    /// Like [`Kinds::since`], but saves the lookup when the caller already has the request kind's
+    /// `Facts`.
     #[inline]
     pub(crate) fn since_of(self, facts: &Facts) -> Option<Level> {
         self.unless_late(facts.kind(), Level(facts.level))
@@ -254,8 +274,8 @@ impl Kinds {
 /// A kind that no build knows.
 const UNKNOWN_KIND: Kind = Kind(0x7fff);
 
-/// The level that introduced a kind, from the request's declaration or from the table of internal entries below. A kind
-/// that is in neither is refused as unknown.
+/// The level that introduced a kind, from the request's declaration or from the table of internal
+/// entries below. A kind that is in neither is refused as unknown.
 fn since(kind: Kind) -> Option<Level> {
     if let Some(facts) = Request::facts_of(kind) {
         return Some(Level(facts.level));
@@ -282,8 +302,8 @@ fn since(kind: Kind) -> Option<Level> {
         kind::SPLIT_DROP | kind::SPLIT_RESUME | kind::SPLIT_END => Level::SCALING,
         #[cfg(any(test, feature = "simulator"))]
         kind::OUTBOX_SEND => Level::OUTBOX,
-        // A `LEVEL` entry is allowed at every level. Raft checks it separately: no replica appends one that names a
-        // level above what the replica supports.
+        // A `LEVEL` entry is allowed at every level. Raft checks it separately: no replica appends
+        // one that names a level above what the replica supports.
         kind::LEVEL => Level::OLDEST,
         _ => return None,
     })
@@ -295,7 +315,8 @@ mod tests {
     use alloc::vec::Vec;
     use wire::message::{CacheDelete, CachePut};
 
-    /// Finds the kinds that are declared in the Rust text `source`, each as `marker` followed by a hexadecimal number.
+    /// Finds the kinds that are declared in the Rust text `source`, each as `marker` followed by a
+    /// hexadecimal number.
     fn declared(source: &str, marker: &str) -> Vec<Kind> {
         let numbers = source.lines().filter_map(|line| line.trim().split_once(marker));
         let numbers = numbers.filter(|(before, _)| !before.starts_with("//"));

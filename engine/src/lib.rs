@@ -1,15 +1,16 @@
-//! The pure core of Tercet: Raft groups, their state machines and one write-ahead log (WAL) for one thread.
+//! The pure core of Tercet: Raft groups, their state machines and one write-ahead log (WAL) for one
+//! thread.
 //!
-//! [`Engine::on`](engine::Engine::on) takes an input and the time at which it was seen. All output is data
-//! ([`effects`]). The `node` crate and the simulator are its two callers.
+//! [`Engine::on`](engine::Engine::on) takes an input and the time at which it was seen. All output
+//! is data ([`effects`]). The `node` crate and the simulator are its two callers.
 //!
 //! Read in this order: [`entry`], [`raft`], [`machine`], [`wal`], [`shard`], [`engine`].
 //!
 //! # Invariants
 //!
 //! - The crate is `no_std`: it has no clock, randomness, socket, file or thread.
-//! - Raft treats commands as opaque bytes, the state machines know nothing of replication, and the WAL works on byte
-//!   slices. The engine never blocks.
+//! - Raft treats commands as opaque bytes, the state machines know nothing of replication, and the
+//!   WAL works on byte slices. The engine never blocks.
 #![cfg_attr(not(test), no_std)]
 #![forbid(unsafe_code)]
 

@@ -2,41 +2,50 @@
 
 use crate::entry::ENTRY_HEADER_BYTES;
 
-/// The maximum payload of a log entry, in bytes. It fits any client request body, or a batch of session renewals.
+/// The maximum payload of a log entry, in bytes. It fits any client request body, or a batch of
+/// session renewals.
 pub const ENTRY_PAYLOAD_BYTES_MAX: usize = wire::limits::FRAME_BYTES_MAX;
 /// The maximum size of a run's entry, in bytes.
 pub const RUN_BYTES_MAX: usize = 8 << 10;
 /// The largest request body that joins a run, in bytes. A larger one gets an entry of its own.
 pub const RUN_BODY_BYTES_MAX: usize = 1 << 10;
-/// The maximum size of one group's uncommitted entries, in bytes. Beyond it, the leader answers `Busy`.
+/// The maximum size of one group's uncommitted entries, in bytes. Beyond it, the leader answers
+/// `Busy`.
 pub const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
-/// The additional uncommitted bytes reserved for a leader's internal entries: renewals, ticks and membership changes.
+/// The additional uncommitted bytes reserved for a leader's internal entries: renewals, ticks and
+/// membership changes.
 pub const UNCOMMITTED_INTERNAL_BYTES_MAX: usize = 1 << 20;
-/// The maximum number of requests that wait in a group's leader to be proposed. Beyond it, the leader answers `Busy`.
+/// The maximum number of requests that wait in a group's leader to be proposed. Beyond it, the
+/// leader answers `Busy`.
 pub const STAGED_MAX: usize = 4096;
 /// The maximum total size of the requests that wait in a group's leader to be proposed, in bytes.
 pub const STAGED_BYTES_MAX: usize = 4 << 20;
-/// The number of requests that may wait in a leader beyond `STAGED_MAX`. This extra room is only for requests that free
-/// resources: release, ack, nack, close.
+/// The number of requests that may wait in a leader beyond `STAGED_MAX`. This extra room is only
+/// for requests that free resources: release, ack, nack, close.
 pub const STAGED_RESERVED: usize = 256;
-/// The bytes of log that a group keeps in memory for followers that lag a little. A follower that lags further gets a
-/// snapshot. The log is trimmed to this size in steps, so it may be about 6 % larger.
+/// The bytes of log that a group keeps in memory for followers that lag a little. A follower that
+/// lags further gets a snapshot. The log is trimmed to this size in steps, so it may be about 6 %
+/// larger.
 pub const LOG_KEPT_BYTES_MAX: usize = 1 << 20;
-/// The maximum bytes of log that a leader keeps in memory while a responsive follower catches up, unless the state is larger.
+/// The maximum bytes of log that a leader keeps in memory while a responsive follower catches up,
+/// unless the state is larger.
 pub const LOG_PINNED_BYTES_MAX: usize = 64 << 20;
-/// The value to which a small memory budget may lower [`LOG_PINNED_BYTES_MAX`]. A follower that keeps up can lag by the
-/// uncommitted entries and those in flight, and must not need a snapshot for that.
+/// The value to which a small memory budget may lower [`LOG_PINNED_BYTES_MAX`]. A follower that
+/// keeps up can lag by the uncommitted entries and those in flight, and must not need a snapshot
+/// for that.
 pub const LOG_PINNED_BYTES_MIN: usize = UNCOMMITTED_BYTES_MAX + IN_FLIGHT_BYTES_MAX;
-/// The maximum bytes of log that the parent of a split keeps in memory for its child. A child that lags further gets
-/// another snapshot.
+/// The maximum bytes of log that the parent of a split keeps in memory for its child. A child that
+/// lags further gets another snapshot.
 pub const LOG_FORKED_BYTES_MAX: usize = 512 << 20;
 /// The maximum bytes of entries in one frame from the parent of a split to its child.
 pub const FEED_BYTES_MAX: usize = 2 << 20;
-/// The maximum bytes of log entries by which a split's child shard may lag behind its parent, and still count as ready
-/// to take over its names. The child applies those entries while writes are paused, so this limits the pause.
+/// The maximum bytes of log entries by which a split's child shard may lag behind its parent, and
+/// still count as ready to take over its names. The child applies those entries while writes are
+/// paused, so this limits the pause.
 pub const FEED_READY_BYTES_MAX: usize = 4 << 20;
-/// The step by which the parent of a split is throttled when its child lags. The parent's write rate halves each time
-/// the log that it keeps for the child grows by this many bytes, or by 1/128 of the node's memory if that is less.
+/// The step by which the parent of a split is throttled when its child lags. The parent's write
+/// rate halves each time the log that it keeps for the child grows by this many bytes, or by 1/128
+/// of the node's memory if that is less.
 pub const FEED_PRESSURE_BYTES: u64 = 32 << 20;
 /// The maximum bytes of entries that were sent to one follower and are not acknowledged yet.
 pub const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
@@ -54,17 +63,18 @@ pub const MEMBERS_MAX: usize = 16;
 pub const CHECK_EVERY: crate::time::Duration = crate::time::Duration::from_secs(600);
 /// The maximum number of entries by which a learner may lag when it is promoted.
 pub const LEARNER_LAG_ENTRIES_MAX: u64 = 256;
-/// The idle timeout of snapshots, in milliseconds. After this time, a leader drops an unused snapshot, and a follower
-/// abandons a stalled snapshot transfer.
+/// The idle timeout of snapshots, in milliseconds. After this time, a leader drops an unused
+/// snapshot, and a follower abandons a stalled snapshot transfer.
 pub const SNAPSHOT_IDLE_MS_MAX: u64 = 10_000;
-/// The maximum number of rows that one slice of snapshot work visits, restores or frees. A slice runs between two event
-/// loop iterations and delays requests, and each row costs a few CPU cache misses.
+/// The maximum number of rows that one slice of snapshot work visits, restores or frees. A slice
+/// runs between two event loop iterations and delays requests, and each row costs a few CPU cache
+/// misses.
 pub const SLICE_ROWS_MAX: usize = 128;
-/// The maximum number of bytes that one slice of snapshot work writes or reads. The slice's last row may exceed the
-/// limit.
+/// The maximum number of bytes that one slice of snapshot work writes or reads. The slice's last
+/// row may exceed the limit.
 pub const SLICE_BYTES_MAX: usize = 64 << 10;
-/// The maximum number of snapshot bytes per thread that may be waiting to be written to disk. Above this limit,
-/// snapshot creation pauses.
+/// The maximum number of snapshot bytes per thread that may be waiting to be written to disk. Above
+/// this limit, snapshot creation pauses.
 pub const SNAPSHOT_UNWRITTEN_BYTES_MAX: u64 = 4 << 20;
 /// The time for which a backup's snapshot is kept without being read, in milliseconds.
 pub const BACKUP_IDLE_MS_MAX: u64 = 10_000;
@@ -80,37 +90,42 @@ pub const CREDIT_BYTES: u32 = 4 << 20;
 pub const NEAR_CACHES_MAX: usize = 4096;
 /// The maximum number of one shard's entries in all near caches together.
 pub const NEAR_CACHE_ENTRIES_TOTAL_MAX: usize = 1 << 20;
-/// The maximum number of one shard's entries in one near cache. When a near cache goes away, the leader stops tracking
-/// all of its entries in one loop iteration, so this bounds that work.
+/// The maximum number of one shard's entries in one near cache. When a near cache goes away, the
+/// leader stops tracking all of its entries in one loop iteration, so this bounds that work.
 pub const NEAR_CACHE_ENTRIES_MAX: usize = 1 << 16;
-/// The time for which a near cache's entries stay valid after it polls the leader for invalidations, in milliseconds.
-/// If a near cache dies, a write to a key that it has cached waits little longer than this.
+/// The time for which a near cache's entries stay valid after it polls the leader for
+/// invalidations, in milliseconds. If a near cache dies, a write to a key that it has cached waits
+/// little longer than this.
 pub const NEAR_CACHE_LEASE_MS: u32 = 500;
-/// The period that one `NEAR_CACHE_LEASE` entry covers, in milliseconds. The entry records that near caches may hold
-/// leases until that period ends.
+/// The period that one `NEAR_CACHE_LEASE` entry covers, in milliseconds. The entry records that
+/// near caches may hold leases until that period ends.
 pub const NEAR_CACHE_HORIZON_MS: u32 = 30_000;
-/// The maximum number of near caches that the log lists as lease holders. If there are more, none is listed. A new
-/// leader then does not know which near caches to wait for, and waits until all earlier leases have expired.
+/// The maximum number of near caches that the log lists as lease holders. If there are more, none
+/// is listed. A new leader then does not know which near caches to wait for, and waits until all
+/// earlier leases have expired.
 pub const LEASE_HOLDERS_MAX: usize = 2048;
-/// The maximum number of one shard's cache entries that near caches own. Beyond it, a near cache gets no ownership and
-/// sends its writes to the shard.
+/// The maximum number of one shard's cache entries that near caches own. Beyond it, a near cache
+/// gets no ownership and sends its writes to the shard.
 pub const OWNED_ENTRIES_MAX: usize = 1 << 16;
-/// The maximum number of entries whose ownership the leader is asking one near cache to give up at a time. At the
-/// limit, a request for another entry owned by that near cache must retry.
+/// The maximum number of entries whose ownership the leader is asking one near cache to give up at
+/// a time. At the limit, a request for another entry owned by that near cache must retry.
 pub const OWNED_RECALLS_MAX: usize = 128;
 /// The maximum number of cache namespaces that have a policy.
 pub const NAMESPACES_MAX: usize = 128;
 /// The maximum total size of the keys in one update to a near cache, in bytes.
 pub const NEAR_CACHE_UPDATE_BYTES_MAX: usize = 64 << 10;
-/// The size of one page of listed or changed cache entries, in bytes. A single larger entry may exceed it.
+/// The size of one page of listed or changed cache entries, in bytes. A single larger entry may
+/// exceed it.
 pub const CACHE_LIST_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of cache entries or changes that one read scans.
 pub const CACHE_SCANNED_MAX: usize = 1024;
-/// The maximum number of multi-entry cache reads that a group answers in one iteration. Further ones must retry.
+/// The maximum number of multi-entry cache reads that a group answers in one iteration. Further
+/// ones must retry.
 pub const CACHE_SCANS_TURN_MAX: usize = 64;
 /// The size of a replica's history of recent cache changes, in bytes.
 pub const CACHE_CHANGES_BYTES_MAX: usize = 2 << 20;
-/// The limit on the total size of the keys in one eviction entry, in bytes. The last key may exceed it.
+/// The limit on the total size of the keys in one eviction entry, in bytes. The last key may exceed
+/// it.
 pub const EVICTED_KEYS_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of cache writes in one batch.
 pub const BATCH_WRITES_MAX: usize = 64;
@@ -120,69 +135,73 @@ pub const STATUS_WAITERS_MAX: usize = 64;
 pub const SUBSCRIPTIONS_MAX: usize = 1024;
 /// The maximum number of topology subscriptions of one connection.
 pub const SUBSCRIPTIONS_CLIENT_MAX: usize = 16;
-/// The number of frames beyond `CREDIT_FRAMES` that are reserved for requests that free resources: release, ack, nack,
-/// close.
+/// The number of frames beyond `CREDIT_FRAMES` that are reserved for requests that free resources:
+/// release, ack, nack, close.
 pub const CREDIT_FRAMES_RESERVED: u32 = 64;
 /// The bytes beyond `CREDIT_BYTES` that are reserved for requests that free resources.
 pub const CREDIT_BYTES_RESERVED: u32 = 64 << 10;
-/// The maximum size of the value in a reply that counts as small, in bytes. Small replies are never deferred when a
-/// client's output buffer is full. Flow control limits a connection's outstanding requests, which bounds the total size
-/// of its small replies.
+/// The maximum size of the value in a reply that counts as small, in bytes. Small replies are never
+/// deferred when a client's output buffer is full. Flow control limits a connection's outstanding
+/// requests, which bounds the total size of its small replies.
 pub const ANSWER_SMALL_BYTES_MAX: usize = 4 << 10;
-/// The maximum size of an error with its text and detail, in bytes. No reply to an acquire is longer.
+/// The maximum size of an error with its text and detail, in bytes. No reply to an acquire is
+/// longer.
 pub const REFUSAL_BYTES_MAX: usize =
     wire::limits::ERROR_TEXT_BYTES_MAX + wire::limits::DETAIL_BYTES_MAX + 128;
-/// Once one loop iteration has produced this many bytes of replies to a client, further large replies to that client
-/// are deferred.
+/// Once one loop iteration has produced this many bytes of replies to a client, further large
+/// replies to that client are deferred.
 pub const ANSWERS_CLIENT_BYTES_MAX: usize = 1 << 20;
-/// The limit on the total size of large replies to all clients of an engine in one iteration, in bytes. The last reply
-/// may exceed it.
+/// The limit on the total size of large replies to all clients of an engine in one iteration, in
+/// bytes. The last reply may exceed it.
 pub const ANSWERS_TURN_BYTES_MAX: usize = 4 << 20;
-/// The size of a client's output buffer, in bytes, beyond which large replies are deferred until the buffer has drained
-/// to half this size.
+/// The size of a client's output buffer, in bytes, beyond which large replies are deferred until
+/// the buffer has drained to half this size.
 pub const CLIENT_FULL_BYTES: usize = 4 << 20;
-/// The lower limit that replaces [`CLIENT_FULL_BYTES`] while the total size of all clients' output buffers is over half
-/// of the thread's output limit.
+/// The lower limit that replaces [`CLIENT_FULL_BYTES`] while the total size of all clients' output
+/// buffers is over half of the thread's output limit.
 pub const CLIENT_FULL_BYTES_CROWDED: usize = 256 << 10;
-/// The size of a client's output buffer beyond which the client is disconnected, in bytes. Only a client that exceeds
-/// its flow-control credit and does not read its replies reaches this limit.
+/// The size of a client's output buffer beyond which the client is disconnected, in bytes. Only a
+/// client that exceeds its flow-control credit and does not read its replies reaches this limit.
 pub const CLIENT_OUTBOX_BYTES_MAX: usize = 32 << 20;
-/// The maximum size of a peer's output buffer, in bytes. Further messages to the peer are dropped, which looks like
-/// network loss.
+/// The maximum size of a peer's output buffer, in bytes. Further messages to the peer are dropped,
+/// which looks like network loss.
 pub const PEER_OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// The maximum number of timers that one log entry fires, in a group whose feature level is below
 /// [`Level::BOUNDED_WORK`](crate::level::Level::BOUNDED_WORK).
 pub const TIMERS_PER_ENTRY_MAX: usize = 256;
-/// The maximum number of steps that applying one log entry spends on due timers and on work left over from earlier
-/// entries, from feature level 3 on. A step fires a timer, releases a lock, requeues a message, grants a lock, or ends
-/// a wait.
+/// The maximum number of steps that applying one log entry spends on due timers and on work left
+/// over from earlier entries, from feature level 3 on. A step fires a timer, releases a lock,
+/// requeues a message, grants a lock, or ends a wait.
 pub const STEPS_PER_ENTRY_MAX: u32 = 256;
-/// The maximum number of steps that a tick entry spends on due timers and unfinished work. A tick entry does nothing
-/// else.
+/// The maximum number of steps that a tick entry spends on due timers and unfinished work. A tick
+/// entry does nothing else.
 pub const STEPS_PER_TICK_MAX: u32 = 1024;
 /// The maximum number of steps that one timer takes. Later entries continue the remaining work.
 pub const STEPS_PER_TIMER_MAX: u32 = 64;
-/// The maximum number of steps that an entry spends on its own request. Later entries continue the remaining work.
+/// The maximum number of steps that an entry spends on its own request. Later entries continue the
+/// remaining work.
 pub const STEPS_PER_CALL_MAX: u32 = 256;
 /// The maximum number of lock holders that one entry visits in its search for a deadlock cycle.
 pub const CYCLE_VISITS_MAX: u32 = 1024;
-/// The maximum number of unfinished jobs, such as releasing an ended session's locks, that applying one log entry
-/// continues. Each job gets an equal share of the entry's step budget.
+/// The maximum number of unfinished jobs, such as releasing an ended session's locks, that applying
+/// one log entry continues. Each job gets an equal share of the entry's step budget.
 pub const UNFINISHED_AT_ONCE: usize = 16;
 /// The maximum number of live sessions in one group.
 pub const SESSIONS_MAX: usize = 100_000;
-/// The maximum number of ended sessions that a group remembers, so that none is opened twice. It applies while the
-/// group's feature level is below 3.
+/// The maximum number of ended sessions that a group remembers, so that none is opened twice. It
+/// applies while the group's feature level is below 3.
 pub const SESSIONS_ENDED_MAX: usize = 4096;
 /// The maximum number of sessions in one group, including those that ended within the last
 /// [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS). At the limit, no new session is opened.
 pub const SESSIONS_REMEMBERED_MAX: usize = 500_000;
-/// The maximum number of leases in one shard. A lease owns locks and deliveries for a caller that has no session.
+/// The maximum number of leases in one shard. A lease owns locks and deliveries for a caller that
+/// has no session.
 pub const LEASES_MAX: usize = 1_000_000;
 /// The maximum number of idempotency records in one shard. Each takes about 32 bytes.
 pub const IDEMPOTENCY_RECORDS_MAX: usize = 8_000_000;
-/// The maximum number of wait calls that one group remembers, including those that have finished. A wait call is a call
-/// that may block, and that is numbered separately from its session's other calls.
+/// The maximum number of wait calls that one group remembers, including those that have finished. A
+/// wait call is a call that may block, and that is numbered separately from its session's other
+/// calls.
 pub const WAIT_CALLS_MAX: usize = 4_000_000;
 /// The maximum number of waiting calls of one transaction in one group.
 pub const TRANSACTION_WAITS_MAX: usize = 256;
@@ -203,16 +222,18 @@ pub use wire::cluster::CACHE_MEMORY_PERCENT_MAX;
 pub const GRANTS_MAX: usize = 4_000_000;
 /// The default limit on the number of locks in one group.
 pub const LOCKS_MAX: usize = 1_000_000;
-/// The highest allowed value of the cluster setting that overrides [`LOCKS_MAX`]. [`GRANTS_MAX`] rises in proportion.
+/// The highest allowed value of the cluster setting that overrides [`LOCKS_MAX`]. [`GRANTS_MAX`]
+/// rises in proportion.
 pub const LOCKS_SETTING_MAX: usize = 16_000_000;
 /// The highest allowed value of the cluster setting that overrides [`QUEUES_MAX`].
 pub const QUEUES_SETTING_MAX: usize = 1_000_000;
 /// The highest allowed value of the cluster setting that overrides [`WAITERS_MAX`].
 pub const WAITERS_SETTING_MAX: usize = 1_000_000;
-/// The maximum number of table slots that a leader scans at a time for rows that the shard no longer owns after a
-/// split.
+/// The maximum number of table slots that a leader scans at a time for rows that the shard no
+/// longer owns after a split.
 pub const SPLIT_SLOTS_MAX: usize = 4096;
-/// The limit on the total size of the names in one `SPLIT_DROP` entry, in bytes. The last name may exceed it.
+/// The limit on the total size of the names in one `SPLIT_DROP` entry, in bytes. The last name may
+/// exceed it.
 pub const SPLIT_DROP_BYTES_MAX: usize = 32 << 10;
 /// The maximum number of holders, and also of waiters, that one read of a lock lists.
 pub const LOCK_PARTIES_SHOWN_MAX: usize = 64;
@@ -228,7 +249,8 @@ pub const WATCHES_TURN_MAX: usize = 1024;
 pub const LOCK_LIST_SLOTS_MAX: u32 = 1024;
 /// The size of one page of a lock listing, in bytes. Its last row may exceed the limit.
 pub const LOCK_LIST_BYTES_MAX: usize = 64 << 10;
-/// The number of ring buffers for a group's history of ended grants and waits. A lock's hash selects the ring.
+/// The number of ring buffers for a group's history of ended grants and waits. A lock's hash
+/// selects the ring.
 pub const LOCK_HISTORY_RINGS: usize = 32;
 /// The number of rows in one ring buffer of the lock history.
 pub const LOCK_HISTORY_ROWS: usize = 32;
@@ -238,44 +260,46 @@ pub const LOCK_BUSY_SHOWN_MAX: usize = 32;
 pub const LOCK_HISTORY_DEADLOCKS_MAX: usize = 16;
 /// The number of most recent lock revocations that a group records.
 pub const LOCK_HISTORY_REVOCATIONS_MAX: usize = 64;
-/// The default limit on the number of plain queues in one group. Below feature level 14 each partition of a topic
-/// counts as three queues.
+/// The default limit on the number of plain queues in one group. Below feature level 14 each
+/// partition of a topic counts as three queues.
 pub const QUEUES_MAX: usize = 100_000;
 /// The maximum number of topic partitions in one group.
 pub const SHARD_PARTITIONS_MAX: usize = 200_000;
-/// The maximum number of topic changes (creating, adding partitions or deleting) that one group coordinates at a time.
+/// The maximum number of topic changes (creating, adding partitions or deleting) that one group
+/// coordinates at a time.
 pub const TOPIC_CHANGES_MAX: usize = 256;
-/// The timeout for creating, growing or deleting a topic, in milliseconds. Such a change is a two-phase commit: the
-/// partitions vote, and the client's retried call then commits it. The change is aborted if it waits this long for a
-/// vote or for the retry.
+/// The timeout for creating, growing or deleting a topic, in milliseconds. Such a change is a
+/// two-phase commit: the partitions vote, and the client's retried call then commits it. The change
+/// is aborted if it waits this long for a vote or for the retry.
 pub const TOPIC_CHANGE_MS_MAX: u32 = 3_000;
 /// The interval at which a partition asks whether it still belongs to its topic, in milliseconds.
 pub const TOPIC_INQUIRY_MS: u32 = 1_000;
-/// The interval, in milliseconds, that replaces `TOPIC_INQUIRY_MS` for an orphaned partition: one that was removed from
-/// its topic but still has messages.
+/// The interval, in milliseconds, that replaces `TOPIC_INQUIRY_MS` for an orphaned partition: one
+/// that was removed from its topic but still has messages.
 pub const ORPHAN_INQUIRY_MS: u32 = 10_000;
 /// The maximum number of topics and partitions for which one entry sends cross-shard messages.
 pub const TOPICS_PER_ENTRY_MAX: usize = 256;
-/// After a topic gains partitions, each partition checks whether it has dead letters of a message group that now
-/// belongs in another partition. This is the maximum number of groups that it checks. With more groups, it assumes that
-/// the answer is yes.
+/// After a topic gains partitions, each partition checks whether it has dead letters of a message
+/// group that now belongs in another partition. This is the maximum number of groups that it
+/// checks. With more groups, it assumes that the answer is yes.
 pub const DEAD_GROUPS_SCANNED_MAX: usize = 4_096;
-/// The maximum total size of one shard's queue messages, including overhead, in bytes. It applies while the shard's
-/// feature level is below [`Level::TOPICS`](crate::level::Level::TOPICS).
+/// The maximum total size of one shard's queue messages, including overhead, in bytes. It applies
+/// while the shard's feature level is below [`Level::TOPICS`](crate::level::Level::TOPICS).
 pub const INLINE_BYTES_MAX: u64 = 2 << 30;
 /// The maximum number of unused queue rows that a group keeps for reuse.
 pub const QUEUES_SPARE_MAX: usize = 256;
-/// Limits one queue's share of memory and disk. A queue refuses new messages once it uses this many times the space
-/// that is still free in its shard's budget. So a single queue can fill 8/9 of the budget.
+/// Limits one queue's share of memory and disk. A queue refuses new messages once it uses this many
+/// times the space that is still free in its shard's budget. So a single queue can fill 8/9 of the
+/// budget.
 pub const QUEUE_SHARE_OF_FREE: u64 = 8;
-/// Like `QUEUE_SHARE_OF_FREE`, for deliveries: a queue stops delivering new messages once it uses this many times the
-/// unused part of the memory budget.
+/// Like `QUEUE_SHARE_OF_FREE`, for deliveries: a queue stops delivering new messages once it uses
+/// this many times the unused part of the memory budget.
 pub const DELIVERY_SHARE_OF_FREE: u64 = 4 * QUEUE_SHARE_OF_FREE;
-/// A queue ignores the memory budget for deliveries while fewer than this many messages are in flight or waiting for a
-/// retry.
+/// A queue ignores the memory budget for deliveries while fewer than this many messages are in
+/// flight or waiting for a retry.
 pub const QUEUE_IN_FLIGHT_MIN: u64 = 256;
-/// A session receives no more messages from a shard once it holds this many in-flight messages and lock grants there,
-/// counted together.
+/// A session receives no more messages from a shard once it holds this many in-flight messages and
+/// lock grants there, counted together.
 pub const SESSION_IN_FLIGHT_MAX: usize = 16_384;
 /// The maximum number of subscriptions that belong to one session in one shard.
 pub const SESSION_SUBSCRIPTIONS_MAX: usize = 256;
@@ -305,13 +329,14 @@ pub const PAGE_BYTES_MIN: u32 = 256;
 pub const PAGE_BODIES_MAX: usize = 8192;
 /// The maximum number of pages from which one reply takes message bodies.
 pub const ANSWER_PAGES_MAX: usize = 8;
-/// The maximum number of concurrent page writes of one replica. The same limit applies to page reads, and half of it to
-/// fetches from other replicas.
+/// The maximum number of concurrent page writes of one replica. The same limit applies to page
+/// reads, and half of it to fetches from other replicas.
 pub const PAGES_AT_ONCE_MAX: usize = 8;
-/// The number of bytes by which a replica's unsaved pages may exceed their memory budget before the replica refuses new
-/// messages.
+/// The number of bytes by which a replica's unsaved pages may exceed their memory budget before the
+/// replica refuses new messages.
 pub const PAGES_UNSAVED_BYTES_MAX: u64 = 32 << 20;
-/// The maximum time that a reply waits for its pages, or a snapshot for its next page, in milliseconds.
+/// The maximum time that a reply waits for its pages, or a snapshot for its next page, in
+/// milliseconds.
 pub const PAGE_WAIT_MS_MAX: u32 = 2_000;
 /// The maximum number of unacknowledged cross-shard messages in one group's outbox.
 pub const OUTBOX_MESSAGES_MAX: usize = 1024;
@@ -325,44 +350,49 @@ pub const OUTBOX_BATCH_MAX: usize = 256;
 pub const OUTBOX_BATCH_BYTES_MAX: usize = 64 << 10;
 /// The maximum payload size of one cross-shard probe, in bytes.
 pub const PROBE_BYTES_MAX: usize = 4 << 10;
-/// The number of transactions in the longest cross-shard deadlock cycle that is detected. The waits of a longer cycle
-/// end by timeout.
+/// The number of transactions in the longest cross-shard deadlock cycle that is detected. The waits
+/// of a longer cycle end by timeout.
 pub const CYCLE_MEMBERS_MAX: usize = 32;
 /// The maximum number of probes that one search for a cross-shard deadlock causes.
 pub const CYCLE_PROBES_MAX: u16 = 1024;
-/// The maximum number of one lock's holders whose waits a deadlock search follows. If the lock has more holders, the
-/// next search follows a different subset of them.
+/// The maximum number of one lock's holders whose waits a deadlock search follows. If the lock has
+/// more holders, the next search follows a different subset of them.
 pub const CYCLE_HOLDERS_MAX: usize = 64;
 /// The maximum number of deadlock searches that a leader starts in one iteration.
 pub const CYCLE_SEARCHES_TURN_MAX: usize = 256;
 /// The maximum number of suspected deadlock cycles that await confirmation in a leader.
 pub const CYCLES_UNCONFIRMED_MAX: usize = 256;
-/// The maximum number of reported lock waits that a leader stores for cross-shard deadlock detection. All waits of a
-/// transaction are reported to the same shard's leader, so that a search can look them up there.
+/// The maximum number of reported lock waits that a leader stores for cross-shard deadlock
+/// detection. All waits of a transaction are reported to the same shard's leader, so that a search
+/// can look them up there.
 pub const CYCLE_WAITS_MAX: usize = 65_536;
-/// The maximum age of the evidence for a deadlock cycle, in milliseconds. Older evidence is not used to abort a wait.
+/// The maximum age of the evidence for a deadlock cycle, in milliseconds. Older evidence is not
+/// used to abort a wait.
 pub const CYCLE_AGE_MS_MAX: u32 = 1_000;
-/// The maximum bytes that an engine's groups send to other groups in one loop iteration. Further messages are dropped,
-/// as if the network had lost them.
+/// The maximum bytes that an engine's groups send to other groups in one loop iteration. Further
+/// messages are dropped, as if the network had lost them.
 pub const ENVELOPES_TURN_BYTES_MAX: usize = 2 << 20;
 /// The maximum number of session ids in one renewal entry.
 pub const RENEWALS_PER_ENTRY_MAX: usize = 4096;
 /// A principal may send releases and renewals at this multiple of its request rate quota.
 pub const QUOTA_RESERVE_FACTOR: u64 = 4;
-/// The number of releases and renewals per second that a principal may send beyond what `QUOTA_RESERVE_FACTOR` allows.
+/// The number of releases and renewals per second that a principal may send beyond what
+/// `QUOTA_RESERVE_FACTOR` allows.
 pub const QUOTA_RESERVE_REQUESTS: u64 = 1_000;
 /// The longest retry delay suggested to a client that exceeds a rate quota, in milliseconds.
 pub const QUOTA_RETRY_MS_MAX: u32 = 1_000;
 /// The maximum number of table slots that one request scans to count its principal's rows.
 pub const SHARE_SLOTS_MAX: u32 = 4096;
-/// The maximum number of denials per second that an engine reports to the audit log. Further ones are only counted.
+/// The maximum number of denials per second that an engine reports to the audit log. Further ones
+/// are only counted.
 pub const AUDIT_DENIALS_PER_SECOND_MAX: u32 = 10;
-/// The bandwidth that the meta shard's leader uses to resend its state to each peer, in bytes per second. A larger
-/// state is resent less often.
+/// The bandwidth that the meta shard's leader uses to resend its state to each peer, in bytes per
+/// second. A larger state is resent less often.
 pub const META_REPEATED_BYTES_PER_SECOND: usize = 8 << 10;
 
-// A client's output buffer must fit all the replies that the client can request within its flow-control credit. A
-// client that respects its credit is then never disconnected for a full buffer.
+// A client's output buffer must fit all the replies that the client can request within its
+// flow-control credit. A client that respects its credit is then never disconnected for a full
+// buffer.
 
 /// The maximum number of holds in one shard.
 pub const HOLDS_MAX: usize = 64;
@@ -387,20 +417,22 @@ const _: () = assert!(SESSIONS_MAX + SESSIONS_ENDED_MAX < SESSIONS_REMEMBERED_MA
 const _: () = assert!(LOCKS_MAX <= GRANTS_MAX);
 const _: () = assert!(LOCK_LIST_BYTES_MAX + 1024 < wire::limits::VALUE_BYTES_MAX);
 const _: () = assert!(CACHE_LIST_BYTES_MAX + 1024 < wire::limits::VALUE_BYTES_MAX);
-// Watches may take at most half of a connection's limit on waiting requests, so that they leave room for acquires.
+// Watches may take at most half of a connection's limit on waiting requests, so that they leave
+// room for acquires.
 const _: () = assert!(WATCHES_CLIENT_MAX * 2 <= wire::limits::WINDOW_WAITS_MAX as usize);
 const _: () = assert!(STAGED_BYTES_MAX <= UNCOMMITTED_BYTES_MAX);
 const _: () = assert!(STAGED_BYTES_MAX > 2 * wire::limits::FRAME_BYTES_MAX);
 const _: () = assert!(LOG_KEPT_BYTES_MAX <= LOG_PINNED_BYTES_MAX);
 const _: () = assert!(VOTERS_MAX + OBSERVERS_MAX < MEMBERS_MAX);
 const _: () = assert!(OUTBOX_MESSAGE_BYTES_MAX <= OUTBOX_BATCH_BYTES_MAX);
-// A topic change sends one control message, of under 1 KiB, to each partition. Before sending them all, it checks only
-// that half of the cross-shard outbox is free. So half an outbox must fit one such message per partition.
+// A topic change sends one control message, of under 1 KiB, to each partition. Before sending them
+// all, it checks only that half of the cross-shard outbox is free. So half an outbox must fit one
+// such message per partition.
 const _: () = assert!(wire::limits::PARTITIONS_MAX as usize <= OUTBOX_MESSAGES_MAX / 2);
 const _: () = assert!((wire::limits::PARTITIONS_MAX as usize) << 10 <= OUTBOX_BYTES_MAX / 2);
-// A partition periodically asks partition 0 whether it still belongs to the topic. If it was removed
-// but has messages, one inquiry starts a topic change that adds it back, and the next inquiry commits the change. So a
-// topic change must not time out between two inquiries.
+// A partition periodically asks partition 0 whether it still belongs to the topic. If it was
+// removed but has messages, one inquiry starts a topic change that adds it back, and the next
+// inquiry commits the change. So a topic change must not time out between two inquiries.
 const _: () = assert!(2 * TOPIC_INQUIRY_MS < TOPIC_CHANGE_MS_MAX);
 const _: () = assert!(OUTBOX_BATCH_BYTES_MAX + OUTBOX_MESSAGE_BYTES_MAX <= ENTRY_PAYLOAD_BYTES_MAX);
 const _: () =
@@ -417,10 +449,12 @@ const _: () = assert!(UNCOMMITTED_INTERNAL_BYTES_MAX >= 2 * RENEWALS_PER_ENTRY_M
 const _: () = assert!(ENTRY_PAYLOAD_BYTES_MAX + 1024 < wire::limits::PEER_FRAME_BYTES_MAX);
 const _: () = assert!(RENEWALS_PER_ENTRY_MAX * 16 <= ENTRY_PAYLOAD_BYTES_MAX);
 
-/// The time after the `Welcome` message within which a client must send `LayoutFollow`, to declare that it can reroute
-/// its requests after a shard split. A client that has not done so by then is listed as unable to follow splits.
+/// The time after the `Welcome` message within which a client must send `LayoutFollow`, to declare
+/// that it can reroute its requests after a shard split. A client that has not done so by then is
+/// listed as unable to follow splits.
 pub const FOLLOWS_WITHIN: crate::time::Duration = crate::time::Duration::from_secs(1);
-/// The shortest pause of a shard that extends its sessions and deliveries. An ordinary failover is shorter.
+/// The shortest pause of a shard that extends its sessions and deliveries. An ordinary failover is
+/// shorter.
 pub const PAUSE_MIN: crate::time::Duration = crate::time::Duration::from_secs(1);
 /// The maximum number of clients that an engine's status lists as unable to follow a split.
 pub const FIXED_CLIENTS_LISTED_MAX: usize = 64;

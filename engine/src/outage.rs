@@ -1,20 +1,22 @@
 //! Measures outages: the time for which a group's clock stood still because its nodes were down.
 //!
-//! A Raft group's clock resumes from the timestamp of its newest log entry, so it stops while the group is down. That
-//! is right for sessions and leases, whose holders could not renew them. TTLs and delays must include the downtime, so
-//! they use the *expiry clock*: the group's clock plus the sum of its outages.
+//! A Raft group's clock resumes from the timestamp of its newest log entry, so it stops while the
+//! group is down. That is right for sessions and leases, whose holders could not renew them. TTLs
+//! and delays must include the downtime, so they use the *expiry clock*: the group's clock plus the
+//! sum of its outages.
 //!
 //! # How it works
 //!
-//! 1. Once a second, each leader sends its expiry clock to the other nodes. Each node keeps that [`Reading`] and
-//!    extrapolates it with its own clock.
-//! 2. A node saves its readings to disk in a *stamp*, together with its boot id, time since boot and wall-clock time.
-//!    It writes the stamp again only when extrapolating the saved one would give wrong readings, so a steady cluster
-//!    writes nothing.
-//! 3. After a restart, a node adds the stamp's age to the saved readings. It measures that age by the time since boot,
-//!    or by the wall clock if the host has rebooted.
-//! 4. A new leader whose expiry clock may be behind asks the voters for their readings. Before it serves, it commits
-//!    the latest time that a majority of those readings has reached (`shard/leader/base/outage.rs`).
+//! 1. Once a second, each leader sends its expiry clock to the other nodes. Each node keeps that
+//!    [`Reading`] and extrapolates it with its own clock.
+//! 2. A node saves its readings to disk in a *stamp*, together with its boot id, time since boot
+//!    and wall-clock time. It writes the stamp again only when extrapolating the saved one would
+//!    give wrong readings, so a steady cluster writes nothing.
+//! 3. After a restart, a node adds the stamp's age to the saved readings. It measures that age by
+//!    the time since boot, or by the wall clock if the host has rebooted.
+//! 4. A new leader whose expiry clock may be behind asks the voters for their readings. Before it
+//!    serves, it commits the latest time that a majority of those readings has reached
+//!    (`shard/leader/base/outage.rs`).
 //!
 //! ```text
 //! stamp:  magic "TCST" | version u32 | cluster 16 | boot id 16 | boot time, ns u64 | Unix time, ms u64 | rows | CRC-32C u32
@@ -33,10 +35,12 @@ use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, u32_at};
 use wire::topology::engine_of_group;
 
-/// The safety margin that is subtracted from each measured outage. It covers the error of a saved clock reading (up to
-/// [`STAMP_ERROR_MAX`]), and clock drift between nodes since the reading was sent.
+/// The safety margin that is subtracted from each measured outage. It covers the error of a saved
+/// clock reading (up to [`STAMP_ERROR_MAX`]), and clock drift between nodes since the reading was
+/// sent.
 pub const MARGIN: Duration = Duration::from_millis(500);
-/// The maximum error of the clock readings saved on disk. They are saved again once their error exceeds this.
+/// The maximum error of the clock readings saved on disk. They are saved again once their error
+/// exceeds this.
 const STAMP_ERROR_MAX: Duration = Duration::from_millis(100);
 
 const MAGIC: u32 = u32::from_le_bytes(*b"TCST");
@@ -44,7 +48,8 @@ const VERSION: u32 = 1;
 const CHECKSUM_BYTES: usize = 4;
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// Identifies one boot of a host. Readings of the boot-time clock are comparable only within the same boot.
+/// Identifies one boot of a host. Readings of the boot-time clock are comparable only within the
+/// same boot.
 pub type BootId = [u8; 16];
 
 /// A group's expiry clock, as a leader last reported it.
@@ -55,8 +60,8 @@ pub(crate) struct Reading {
     /// The clock's value at the moment `at`.
     pub time: Elapsed,
     pub at: Time,
-    /// True if this reading was extrapolated after a restart from the one saved on disk (`Stamp`), and no leader has
-    /// reported since.
+    /// True if this reading was extrapolated after a restart from the one saved on disk (`Stamp`),
+    /// and no leader has reported since.
     pub is_from_stamp: bool,
 }
 
@@ -66,8 +71,8 @@ impl Reading {
     }
 }
 
-/// A saved record of an engine's expiry clock readings, with the host's time since boot and wall-clock time at the same
-/// moment.
+/// A saved record of an engine's expiry clock readings, with the host's time since boot and
+/// wall-clock time at the same moment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Stamp {
     boot: BootId,
@@ -90,7 +95,8 @@ impl Stamp {
         out
     }
 
-    /// Decodes a stamp. Returns `None` if it is damaged, has another format version or belongs to another cluster.
+    /// Decodes a stamp. Returns `None` if it is damaged, has another format version or belongs to
+    /// another cluster.
     fn decode(bytes: &[u8], cluster: ClusterId) -> Option<Stamp> {
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
         let mut from = Reader::new(body);
@@ -102,8 +108,8 @@ impl Stamp {
         Some(Stamp { boot, at, unix_ms, rows: read_rows(from.rest()).collect() })
     }
 
-    /// Returns the time since the stamp was taken, measured on the boot-time clock. After a reboot it uses the wall
-    /// clock instead, and returns zero if the wall clock went back.
+    /// Returns the time since the stamp was taken, measured on the boot-time clock. After a reboot
+    /// it uses the wall clock instead, and returns zero if the wall clock went back.
     fn age(&self, boot: Option<BootId>, now: Time, unix_ms: u64) -> Duration {
         if boot == Some(self.boot) && now >= self.at {
             return now.since(self.at);
@@ -111,8 +117,8 @@ impl Stamp {
         Duration::from_millis(unix_ms.saturating_sub(self.unix_ms))
     }
 
-    /// True if a restart would compute nearly the same clock readings from this stamp as from `newer`, a later stamp of
-    /// the same process.
+    /// True if a restart would compute nearly the same clock readings from this stamp as from
+    /// `newer`, a later stamp of the same process.
     fn agrees_with(&self, newer: &Stamp) -> bool {
         assert!(self.boot == newer.boot, "a process has one boot");
         let passed = newer.at.since(self.at);
@@ -127,8 +133,8 @@ impl Stamp {
     }
 }
 
-/// Redistributes a node's saved expiry clock readings (stamps) when its engine count changes to `engines`. Each reading
-/// is extrapolated to the present, as at startup.
+/// Redistributes a node's saved expiry clock readings (stamps) when its engine count changes to
+/// `engines`. Each reading is extrapolated to the present, as at startup.
 pub fn regroup_stamps(
     stamps: &[Vec<u8>],
     cluster: ClusterId,
@@ -148,7 +154,8 @@ pub fn regroup_stamps(
     new.iter().map(|stamp| stamp.encode(cluster)).collect()
 }
 
-/// Appends one group's expiry clock, in the row format that `Stamp` and [`wire::peer::ExpiryClocks`] share.
+/// Appends one group's expiry clock, in the row format that `Stamp` and
+/// [`wire::peer::ExpiryClocks`] share.
 pub(crate) fn put_row(out: &mut Vec<u8>, group: GroupId, term: Term, time: Elapsed) {
     out.put_u32(group.0);
     out.put_u64(term.0);
@@ -163,22 +170,22 @@ pub(crate) fn read_rows(rows: &[u8]) -> impl Iterator<Item = (GroupId, Term, Ela
     })
 }
 
-/// The last known expiry clock of each of an engine's groups. An expiry clock measures TTLs and delays, and includes
-/// outages.
+/// The last known expiry clock of each of an engine's groups. An expiry clock measures TTLs and
+/// delays, and includes outages.
 #[derive(Default)]
 pub(crate) struct Readings {
     by_group: BTreeMap<GroupId, Reading>,
     boot: Option<BootId>,
     /// The record of expiry clock readings that this process saved most recently.
     written: Option<Stamp>,
-    /// True if a leader on this engine has just begun to serve, so that its expiry clock must be sent to the other
-    /// nodes now.
+    /// True if a leader on this engine has just begun to serve, so that its expiry clock must be
+    /// sent to the other nodes now.
     pub is_report_due: bool,
 }
 
 impl Readings {
-    /// Restores the readings of a saved stamp and extrapolates them to `now`, for the groups and terms that
-    /// `is_current` accepts.
+    /// Restores the readings of a saved stamp and extrapolates them to `now`, for the groups and
+    /// terms that `is_current` accepts.
     pub fn resume(
         &mut self,
         boot: Option<BootId>,
@@ -204,8 +211,8 @@ impl Readings {
         self.by_group.get(&group)
     }
 
-    /// Records the expiry clock that a group's leader reported. A report from an older term than the stored reading's
-    /// is ignored.
+    /// Records the expiry clock that a group's leader reported. A report from an older term than
+    /// the stored reading's is ignored.
     pub fn on_report(&mut self, now: Time, group: GroupId, term: Term, time: Elapsed) {
         if self.get(group).is_none_or(|known| known.term <= term) {
             self.by_group.insert(group, Reading { term, time, at: now, is_from_stamp: false });
@@ -218,8 +225,8 @@ impl Readings {
         time.saturating_sub(MARGIN)
     }
 
-    /// Encodes the current expiry clock readings as a stamp for the caller to save. Returns `None` if there are no
-    /// readings, or if the saved stamp is still accurate.
+    /// Encodes the current expiry clock readings as a stamp for the caller to save. Returns `None`
+    /// if there are no readings, or if the saved stamp is still accurate.
     pub fn take_stamp(&mut self, now: Time, unix_ms: u64, cluster: ClusterId) -> Option<Vec<u8>> {
         if self.by_group.is_empty() {
             return None;
@@ -244,8 +251,8 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
     const NOON_MS: u64 = 1_800_000_000_000;
 
-    /// Builds readings in which the expiry clock shows 100 s at 10 s after boot. Returns them with their encoded stamp,
-    /// taken at noon.
+    /// Builds readings in which the expiry clock shows 100 s at 10 s after boot. Returns them with
+    /// their encoded stamp, taken at noon.
     fn stamped() -> (Readings, Vec<u8>) {
         let mut readings = Readings { boot: BOOT, ..Readings::default() };
         readings.on_report(Time(10 * SECOND), GROUP, Term(2), Elapsed(100 * SECOND));
@@ -253,8 +260,8 @@ mod tests {
         (readings, stamp)
     }
 
-    /// Simulates a restart from the saved `stamp`, and returns the resulting expiry clock in seconds. The other
-    /// arguments are the host's boot id, uptime and Unix time at the restart.
+    /// Simulates a restart from the saved `stamp`, and returns the resulting expiry clock in
+    /// seconds. The other arguments are the host's boot id, uptime and Unix time at the restart.
     fn resumed(stamp: &[u8], boot: Option<BootId>, boot_s: u64, unix_ms: u64) -> Option<u64> {
         let mut readings = Readings::default();
         readings.resume(boot, Time(boot_s * SECOND), unix_ms, stamp, CLUSTER, |_, _| true);

@@ -1,17 +1,19 @@
 //! An engine's view of its peers: their links, feature levels, liveness and clock rates.
 //!
-//! Each engine sends its peers a [`wire::peer::Pulse`] ten times a second, independently of its groups. The arrival
-//! times feed the failure detector ([`Suspicion`]), and the timestamps measure clock drift ([`Drift`]).
+//! Each engine sends its peers a [`wire::peer::Pulse`] ten times a second, independently of its
+//! groups. The arrival times feed the failure detector ([`Suspicion`]), and the timestamps measure
+//! clock drift ([`Drift`]).
 //!
-//! - If a peer node has a different number of engines, this engine may be linked to several of them ([`Pairing`]). They
-//!   share one clock, and count as one peer.
-//! - Leadership is not transferred to a suspected peer. Suspicion does not shorten election timeouts.
-//! - A peer reports when its client connection slots are almost all taken. If that peer became a group's leader, the
-//!   group's clients could not connect and would lose their sessions. So it is chosen only if the current leader must
-//!   step down and no other node can take over.
+//! - If a peer node has a different number of engines, this engine may be linked to several of them
+//!   ([`Pairing`]). They share one clock, and count as one peer.
+//! - Leadership is not transferred to a suspected peer. Suspicion does not shorten election
+//!   timeouts.
+//! - A peer reports when its client connection slots are almost all taken. If that peer became a
+//!   group's leader, the group's clients could not connect and would lose their sessions. So it is
+//!   chosen only if the current leader must step down and no other node can take over.
 //! - An engine that has run out of those slots transfers its leaderships to peers with room.
-//! - Leases need clocks that run at nearly the same rate (see [`raft`](crate::raft)). Once a peer's drift approaches
-//!   what a lease tolerates, reads use ReadIndex for at least [`DISTRUST`].
+//! - Leases need clocks that run at nearly the same rate (see [`raft`](crate::raft)). Once a peer's
+//!   drift approaches what a lease tolerates, reads use ReadIndex for at least [`DISTRUST`].
 
 mod drift;
 mod pairing;
@@ -32,20 +34,22 @@ use wire::peer::{ClientsFull, Pulse};
 
 /// The interval between `Pulse` messages (heartbeats between engines), in nanoseconds.
 const PULSE_EVERY_NS: u64 = 100_000_000;
-/// The time for which a `ClientsFull` report stays valid, in milliseconds. The report is repeated with each pulse, so
-/// this spans several pulse intervals in case some arrive late.
+/// The time for which a `ClientsFull` report stays valid, in milliseconds. The report is repeated
+/// with each pulse, so this spans several pulse intervals in case some arrive late.
 const FULL_VALID_MS: u32 = 500;
-/// The failure detector's phi value at or above which a peer is suspected of being dead. The probability of a false
-/// suspicion is 1 in 10^8.
+/// The failure detector's phi value at or above which a peer is suspected of being dead. The
+/// probability of a false suspicion is 1 in 10^8.
 pub const SUSPECTED: f64 = 8.0;
-/// The largest difference between clock rates at which lease reads are still used, in parts per million. A lease lasts
-/// nine tenths of the minimum election timeout, so it is safe up to a difference of one ninth (111,111 ppm).
+/// The largest difference between clock rates at which lease reads are still used, in parts per
+/// million. A lease lasts nine tenths of the minimum election timeout, so it is safe up to a
+/// difference of one ninth (111,111 ppm).
 const DRIFT_PPM_MAX: u64 = 100_000;
-/// The number of round trips that must fit into the minimum election timeout. An election takes two round trips, and a
-/// heartbeat half of one. If fewer fit, followers campaign against healthy leaders, so the link counts as slow.
+/// The number of round trips that must fit into the minimum election timeout. An election takes two
+/// round trips, and a heartbeat half of one. If fewer fit, followers campaign against healthy
+/// leaders, so the link counts as slow.
 const ROUND_TRIPS_MIN: u32 = 4;
-/// The number of consecutive slow round trips after which a link is reported as slow. Ten round trips are measured per
-/// second.
+/// The number of consecutive slow round trips after which a link is reported as slow. Ten round
+/// trips are measured per second.
 const SLOW_ROUND_TRIPS_MIN: usize = 20;
 /// The minimum interval between two reports of a slow link.
 const SLOW_LINK_REPORT_EVERY: Duration = Duration::from_secs(60);
@@ -61,8 +65,8 @@ pub(crate) struct Peers {
     pub suspected: BTreeSet<NodeId>,
     /// Whether this engine has almost no free slot for client connections.
     pub is_full: bool,
-    /// True if this engine has run out of slots for client connections. One closed connection does not clear it:
-    /// `Peers::pulse` does, once enough slots are free for `is_full` to be false.
+    /// True if this engine has run out of slots for client connections. One closed connection does
+    /// not clear it: `Peers::pulse` does, once enough slots are free for `is_full` to be false.
     pub is_exhausted: bool,
     by_node: BTreeMap<NodeId, Peer>,
     /// The time at which the next pulse (heartbeat) is sent to the peers.
@@ -90,9 +94,9 @@ struct Peer {
 }
 
 impl Peer {
-    /// Records whether the latest round trip was slow relative to the minimum election timeout. If the last
-    /// `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which single outliers do not affect.
-    /// Otherwise returns `None`.
+    /// Records whether the latest round trip was slow relative to the minimum election timeout. If
+    /// the last `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which
+    /// single outliers do not affect. Otherwise returns `None`.
     fn slow_round_trip(&mut self, timeout_min: Duration) -> Option<Duration> {
         let (count, took) = &mut self.slow_round_trips;
         let Some(long) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
@@ -108,7 +112,8 @@ impl Peer {
 }
 
 impl Peers {
-    /// Records a new link. The state from an earlier link is reset, except for the failure detector's statistics.
+    /// Records a new link. The state from an earlier link is reset, except for the failure
+    /// detector's statistics.
     pub fn link(&mut self, now: Time, node: NodeId) {
         self.linked.insert(node);
         self.pulse_at = Some(now);
@@ -117,7 +122,8 @@ impl Peers {
         peer.suspicion.begin(now);
     }
 
-    /// Records a lost link. A cluster member stays tracked, so that it becomes suspected. Any other node is forgotten.
+    /// Records a lost link. A cluster member stays tracked, so that it becomes suspected. Any other
+    /// node is forgotten.
     pub fn unlink(&mut self, node: NodeId, is_node: bool) {
         self.linked.remove(&node);
         match self.by_node.get_mut(&node) {
@@ -126,7 +132,8 @@ impl Peers {
         }
     }
 
-    /// Forgets the peers that are neither members nor linked. A link can exist before its node is known as a member.
+    /// Forgets the peers that are neither members nor linked. A link can exist before its node is
+    /// known as a member.
     pub fn retain(&mut self, is_node: impl Fn(NodeId) -> bool) {
         self.by_node.retain(|node, _| is_node(*node) || self.linked.contains(node));
         self.suspected.retain(|node| is_node(*node));
@@ -168,9 +175,9 @@ impl Peers {
         let Some(peer) = self.by_node.get_mut(&node).filter(|_| self.linked.contains(&node)) else {
             return;
         };
-        // All engines of a peer send their pulses at the same moments. Measure an interval only for the first pulse of
-        // each period. Otherwise the short gaps between simultaneous pulses would lower the failure detector's mean
-        // interval.
+        // All engines of a peer send their pulses at the same moments. Measure an interval only for
+        // the first pulse of each period. Otherwise the short gaps between simultaneous pulses
+        // would lower the failure detector's mean interval.
         if peer.heard.is_some_and(|(last, _)| period_of(last) >= period_of(pulse.sent_at)) {
             peer.suspicion.begin(now);
         } else {
@@ -202,8 +209,8 @@ impl Peers {
             return;
         }
         self.is_exhausted &= self.is_full;
-        // Schedule the next pulse at a multiple of the pulse interval. Raft heartbeats are aligned in the same way, so
-        // one loop iteration sends both.
+        // Schedule the next pulse at a multiple of the pulse interval. Raft heartbeats are aligned
+        // in the same way, so one loop iteration sends both.
         let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
         self.pulse_at = Some(next).filter(|_| !self.by_node.is_empty());
         for node in &self.linked {
@@ -255,7 +262,8 @@ fn period_of(nanos: u64) -> u64 {
 mod tests {
     use super::*;
 
-    /// Feeds in pulses with the given round-trip time, ten a second, and returns the number of slow-link reports.
+    /// Feeds in pulses with the given round-trip time, ten a second, and returns the number of
+    /// slow-link reports.
     fn reports(peers: &mut Peers, from: u64, pulses: u64, round_trip_ms: u64) -> usize {
         let mut effects = Effects::default();
         for nth in from..from + pulses {

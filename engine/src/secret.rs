@@ -1,22 +1,25 @@
 //! The per-process secret that protects hash tables against hash flooding.
 //!
-//! An attacker who can predict hashes can choose colliding keys, which makes each table operation linear in their number. So keys are
-//! hashed with SipHash-1-3, which was designed to prevent this, under a random 128-bit secret.
+//! An attacker who can predict hashes can choose colliding keys, which makes each table operation
+//! linear in their number. So keys are hashed with SipHash-1-3, which was designed to prevent this,
+//! under a random 128-bit secret.
 //!
 //! # Invariants
 //!
 //! - The secret is generated at each start, and is never sent or stored.
-//! - It affects only where rows are placed in tables. No reply, ordering or replicated state depends on it.
+//! - It affects only where rows are placed in tables. No reply, ordering or replicated state
+//!   depends on it.
 //!
 //! # Not implemented
 //!
-//! A cluster-wide secret. It would have to be sent to joining nodes, stored in manifests and backups, changed by a restore, and gated by a
-//! feature level. A single leak would compromise it permanently.
+//! A cluster-wide secret. It would have to be sent to joining nodes, stored in manifests and
+//! backups, changed by a restore, and gated by a feature level. A single leak would compromise it
+//! permanently.
 //!
 //! # Sources
 //!
-//! Aumasson and Bernstein, SipHash: a fast short-input PRF, 2012. Crosby and Wallach, Denial of Service via
-//! Algorithmic Complexity Attacks, 2003.
+//! Aumasson and Bernstein, SipHash: a fast short-input PRF, 2012. Crosby and Wallach, Denial of
+//! Service via Algorithmic Complexity Attacks, 2003.
 
 use core::fmt;
 use siphasher::sip::SipHasher13;

@@ -1,9 +1,10 @@
-//! The rule that stops one tenant from filling a shared table, such as the table of sessions or of connections. A
-//! tenant is an authenticated client identity (principal) that is not an administrator.
+//! The rule that stops one tenant from filling a shared table, such as the table of sessions or of
+//! connections. A tenant is an authenticated client identity (principal) that is not an
+//! administrator.
 //!
-//! A tenant may use three quarters of the capacity that other principals are not using. The last 1/64 of the table is
-//! reserved for administrators. Administrators and clients without a credential are limited only by the table's
-//! capacity.
+//! A tenant may use three quarters of the capacity that other principals are not using. The last
+//! 1/64 of the table is reserved for administrators. Administrators and clients without a
+//! credential are limited only by the table's capacity.
 
 /// `1 / RESERVE_PART` of a table's capacity is reserved for administrators.
 const RESERVE_PART: u64 = 64;
@@ -34,17 +35,17 @@ impl Fill {
         share.saturating_sub(own).min(free.saturating_sub(self.capacity / RESERVE_PART))
     }
 
-    /// True if a tenant may add `amount`. `own` returns the tenant's current usage, and is called only if the answer
-    /// depends on it.
+    /// True if a tenant may add `amount`. `own` returns the tenant's current usage, and is called
+    /// only if the answer depends on it.
     pub fn admits(self, amount: u64, own: impl FnOnce() -> u64) -> bool {
         amount <= self.room(self.used) || (amount <= self.room(0) && amount <= self.room(own()))
     }
 
-    /// True if a tenant with `own` connections may exceed its share by opening another one, so that an existing session
-    /// can still renew or release its locks.
+    /// True if a tenant with `own` connections may exceed its share by opening another one, so that
+    /// an existing session can still renew or release its locks.
     ///
-    /// Two conditions leave room for other tenants. The tenant must be using less than 7/8 of the table, and more than
-    /// twice the administrators' reserve must be free.
+    /// Two conditions leave room for other tenants. The tenant must be using less than 7/8 of the
+    /// table, and more than twice the administrators' reserve must be free.
     pub fn admits_renewal(self, own: u64) -> bool {
         let free = self.capacity.saturating_sub(self.used);
         own.min(self.used) < self.capacity - self.capacity / 8

@@ -13,9 +13,9 @@ pub struct EngineStatus {
     pub engine: u32,
     /// The status of each replica on this engine.
     pub groups: Vec<GroupStatus>,
-    /// The number of Raft groups whose replica on this engine is missing, or does not yet have the role that the
-    /// placement assigns to it. On a new node, the engine that runs the meta shard counts one more until the node has
-    /// registered its `Profile` with the meta shard.
+    /// The number of Raft groups whose replica on this engine is missing, or does not yet have the
+    /// role that the placement assigns to it. On a new node, the engine that runs the meta shard
+    /// counts one more until the node has registered its `Profile` with the meta shard.
     pub lacking: usize,
     /// The state of the WAL.
     pub wal: WalStatus,
@@ -25,11 +25,13 @@ pub struct EngineStatus {
     pub room: alloc::boxed::Box<crate::budget::node::Room>,
     /// The number of open client connections.
     pub connections: u32,
-    /// True if the engine has run out of client connection slots, while another voting node has room.
+    /// True if the engine has run out of client connection slots, while another voting node has
+    /// room.
     pub should_offload_clients: bool,
     /// The links to the other nodes.
     pub peers: Vec<LinkStatus>,
-    /// The read mode in effect. While clock drift is detected, it is ReadIndex regardless of the configuration.
+    /// The read mode in effect. While clock drift is detected, it is ReadIndex regardless of the
+    /// configuration.
     pub reads: ReadMode,
     /// The latency of each kind of request that was answered.
     pub latencies: Vec<(wire::Kind, Latency)>,
@@ -52,8 +54,8 @@ pub struct ScrubStatus {
     pub is_repairing: bool,
 }
 
-/// A set of connections with the same client name and host, whose clients assume a fixed shard count and so cannot
-/// adapt to a shard split.
+/// A set of connections with the same client name and host, whose clients assume a fixed shard
+/// count and so cannot adapt to a shard split.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FixedClient {
     /// The client name in the connections' hellos.
@@ -69,18 +71,21 @@ pub struct FixedClient {
 pub struct AccessStatus {
     /// The version of the policy that the engine enforces.
     pub policy_version: u64,
-    /// The time since the engine last heard from the meta shard's leader, or since startup if it has heard nothing.
-    /// Only the engine that is responsible for the meta shard sets this field.
+    /// The time since the engine last heard from the meta shard's leader, or since startup if it
+    /// has heard nothing. Only the engine that is responsible for the meta shard sets this field.
     pub policy_silence: Option<Duration>,
-    /// True from startup until the engine has the current access policy. Meanwhile it accepts no credential.
+    /// True from startup until the engine has the current access policy. Meanwhile it accepts no
+    /// credential.
     pub awaits_policy: bool,
     /// The clients that recently connected without a credential.
     pub anonymous: Vec<crate::anonymous::AnonymousClient>,
     /// The number of open connections with a credential.
     pub authenticated: u32,
-    /// The number of connections that were refused or closed because their credential was not valid.
+    /// The number of connections that were refused or closed because their credential was not
+    /// valid.
     pub credentials_refused: u64,
-    /// The number of requests that were refused for lacking a permission, or for using another principal's session.
+    /// The number of requests that were refused for lacking a permission, or for using another
+    /// principal's session.
     pub denials: u64,
     /// The numbers of connections and requests that were refused because a quota was reached.
     pub quota_refusals: QuotaRefusals,
@@ -103,11 +108,12 @@ pub struct QuotaRefusals {
     pub shares: u64,
 }
 
-/// A histogram of request latencies, in microseconds. Each is measured from the event loop iteration that received the
-/// request to the iteration that answered it.
+/// A histogram of request latencies, in microseconds. Each is measured from the event loop
+/// iteration that received the request to the iteration that answered it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Latency {
-    /// Bucket `i` counts latencies from `2^(i-1)` to below `2^i`. The last bucket has no upper bound.
+    /// Bucket `i` counts latencies from `2^(i-1)` to below `2^i`. The last bucket has no upper
+    /// bound.
     pub buckets: [u64; 32],
     /// The sum of all latencies.
     pub sum: u64,
@@ -120,8 +126,9 @@ pub struct LinkStatus {
     pub node: NodeId,
     /// True if the link to the node is established.
     pub linked: bool,
-    /// The failure detector's suspicion level, `-log10(p)`, where `p` is the probability that a live node stays silent
-    /// as long as this one has. For example, 3 means a probability of 1 in 1,000.
+    /// The failure detector's suspicion level, `-log10(p)`, where `p` is the probability that a
+    /// live node stays silent as long as this one has. For example, 3 means a probability of 1 in
+    /// 1,000.
     pub phi: f64,
     /// The last measured round-trip time.
     pub round_trip: Option<Duration>,
@@ -142,25 +149,26 @@ pub struct GroupStatus {
     pub leader: Option<NodeId>,
     /// The preferred leader.
     pub preferred: NodeId,
-    /// The time since a majority last confirmed this replica as leader. `None` unless the replica is the leader and has
-    /// committed an entry in its term.
+    /// The time since a majority last confirmed this replica as leader. `None` unless the replica
+    /// is the leader and has committed an entry in its term.
     pub confirmed: Option<Duration>,
     /// The time without replies from a majority after which a leader steps down.
     pub quorum_timeout: Duration,
-    /// True if the replica has caught up with its group's commit index at least once since it was opened.
+    /// True if the replica has caught up with its group's commit index at least once since it was
+    /// opened.
     pub has_caught_up: bool,
     /// True from the decision to give up leadership until the next leader is known.
     pub awaits_new_leader: bool,
-    /// True if this replica belongs to the new shard of a split, and is still copying the state of the shard being
-    /// split. The new shard may not exist yet, so having no leader is normal.
+    /// True if this replica belongs to the new shard of a split, and is still copying the state of
+    /// the shard being split. The new shard may not exist yet, so having no leader is normal.
     pub is_forming: bool,
     /// The phase of a split: "serving", "frozen", "clearing" or "sweeping".
     pub split_phase: &'static str,
-    /// The bytes of snapshot and log that the child shard's replica on this node is known to be missing. Set only while
-    /// the shard prepares a split.
+    /// The bytes of snapshot and log that the child shard's replica on this node is known to be
+    /// missing. Set only while the shard prepares a split.
     pub split_backlog_bytes: Option<u64>,
-    /// The voting nodes whose replica of the child shard has not caught up yet. Set only on the leader of a shard that
-    /// is preparing a split.
+    /// The voting nodes whose replica of the child shard has not caught up yet. Set only on the
+    /// leader of a shard that is preparing a split.
     pub split_waits_for: Vec<NodeId>,
     /// The highest index known to be committed.
     pub commit: Index,
@@ -180,8 +188,8 @@ pub struct GroupStatus {
     pub wanted: Vec<NodeId>,
     /// The nodes that should have a non-voting replica, according to the placement.
     pub observers: Vec<NodeId>,
-    /// The log index at which this replica last compared its state hash with other replicas; zero before the first
-    /// comparison.
+    /// The log index at which this replica last compared its state hash with other replicas; zero
+    /// before the first comparison.
     pub checked: Index,
     /// The nodes whose replica's state hash differed from the majority's at its last state check.
     pub diverged: Vec<NodeId>,
@@ -200,8 +208,8 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// True if the replica is a leader that can serve: it has committed an entry in its term, and a majority has
-    /// recently confirmed its leadership.
+    /// True if the replica is a leader that can serve: it has committed an entry in its term, and a
+    /// majority has recently confirmed its leadership.
     pub fn serves(&self) -> bool {
         self.confirmed.is_some_and(|ago| ago <= self.quorum_timeout)
     }
@@ -222,7 +230,8 @@ pub struct PeerStatus {
     pub match_index: Index,
     /// The next index to send.
     pub next_index: Index,
-    /// "probe", "replicate", "snapshot", or "absent" if the node reports that it has no such replica.
+    /// "probe", "replicate", "snapshot", or "absent" if the node reports that it has no such
+    /// replica.
     pub state: &'static str,
     /// The time since the follower's last reply.
     pub silent: Option<Duration>,
@@ -264,30 +273,34 @@ pub struct NearCacheStatus {
     pub near_caches: u64,
     /// The number of entries that near caches hold.
     pub cached_entries: u64,
-    /// The number of completed key invalidations since the replica was created. An invalidation is complete when no
-    /// near cache can serve the key any more. It counts once, whether many writes waited for it or none.
+    /// The number of completed key invalidations since the replica was created. An invalidation is
+    /// complete when no near cache can serve the key any more. It counts once, whether many writes
+    /// waited for it or none.
     pub drops: u64,
-    /// The total duration of the invalidations counted in `drops`. Writes of a key wait while it is being invalidated.
+    /// The total duration of the invalidations counted in `drops`. Writes of a key wait while it is
+    /// being invalidated.
     pub waited: Duration,
     /// The longest duration of an invalidation counted in `drops`.
     pub waited_max: Duration,
     /// The number of times that a near cache was allowed to keep an entry.
     pub granted: u64,
-    /// The number of times that a near cache was not allowed to keep an entry, because the entry is written more often
-    /// than read.
+    /// The number of times that a near cache was not allowed to keep an entry, because the entry is
+    /// written more often than read.
     pub withheld: u64,
     /// The number of invalidations issued to near caches.
     pub invalidations: u64,
     /// The number of invalidations that were acknowledged.
     pub acknowledged: u64,
-    /// The number of invalidations that were not acknowledged before the near cache's lease expired.
+    /// The number of invalidations that were not acknowledged before the near cache's lease
+    /// expired.
     pub timed_out: u64,
     /// The numeric id of the last near cache that failed to acknowledge an invalidation in time.
     pub late_near_cache: Option<u64>,
     /// The number of requests to near caches to give up an entry that they own.
     pub recalls: u64,
-    /// The total time for which cache writes were blocked after this replica won elections. A new leader blocks them
-    /// until near caches have dropped the entries that earlier leaders allowed them to keep.
+    /// The total time for which cache writes were blocked after this replica won elections. A new
+    /// leader blocks them until near caches have dropped the entries that earlier leaders allowed
+    /// them to keep.
     pub closed: Duration,
 }
 
@@ -298,9 +311,11 @@ pub struct PagesStatus {
     pub memory_bytes: u64,
     /// The size of the page files, in bytes.
     pub file_bytes: u64,
-    /// The number of pages that must be fetched from other replicas, because their files are missing or damaged.
+    /// The number of pages that must be fetched from other replicas, because their files are
+    /// missing or damaged.
     pub lacking: u64,
-    /// The number of messages that were removed because no replica could read their page, since the shard was created.
+    /// The number of messages that were removed because no replica could read their page, since the
+    /// shard was created.
     pub messages_lost: u64,
     /// The number of page file reads since startup.
     pub loads: u64,
@@ -343,7 +358,8 @@ pub struct MachineStatus {
     pub message_totals: wire::queues::Totals,
     /// The accounted memory of the queues' rows, in bytes.
     pub queue_memory: u64,
-    /// The number of partitions that have stopped delivering because of their circuit breaker or their dead letters.
+    /// The number of partitions that have stopped delivering because of their circuit breaker or
+    /// their dead letters.
     pub queues_halted: u64,
     /// The number of cache entries.
     pub cache_entries: u64,
@@ -367,8 +383,9 @@ pub struct MachineStatus {
     pub shadow: ShadowStatus,
 }
 
-/// Hit counts that compare the cache's current eviction policy with the one that is not in use. They are estimated from
-/// a sample of the keys. They cover the reads since the current leader first found the cache full.
+/// Hit counts that compare the cache's current eviction policy with the one that is not in use.
+/// They are estimated from a sample of the keys. They cover the reads since the current leader
+/// first found the cache full.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShadowStatus {
     /// The number of reads, counting hits and misses.

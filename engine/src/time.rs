@@ -1,8 +1,9 @@
 //! Two kinds of time, which never mix.
 //!
-//! [`Time`] is a node's monotonic clock (`BOOTTIME` in production, virtual in the simulator), and is meaningless on other nodes.
-//! [`Elapsed`] is a group's replicated clock. It is stored in log entries, never decreases, and is the state machine's only source of time.
-//! Neither is a wall clock.
+//! [`Time`] is a node's monotonic clock (`BOOTTIME` in production, virtual in the simulator), and
+//! is meaningless on other nodes. [`Elapsed`] is a group's replicated clock. It is stored in log
+//! entries, never decreases, and is the state machine's only source of time. Neither is a wall
+//! clock.
 
 use core::ops::Add;
 pub use core::time::Duration;

@@ -1,7 +1,8 @@
 //! The latency breakdown of a traced or slow request.
 //!
-//! A thread reads its clock once per event loop iteration. So a phase that begins and ends in one iteration has zero
-//! duration, and all work in the iteration that answers the request counts as [`TimePart::Reply`].
+//! A thread reads its clock once per event loop iteration. So a phase that begins and ends in one
+//! iteration has zero duration, and all work in the iteration that answers the request counts as
+//! [`TimePart::Reply`].
 
 use crate::ids::{GroupId, Index};
 use crate::time::{Duration, Time};
@@ -12,8 +13,8 @@ use wire::request::Facts;
 /// Selects the requests whose timings an engine reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Observed {
-    /// The latency at or above which a request is reported as slow. Waiting that the client asked for, such as for a
-    /// lock, does not count. `None` disables these reports.
+    /// The latency at or above which a request is reported as slow. Waiting that the client asked
+    /// for, such as for a lock, does not count. `None` disables these reports.
     pub slow_after: Option<Duration>,
     /// The requests to trace.
     pub traced: Traced,
@@ -31,27 +32,29 @@ pub enum Traced {
     None,
     /// Requests that carry a trace id are traced.
     Carriers,
-    /// Requests that carry a trace id are traced. Of the other requests, a random one in this many is traced.
+    /// Requests that carry a trace id are traced. Of the other requests, a random one in this many
+    /// is traced.
     CarriersAndOneIn(u32),
 }
 
 /// A phase of a request. The phases follow each other in this order, without gaps.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum TimePart {
-    /// The time from the loop iteration that received the request's first byte to the iteration that received its last
-    /// byte.
+    /// The time from the loop iteration that received the request's first byte to the iteration
+    /// that received its last byte.
     Edge,
     /// The time until a read may be answered. For a watch, it includes waiting for an update.
     Read,
-    /// The time until a write is in the leader's log. It includes waiting for near caches, or for a leadership transfer
-    /// to end.
+    /// The time until a write is in the leader's log. It includes waiting for near caches, or for a
+    /// leadership transfer to end.
     Propose,
     /// The time until the leader knows that the log entry is durable on a majority.
     Commit,
-    /// The time until the state machine produces the result. It includes waiting for a lock or a message.
+    /// The time until the state machine produces the result. It includes waiting for a lock or a
+    /// message.
     Apply,
-    /// The time until the reply is ready to send. It includes waiting for message pages to load, or for a client that
-    /// is not reading.
+    /// The time until the reply is ready to send. It includes waiting for message pages to load, or
+    /// for a client that is not reading.
     Reply,
 }
 
@@ -103,15 +106,16 @@ pub struct Timing {
     pub refusal: Option<Code>,
     /// True if the request took at least [`Observed::slow_after`].
     pub is_slow: bool,
-    /// The time of the reply. The code that executes the engine's effects may overwrite this field with a more precise
-    /// time.
+    /// The time of the reply. The code that executes the engine's effects may overwrite this field
+    /// with a more precise time.
     pub ended: Time,
     /// The start time of each phase, or [`Time::MAX`] if the request did not enter it.
     begins: [Time; TimePart::ALL.len()],
 }
 
 impl Timing {
-    /// Starts timing a request whose first byte arrived at `since` and whose last byte arrived at `whole`.
+    /// Starts timing a request whose first byte arrived at `since` and whose last byte arrived at
+    /// `whole`.
     pub fn new(facts: &'static Facts, since: Time, whole: Time) -> Timing {
         let mut timing = Timing {
             facts,
@@ -127,7 +131,8 @@ impl Timing {
         timing
     }
 
-    /// Records that the request is in phase `part`. Entering a phase again keeps its first start time.
+    /// Records that the request is in phase `part`. Entering a phase again keeps its first start
+    /// time.
     pub fn enter(&mut self, now: Time, part: TimePart) {
         let begin = &mut self.begins[part as usize];
         (*begin, self.ended) = (now.min(*begin), now);
@@ -150,7 +155,8 @@ impl Timing {
         self.parts().find(|(it, ..)| *it == part).map(|(_, begin, end)| end.since(begin))
     }
 
-    /// The request's latency, excluding time spent in a requested wait for a lock, a message or a watch update.
+    /// The request's latency, excluding time spent in a requested wait for a lock, a message or a
+    /// watch update.
     pub fn latency_without_wait(&self) -> Duration {
         let is_watch = self.facts.reads && self.facts.apart;
         let asked = self.spent(if is_watch { TimePart::Read } else { TimePart::Apply });

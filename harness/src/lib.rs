@@ -5,8 +5,8 @@
 //! - [`chaos`]: real nodes under load that are killed, stopped, partitioned or out of disk space.
 //! - [`soak`]: real nodes under overload, with little memory and small volumes.
 //!
-//! The other modules come from the crate `load`. Code that runs for each measured request belongs there, because release
-//! builds do not optimize this crate.
+//! The other modules come from the crate `load`. Code that runs for each measured request belongs
+//! there, because release builds do not optimize this crate.
 //!
 //! # Invariants
 //!

@@ -35,8 +35,8 @@ fn a_cluster_made_of_a_backup_has_what_was_acknowledged_and_gives_no_number_twic
     assert!(taken.status.success(), "{taken:?}");
     let told: serde_json::Value = serde_json::from_slice(&taken.stdout).expect("JSON");
     assert_eq!((&told["shards"], &told["groups"]), (&4.into(), &5.into()));
-    // Keep writing to the old cluster, so that it issues fencing tokens, versions and ids that are not in the backup.
-    // The restored cluster must not issue them again.
+    // Keep writing to the old cluster, so that it issues fencing tokens, versions and ids that are
+    // not in the backup. The restored cluster must not issue them again.
     load.wait_for_keys(acknowledged.len() + 100);
     let issued = load.end();
     assert!(issued > before.newest(), "fences and versions went on");
@@ -91,14 +91,16 @@ impl Before {
         self.jobs.values().copied().chain([self.held]).max().expect("there are jobs")
     }
 
-    /// Checks that the restored cluster has the queued jobs, but neither the old sessions nor their lock. Its new
-    /// fencing tokens and message ids must exceed `issued`, the highest that the old cluster issued.
+    /// Checks that the restored cluster has the queued jobs, but neither the old sessions nor their
+    /// lock. Its new fencing tokens and message ids must exceed `issued`, the highest that the old
+    /// cluster issued.
     fn check(&self, restored: &Nodes, client: &Client, issued: u64) {
         let guard = client.lock("held").acquire().wait().expect("nobody holds the lock any more");
         assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
 
-        // Resend a push that `self.session` made in the old cluster, as if its reply had been lost. The restore ended
-        // that session, so the push must be refused, even if the client first tries to reopen the session.
+        // Resend a push that `self.session` made in the old cluster, as if its reply had been lost.
+        // The restore ended that session, so the push must be refused, even if the client first
+        // tries to reopen the session.
         let again = push(restored, self.session, Opens::Nothing);
         assert_eq!(again, Err(Some(Code::SessionUnknown)));
         let again = push(restored, self.session, Opens::Session);
@@ -124,7 +126,8 @@ enum Opens {
     Nothing,
 }
 
-/// Pushes one job as the first call of a session. Returns the message id, or the error code of the refusal.
+/// Pushes one job as the first call of a session. Returns the message id, or the error code of the
+/// refusal.
 fn push(cluster: &Nodes, session: [u8; 16], opens: Opens) -> Result<u64, Option<Code>> {
     let refused = |error| match error {
         AskError::Refused { code, .. } => code,
@@ -186,7 +189,8 @@ impl Load {
         );
     }
 
-    /// Ends the load, and returns the highest fencing token, version or message id that the cluster issued.
+    /// Ends the load, and returns the highest fencing token, version or message id that the cluster
+    /// issued.
     fn end(self) -> u64 {
         self.over.store(true, Ordering::Release);
         self.threads.into_iter().for_each(|thread| thread.join().expect("no writer fails"));
@@ -230,7 +234,8 @@ fn a_restore_caps_the_engines_at_the_shards_unless_engines_is_set() {
     }
 }
 
-/// Checks that every key has its recorded version, and that a new write gets a version above `issued`.
+/// Checks that every key has its recorded version, and that a new write gets a version above
+/// `issued`.
 fn check_keys(client: &Client, versions: &BTreeMap<String, u64>, issued: u64) {
     for (key, version) in versions {
         let entry = client.cache().get(key).wait().expect("a get is answered");

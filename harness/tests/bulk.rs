@@ -15,7 +15,8 @@ fn start(setup: Setup) -> (Nodes, Client) {
     (cluster, client)
 }
 
-/// Kills a leader after `bulk` has sent its first requests, and returns the results, all of which must be successes.
+/// Kills a leader after `bulk` has sent its first requests, and returns the results, all of which
+/// must be successes.
 fn through_failover<T>(
     cluster: &mut Nodes,
     bulk: impl FnOnce() -> Operation<Vec<Result<T, Error>>>,

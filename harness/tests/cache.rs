@@ -76,7 +76,8 @@ fn a_batch_is_atomic() {
         total.put(state).push(&paid, &order.payload).wait()
     };
     pay(&order).expect("it is paid once");
-    // Repeat the batch. Its ack is refused because the message is gone, so none of its writes may be applied.
+    // Repeat the batch. Its ack is refused because the message is gone, so none of its writes may
+    // be applied.
     let again = pay(&order).expect_err("not twice");
     assert_eq!(again.code(), Some(Code::MessageUnknown));
     assert_eq!(again.detail(), Some(&Detail::InBatch { place: 0, version: 0 }));

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 const WATCHERS: usize = 4;
 
-/// Runs a scenario on a new node, and returns the first report that has a write and satisfies `has_enough`. A run
-/// lasts a fixed time, so on a busy host it may be too short. No run may have an error or a violation.
+/// Runs a scenario on a new node, and returns the first report that has a write and satisfies
+/// `has_enough`. A run lasts a fixed time, so on a busy host it may be too short. No run may have
+/// an error or a violation.
 fn measure(
     scenario: Scenario,
     connections: usize,

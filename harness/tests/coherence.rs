@@ -1,5 +1,6 @@
-//! Tests of cache coherence, on real nodes with one shard. They cover keys that a near cache owns and writes back,
-//! reads from followers, and how long a new leader delays writes while near caches may still hold copies.
+//! Tests of cache coherence, on real nodes with one shard. They cover keys that a near cache owns
+//! and writes back, reads from followers, and how long a new leader delays writes while near caches
+//! may still hold copies.
 
 use crate::near::{await_cached, connect_near_cache};
 use client::cache::ChangeKind;
@@ -12,7 +13,8 @@ use std::time::{Duration, Instant};
 use wait::TIMEOUT;
 use wire::limits::WINDOW_WAITS_MAX;
 
-/// Starts nodes with the write-back namespace `back`, and the namespace `plain`, whose keys are never cached.
+/// Starts nodes with the write-back namespace `back`, and the namespace `plain`, whose keys are
+/// never cached.
 fn start(setup: Setup) -> Nodes {
     let cluster = setup.start();
     let namespaces = cluster.client().cache().namespaces();
@@ -76,8 +78,9 @@ fn few_writes_of_an_owner_reach_the_cluster() {
     near.flush().expect("nothing is lost");
     let shown = cache.show("back/alone").wait().expect("it answers");
     assert_eq!((shown.owned_ms, value(cache, "back/alone").as_str()), (0, "40000"));
-    // `near` owns the key, so it applies the 40,000 writes in memory, and only its write-backs create versions in the
-    // cluster. It writes back every 0.4 s, so `versions_max` grows with the elapsed time.
+    // `near` owns the key, so it applies the 40,000 writes in memory, and only its write-backs
+    // create versions in the cluster. It writes back every 0.4 s, so `versions_max` grows with the
+    // elapsed time.
     let versions_max = 100 + 5 * begun.elapsed().as_secs();
     assert!(shown.version - first < versions_max, "from version {first} to {shown:?}");
     let it = near.stats();
@@ -130,8 +133,9 @@ fn a_write_back_passes_the_calls_that_wait_for_it() {
     let cluster = &start(Setup::one_node());
     let cache = &cluster.client().cache();
     let (client, near) = connect_near_cache(cluster);
-    // Use up the session's wait window, which is its range of sequence numbers for calls that may wait. The window
-    // cannot advance while `_waits` is unanswered, so `WINDOW_WAITS_MAX` further acquires fill it.
+    // Use up the session's wait window, which is its range of sequence numbers for calls that may
+    // wait. The window cannot advance while `_waits` is unanswered, so `WINDOW_WAITS_MAX` further
+    // acquires fill it.
     let _held = client.lock("long").acquire().wait().expect("it is free");
     let _waits = client.lock("long").wait(2 * TIMEOUT).acquire();
     for _ in 0..WINDOW_WAITS_MAX / 128 {
@@ -139,9 +143,9 @@ fn a_write_back_passes_the_calls_that_wait_for_it() {
         tries.into_iter().for_each(|tried| _ = tried.wait().expect_err("it is held"));
     }
     count(&[&near], "back/window", 2);
-    // Fill the session's second window too, which admits 256 unanswered ordinary calls. These increments are not
-    // answered until `near` writes the key back. The write-back uses the same session, so it would deadlock if it
-    // needed room in either window.
+    // Fill the session's second window too, which admits 256 unanswered ordinary calls. These
+    // increments are not answered until `near` writes the key back. The write-back uses the same
+    // session, so it would deadlock if it needed room in either window.
     let more: Vec<_> = (0..300).map(|_| client.cache().increment("back/window", 1, None)).collect();
     more.into_iter().for_each(|sum| assert!(sum.wait().expect("it is counted") > 2));
     assert_eq!((near.flush(), value(cache, "back/window").as_str()), (Ok(()), "302"));
@@ -208,9 +212,10 @@ fn an_owner_whose_counter_was_lost_gets_an_error_before_it_counts_on() {
         cluster.signal(1, Signal::STOP).expect("it stands still");
         std::thread::sleep(Duration::from_millis(2_500));
         cluster.signal(1, Signal::CONT).expect("it goes on");
-        // The near cache's ownership of the key expired during the pause, so its unflushed value is lost and the update
-        // should fail with `NotOwner`. On a slow host, the near cache may have written the key back before the pause.
-        // In that case the update succeeds, and `until` tries again.
+        // The near cache's ownership of the key expired during the pause, so its unflushed value is
+        // lost and the update should fail with `NotOwner`. On a slow host, the near cache may have
+        // written the key back before the pause. In that case the update succeeds, and `until`
+        // tries again.
         match update() {
             Ok(value) => assert!(value.len() > 1, "it began again without an error"),
             Err(error) => return error.code() == Some(Code::NotOwner),
@@ -257,8 +262,8 @@ fn followers_show_several_keys_as_of_one_moment() {
     });
 }
 
-/// A stall can delay the near caches' answers until their leases, of 550 ms, have expired. So leadership moves until the
-/// leader's own counter shows a shorter delay.
+/// A stall can delay the near caches' answers until their leases, of 550 ms, have expired. So
+/// leadership moves until the leader's own counter shows a shorter delay.
 #[test]
 fn a_new_leader_invalidates_old_copies_without_waiting_for_the_leases_of_living_near_caches() {
     let cluster = &start(Setup::replicated(3));
@@ -277,8 +282,8 @@ fn a_new_leader_invalidates_old_copies_without_waiting_for_the_leases_of_living_
     wait::until_seen("writes resume within half a lease", delay_of_a_transfer, |&ms| ms < 250);
 }
 
-/// A new leader delays the writes of cacheable keys for a near cache's lease, 550 ms, if one has died. A busy host can
-/// hide that delay, so leadership moves until it is seen.
+/// A new leader delays the writes of cacheable keys for a near cache's lease, 550 ms, if one has
+/// died. A busy host can hide that delay, so leadership moves until it is seen.
 #[test]
 fn a_new_leader_writes_uncopied_keys_while_it_waits_for_a_dead_near_cache() {
     let cluster = &start(Setup::replicated(3));
@@ -299,9 +304,9 @@ fn a_new_leader_writes_uncopied_keys_while_it_waits_for_a_dead_near_cache() {
                 write("plain/a");
                 cache.show("copied").wait().expect("it answers").closed_ms > 0
             });
-            // The shard must still remember a dead near cache when leadership moves, so keep creating them. One is not
-            // enough: a recently elected leader waits a second before it transfers leadership, and forgets a dead near
-            // cache within that time.
+            // The shard must still remember a dead near cache when leadership moves, so keep
+            // creating them. One is not enough: a recently elected leader waits a second before it
+            // transfers leadership, and forgets a dead near cache within that time.
             while !moves.is_finished() {
                 dies();
             }
@@ -330,7 +335,8 @@ fn value(cache: &Cache, key: &str) -> String {
     String::from_utf8_lossy(&entry.value).into_owned()
 }
 
-/// Reads shard 0's counter at the JSON pointer `path` from a node's status. The value may be a few milliseconds old.
+/// Reads shard 0's counter at the JSON pointer `path` from a node's status. The value may be a few
+/// milliseconds old.
 fn counted(cluster: &Nodes, node: u32, path: &str) -> u64 {
     let status = cluster.status_of(node);
     let shard = status["groups"].as_array().into_iter().flatten().find(|it| it["shard"] == 0);
@@ -340,7 +346,8 @@ fn counted(cluster: &Nodes, node: u32, path: &str) -> u64 {
 /// Returns the total time for which new leaders have delayed writes, up to this call.
 fn closed_ms(cluster: &Nodes) -> u64 {
     let of_node = |node| {
-        // A node reuses its gathered counters for some milliseconds, so wait until it must have newer ones.
+        // A node reuses its gathered counters for some milliseconds, so wait until it must have
+        // newer ones.
         let uptime_ms = |status: &Value| status["uptime_ms"].as_u64().expect("it is a number");
         let asked_at = uptime_ms(&cluster.status_of(node));
         cluster.await_status(node, "the counters are new", |it| uptime_ms(it) > asked_at + 100);
@@ -349,8 +356,9 @@ fn closed_ms(cluster: &Nodes) -> u64 {
     (1..=3).map(of_node).sum()
 }
 
-/// Transfers the leadership of shard 0, and waits until every node is in a new term. A leader abandons a transfer
-/// whose target stalls for an election timeout, as it may on a busy host, so the request is repeated every second.
+/// Transfers the leadership of shard 0, and waits until every node is in a new term. A leader
+/// abandons a transfer whose target stalls for an election timeout, as it may on a busy host, so
+/// the request is repeated every second.
 fn move_leader(cluster: &Nodes) {
     let terms = || [1, 2, 3].map(|node| counted(cluster, node, "/term"));
     let before = terms().into_iter().max().expect("there are nodes");

@@ -1,4 +1,5 @@
-//! Tests of nodes that change their engine count, and of clusters whose nodes have different engine counts.
+//! Tests of nodes that change their engine count, and of clusters whose nodes have different engine
+//! counts.
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
@@ -98,9 +99,9 @@ fn a_rolling_restart_under_load_leads_to_unequal_nodes_that_another_can_join() {
     wait_level(&cluster);
     let mut written_keys = WrittenKeys::put_many(&client, 100);
     let load = BackgroundLoad::begin(&cluster);
-    // Give the nodes unequal engine counts, one engine per core. Node 3 gets 4 engines, and opens the peer connections
-    // to both other nodes. That tests links to a peer whose count is coprime with 4 (node 1 has 3), and to one whose
-    // count divides 4 (node 2 has 2).
+    // Give the nodes unequal engine counts, one engine per core. Node 3 gets 4 engines, and opens
+    // the peer connections to both other nodes. That tests links to a peer whose count is coprime
+    // with 4 (node 1 has 3), and to one whose count divides 4 (node 2 has 2).
     for (node, cores) in [(1, 3), (3, 4), (2, 2)] {
         assert_eq!(restart(&mut cluster, node, &["--cores", &cores.to_string()]), cores);
         (0..30).for_each(|key| written_keys.put(&client, key, vec![node as u8]));
@@ -138,8 +139,8 @@ fn a_node_that_is_killed_while_it_regroups_loses_nothing() {
     (100..200).for_each(|key| written_keys.put(&client, key, vec![key as u8; 100_000]));
     let dir = cluster.nodes()[0].data_dir.clone();
     let mut interrupted = 0;
-    // Each path marks a stage of changing the engine count, and is relative to the staging directory. Each round kills
-    // the node as soon as its path exists:
+    // Each path marks a stage of changing the engine count, and is relative to the staging
+    // directory. Each round kills the node as soon as its path exists:
     // 1. Staging has started.
     // 2. The staged WALs are complete.
     // 3. The last staged file is written.

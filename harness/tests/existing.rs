@@ -7,7 +7,8 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use wait::TIMEOUT;
 
-/// The names of the keys, queues and locks that the benchmark must leave alone. Two resemble the benchmark's own names.
+/// The names of the keys, queues and locks that the benchmark must leave alone. Two resemble the
+/// benchmark's own names.
 const OTHER_NAMES: [&str; 3] = ["bench/line-0000001", "bench-00000000/line-0000001", "orders"];
 
 /// Everything in the cluster: keys with their versions, and the names of queues and of held locks.
@@ -37,7 +38,8 @@ fn bench(cluster: &Nodes, flags: &str) -> Command {
     command
 }
 
-/// Stores a key, a message and a lock under each of [`OTHER_NAMES`], calls `run`, and checks that they are intact.
+/// Stores a key, a message and a lock under each of [`OTHER_NAMES`], calls `run`, and checks that
+/// they are intact.
 fn beside_other_data(setup: Setup, run: impl FnOnce(&Nodes, &Client, &Contents)) {
     let cluster = setup.shards(3).start();
     let client = cluster.client();

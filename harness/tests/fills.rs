@@ -28,8 +28,8 @@ fn await_waiters(client: &Client, key: &str, count: u32) {
     wait::until_eq("the callers wait", waiters, Ok(count));
 }
 
-/// Fills `key` while `WAITERS` other callers wait for it, and ends that fill with `fail`. The first `failures` of the
-/// others fail too. The rest must all compute at the same time.
+/// Fills `key` while `WAITERS` other callers wait for it, and ends that fill with `fail`. The first
+/// `failures` of the others fail too. The rest must all compute at the same time.
 fn assert_waiters_compute_at_once(client: &Client, key: &str, fail: fn(Filler), failures: u32) {
     let cache = client.cache();
     let first = filler(&cache, key);
@@ -148,8 +148,8 @@ fn concurrent_misses_fill_a_key_once() {
                     Filled::Stale(_) | Filled::Absent => panic!("no filler left a note"),
                 };
             let number = made.fetch_add(1, Ordering::SeqCst);
-            // The first thread that gets a `filler` (`number` 0) drops it without writing a value. This tests that the
-            // cache then hands out a new filler for the key.
+            // The first thread that gets a `filler` (`number` 0) drops it without writing a value.
+            // This tests that the cache then hands out a new filler for the key.
             if number > 0 {
                 return filler.put(number.to_string(), TIMEOUT).wait().expect("it is written");
             }

@@ -1,7 +1,8 @@
-//! Tests of a full disk with the real server. Node 2 of three keeps its data in a small file system of its own.
+//! Tests of a full disk with the real server. Node 2 of three keeps its data in a small file system
+//! of its own.
 //!
-//! This needs a mount namespace, and so root or user namespaces. Without one, the tests fail with an explanation,
-//! because skipping them would hide that full disks went untested.
+//! This needs a mount namespace, and so root or user namespaces. Without one, the tests fail with
+//! an explanation, because skipping them would hide that full disks went untested.
 
 use client::Client;
 use fixture::{Nodes, Setup, program};
@@ -69,7 +70,8 @@ impl SmallDisk {
         self.run(&["mount", "-o", &format!("remount,size={mebibytes}m")], &self.at);
     }
 
-    /// Allocates all blocks of the sparse segments with which a WAL starts. The node itself may do so at any later time.
+    /// Allocates all blocks of the sparse segments with which a WAL starts. The node itself may do
+    /// so at any later time.
     fn allocate_first_segments(&self) {
         for slot in 0..segments::SEGMENTS_MIN {
             let path = segments::path(&segments::engine_dir(&self.at, 0), slot);
@@ -101,22 +103,23 @@ impl SmallDisk {
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        // Closing stdin ends the process that keeps the mount namespace alive. The kernel removes the tmpfs once the
-        // namespace has no process left.
+        // Closing stdin ends the process that keeps the mount namespace alive. The kernel removes
+        // the tmpfs once the namespace has no process left.
         drop(self.holder.stdin.take());
         let _ = self.holder.wait();
     }
 }
 
-/// Writes until the node with the small disk exits, and checks that its log names the file. Then checks that the other
-/// nodes keep serving, and that the node rejoins once it has space.
+/// Writes until the node with the small disk exits, and checks that its log names the file. Then
+/// checks that the other nodes keep serving, and that the node rejoins once it has space.
 fn fill(file: NoRoomFor) {
     let (mebibytes, segments_max, says) = match file {
         NoRoomFor::Segment => (20 + 8, "12", ".seg: "),
         NoRoomFor::Snapshot => (4 * 20 + 8, "4", "the snapshot of shard 0 in "),
     };
     let flags = ["--segment-size", SEGMENT_SIZE, "--segments-max", segments_max, "--wal", "mapped"];
-    // Below feature level 20 no write is refused, so the disk fills as if something else had taken its reserve.
+    // Below feature level 20 no write is refused, so the disk fills as if something else had taken
+    // its reserve.
     let (disk, mut cluster) = start(Setup::failover(3).flags(&flags).level_max(19), mebibytes);
     let client = cluster.client();
     let put = |key: usize| {
@@ -129,8 +132,9 @@ fn fill(file: NoRoomFor) {
     };
 
     if file == NoRoomFor::Snapshot {
-        // Give the WAL all of its space first, or a segment could hit the full disk before a snapshot does. Overwriting
-        // one key creates the remaining segments, and keeps snapshots small.
+        // Give the WAL all of its space first, or a segment could hit the full disk before a
+        // snapshot does. Overwriting one key creates the remaining segments, and keeps snapshots
+        // small.
         disk.allocate_first_segments();
         (0..(60 << 20) / VALUE_BYTES).for_each(|_| _ = put(0));
     }
@@ -147,7 +151,8 @@ fn fill(file: NoRoomFor) {
     assert_eq!(status.code(), Some(EXIT_DISK_FULL));
     let last = tail.lines().last().expect("it said why");
     assert!(last.starts_with("tercetd: E202 the disk is full: "), "{last}");
-    // `says` need not be in the last line, because another write may fail and be logged before the node stops.
+    // `says` need not be in the last line, because another write may fail and be logged before the
+    // node stops.
     assert!(tail.contains(says), "{tail}");
 
     // Without free space, the node exits again with the same code.
@@ -232,8 +237,8 @@ fn a_wal_stops_growing_before_it_fills_its_disk() {
     assert_eq!(overwrite(&mut cluster), None);
 }
 
-/// Waits until the shards accept the keys that [`overwrite`] uses. They learn of the end of a shortage through their logs, later
-/// than the node reports it.
+/// Waits until the shards accept the keys that [`overwrite`] uses. They learn of the end of a
+/// shortage through their logs, later than the node reports it.
 fn await_room(cluster: &Nodes) {
     cluster.await_status(SMALL, "the shortage is over", |it| it["resources"]["shortage"].is_null());
     let cache = cluster.client().cache();

@@ -1,4 +1,5 @@
-//! The HTTP API on real nodes. Each request goes to the next node in turn, as behind a load balancer.
+//! The HTTP API on real nodes. Each request goes to the next node in turn, as behind a load
+//! balancer.
 
 mod bad;
 mod cache;

@@ -70,11 +70,13 @@ fn all_or_none_of_several_locks_are_acquired() {
 
     let set = |client: &Client| ["c", "a", "b"].map(|name| client.lock(name));
     let taken = two.lock("b").acquire().wait().expect("it is free");
-    // `two` holds "b", so `acquire_all` normally fails with `LockTimeout`. On a busy host, `SHORT` can elapse before
-    // the call reaches "b". The call then tries "b" without waiting, and fails with `LockHeld`.
+    // `two` holds "b", so `acquire_all` normally fails with `LockTimeout`. On a busy host, `SHORT`
+    // can elapse before the call reaches "b". The call then tries "b" without waiting, and fails
+    // with `LockHeld`.
     let refused = code(one.acquire_all(set(one), SHORT).wait());
     assert!(matches!(refused, Some(Code::LockTimeout | Code::LockHeld)), "{refused:?}");
-    // Check that the failed `acquire_all` has released "a", which it acquired before it waited for "b".
+    // Check that the failed `acquire_all` has released "a", which it acquired before it waited for
+    // "b".
     two.lock("a")
         .wait(TIMEOUT)
         .acquire()
@@ -218,8 +220,8 @@ fn the_history_shows_a_deadlock_and_the_busiest_lock() {
     let a = acquire(&first, "a/{z}").wait().expect("it is free");
     let b = acquire(&second, "b/{z}").wait().expect("it is free");
     let waits = [(a, acquire(&first, "b/{z}")), (b, acquire(&second, "a/{z}"))];
-    // The two transactions now wait for each other. Each thread drops `held` when its wait ends, so the transaction
-    // that is refused with `Deadlock` frees the lock that the other one waits for.
+    // The two transactions now wait for each other. Each thread drops `held` when its wait ends, so
+    // the transaction that is refused with `Deadlock` frees the lock that the other one waits for.
     let each = waits.map(|(held, wait)| {
         std::thread::spawn(move || {
             let error = wait.wait().err();
@@ -288,9 +290,9 @@ fn a_downgrade_that_is_given_up_releases_one_guard_and_not_the_other() {
     let acquires =
         || one.locks().show("pages").wait().expect("the cluster answers").held[0].acquires;
     wait::until_eq("the downgrade is released", acquires, 1);
-    // Dropping `downgrade` must send only one release, or it would also release the hold of `second`. The acquire and
-    // release below serve only as round trips: a wrong extra release would reach the server before they finish, and
-    // fail the assertion.
+    // Dropping `downgrade` must send only one release, or it would also release the hold of
+    // `second`. The acquire and release below serve only as round trips: a wrong extra release
+    // would reach the server before they finish, and fail the assertion.
     one.lock("pages")
         .shared()
         .acquire()

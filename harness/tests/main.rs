@@ -1,5 +1,5 @@
-//! Tests on real nodes. They form a single test binary, because separate binaries would each have to link the whole
-//! engine.
+//! Tests on real nodes. They form a single test binary, because separate binaries would each have
+//! to link the whole engine.
 
 mod backup;
 mod bulk;

@@ -21,7 +21,8 @@ fn value(number: usize) -> Vec<u8> {
     number.to_le_bytes().repeat(VALUE_BYTES / size_of::<usize>())
 }
 
-/// A process's resident anonymous memory, in MiB. Mapped WAL segments do not count, because the kernel can evict them.
+/// A process's resident anonymous memory, in MiB. Mapped WAL segments do not count, because the
+/// kernel can evict them.
 fn anonymous_mib(pid: u32) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs");
     let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it has memory");
@@ -127,7 +128,8 @@ fn a_follower_frees_its_outdated_state_before_it_catches_up() {
     let peak = restart_peak_mib(&mut cluster, follower);
     assert_eq!(cluster.status_of(follower)["notes"]["snapshots_installed"], 1);
     println!("the peak was {peak} MiB");
-    // Two copies of the values would exceed this by themselves. One takes up to 350 MiB, with buffers and freed memory.
+    // Two copies of the values would exceed this by themselves. One takes up to 350 MiB, with
+    // buffers and freed memory.
     assert!(peak < 2 * 200, "catching up on 200 MiB took {peak} MiB");
 }
 

@@ -71,8 +71,8 @@ fn the_child_of_a_fork_uses_no_copy() {
     assert!(near.get("forked").expect("the parent goes on").is_some());
 }
 
-/// A batch invalidates the cached copies of both keys before it writes either, so neither is stale once the batch
-/// returns.
+/// A batch invalidates the cached copies of both keys before it writes either, so neither is stale
+/// once the batch returns.
 #[test]
 fn a_batch_is_atomic_for_near_caches() {
     let cluster = Setup::one_node().start();
@@ -104,8 +104,8 @@ fn a_write_completes_although_a_dead_near_cache_has_its_key() {
     other.cache().put("a", "2").wait().expect("it is written once the lease has expired");
 }
 
-/// One thread writes increasing numbers to a key, while three threads read it through the near cache. No read may
-/// return less than the highest number that was written or read before it began.
+/// One thread writes increasing numbers to a key, while three threads read it through the near
+/// cache. No read may return less than the highest number that was written or read before it began.
 #[test]
 fn no_thread_ever_reads_less_than_what_somebody_else_has_read() {
     let cluster = Setup::one_node().start();
@@ -147,8 +147,9 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     let (lets_go, held) = channel::<()>();
     let follower = Arc::clone(&by_hand);
     let follower = std::thread::spawn(move || {
-        // `by_hand` is a plain local map, which this thread invalidates from a watch. To simulate a late invalidation,
-        // the thread blocks before its first change until the test drops `lets_go`.
+        // `by_hand` is a plain local map, which this thread invalidates from a watch. To simulate a
+        // late invalidation, the thread blocks before its first change until the test drops
+        // `lets_go`.
         follower.follow(changes.inspect(|_| {
             let _ = held.recv();
         }));
@@ -162,11 +163,12 @@ fn a_near_cache_shows_no_old_price_where_a_map_invalidated_by_hand_does() {
     change("3");
     await_cached(&near, TEA);
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["3", "3"]);
-    // The near cache must return the new price. `by_hand` returns the old one, because its invalidating thread is
-    // blocked.
+    // The near cache must return the new price. `by_hand` returns the old one, because its
+    // invalidating thread is blocked.
     change("4");
     assert_eq!([price(near.get(TEA)), price(by_hand.get(TEA))], ["4", "3"]);
-    // Disconnect `shop`. Its near cache must then return an error, whereas `by_hand` still returns a stale price.
+    // Disconnect `shop`. Its near cache must then return an error, whereas `by_hand` still returns
+    // a stale price.
     await_cached(&near, TEA);
     shop.detach();
     change("5");

@@ -48,8 +48,8 @@ fn run(mut tasks: Vec<Task<'_>>) {
     wait::until_eq("no task is pending", pending, 0);
 }
 
-/// Starts one node, connects a client with a near cache, and configures `back` as a write-back namespace. The key
-/// `leased` is in the near cache on return.
+/// Starts one node, connects a client with a near cache, and configures `back` as a write-back
+/// namespace. The key `leased` is in the near cache on return.
 fn start() -> (Nodes, Client, NearCache) {
     let cluster = Setup::one_node().start();
     let client = cluster.client();
@@ -133,8 +133,9 @@ fn concurrent_misses_share_a_fetch_that_outlives_the_read_that_began_it() {
         step(&mut first);
         step(&mut others);
         assert_eq!(near.stats().misses, misses + 1);
-        // All 51 reads share one request to the node, which the read in `first` started. Abandon that read: either drop
-        // it, or keep it without polling it again. The other 50 reads must complete in both cases.
+        // All 51 reads share one request to the node, which the read in `first` started. Abandon
+        // that read: either drop it, or keep it without polling it again. The other 50 reads must
+        // complete in both cases.
         first.retain(|_| !is_dropped);
         signal(&cluster, Signal::CONT);
         run(others);

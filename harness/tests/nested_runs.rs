@@ -10,7 +10,8 @@ fn start() -> Nodes {
     Setup::one_node().shards(3).start()
 }
 
-/// Starts a run for each lock, one inside the other. The innermost starts once the file `go` exists.
+/// Starts a run for each lock, one inside the other. The innermost starts once the file `go`
+/// exists.
 fn nest(cluster: &Nodes, dir: &TestDir, outer: &[&str], innermost: &str) -> Child {
     let tool = program("tercet");
     let script =

@@ -1,7 +1,7 @@
 //! Tests of network faults between real nodes, each in its own network namespace.
 //!
-//! `make networks` runs these tests concurrently, as root: each has its own network, and most of their time is spent
-//! waiting. The tests that need no namespace run with `make test-system`.
+//! `make networks` runs these tests concurrently, as root: each has its own network, and most of
+//! their time is spent waiting. The tests that need no namespace run with `make test-system`.
 
 mod addresses;
 mod distance;
@@ -23,7 +23,8 @@ fn network(nodes: u32) -> Network {
 
 /// Describes three nodes in the network's first namespaces.
 ///
-/// These tests measure how the default timeouts behave on a faulty network, so they run apart from all others.
+/// These tests measure how the default timeouts behave on a faulty network, so they run apart from
+/// all others.
 fn three_in(network: &Network) -> Setup {
     let mut setup = Setup::new(3, Elections::Default);
     setup.config.homes = network.homes()[..3].into();

@@ -1,4 +1,5 @@
-//! Tests that add, remove and replace real nodes with `tercet cluster`, while a workload runs and checks its results.
+//! Tests that add, remove and replace real nodes with `tercet cluster`, while a workload runs and
+//! checks its results.
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
@@ -30,8 +31,8 @@ fn a_cluster_grows_replaces_a_dead_node_and_a_lost_disk_and_forgets_no_write() {
     tercet(&cluster, &["replace-node", "3", &address(&cluster, 3)]);
     await_voters(&cluster, SHARDS, &[1, 3, 4]);
 
-    // Kill node 1, the only node that still has its original disk. All data must then come from the added node and the
-    // replaced one.
+    // Kill node 1, the only node that still has its original disk. All data must then come from the
+    // added node and the replaced one.
     cluster.kill(1).expect("a node dies");
     cluster.wait_leaders().expect("those that joined go on");
     load.assert_no_violation();
@@ -52,7 +53,8 @@ fn address(cluster: &Nodes, node: u32) -> String {
     cluster.nodes()[node as usize - 1].address.to_string()
 }
 
-/// Waits until the meta shard and all data shards have exactly these voters, which are given in ascending order.
+/// Waits until the meta shard and all data shards have exactly these voters, which are given in
+/// ascending order.
 #[track_caller]
 pub fn await_voters(cluster: &Nodes, shards: u32, expected: &[u32]) {
     let what = format!("each group has the voters {expected:?}");

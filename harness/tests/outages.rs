@@ -1,5 +1,5 @@
-//! Tests outages of the whole cluster. The downtime must count towards TTLs. Consumers, watches and long lock waits
-//! must resume when the cluster returns.
+//! Tests outages of the whole cluster. The downtime must count towards TTLs. Consumers, watches and
+//! long lock waits must resume when the cluster returns.
 
 use client::topic::{Consumer, ConsumerOptions, Policy};
 use client::{Client, Error};
@@ -14,9 +14,9 @@ const TTL: Duration = Duration::from_secs(4);
 const OUTAGE: Duration = Duration::from_secs(30);
 const IDLE: Duration = Duration::from_secs(1);
 
-/// Waits until every node has saved its `stamp` file. The file contains the clock readings from which a restarted node
-/// measures the outage. Its presence also shows that the cluster has reached the feature level at which downtime counts
-/// towards TTLs.
+/// Waits until every node has saved its `stamp` file. The file contains the clock readings from
+/// which a restarted node measures the outage. Its presence also shows that the cluster has reached
+/// the feature level at which downtime counts towards TTLs.
 fn wait_for_stamps(cluster: &Nodes) {
     for node in cluster.nodes() {
         let stamp = node.data_dir.join("engine-00/stamp");
@@ -125,9 +125,9 @@ fn the_loops_and_long_waits_of_the_library_and_the_tool_survive_an_outage() -> R
     cluster.restart(1, &[]).unwrap();
 
     let [idle, plain, prefetched] = consumed.map(|it| it.join().unwrap().unwrap());
-    // The prefetching consumer may get only 3 of its 4 remaining messages. It prefetched one before the outage, with a
-    // session that the client has since lost. The cluster may still count that message as delivered, and so not have
-    // redelivered it yet.
+    // The prefetching consumer may get only 3 of its 4 remaining messages. It prefetched one before
+    // the outage, with a session that the client has since lost. The cluster may still count that
+    // message as delivered, and so not have redelivered it yet.
     assert!(idle == 0 && plain == 4 && prefetched >= 3, "{idle}, {plain}, {prefetched}");
     client.cache().put("config/colour", "red").wait()?;
     client.topic("jobs").send("late").wait()?;
@@ -150,7 +150,8 @@ fn bounded_waits_report_an_outage_within_the_deadline() -> Result<(), Error> {
 
     cluster.kill(1).unwrap();
     assert!(watch.next_within(IDLE).is_err_and(|it| it.is_transient()));
-    // Inspect up to 4 errors, because the consumer also fails to read the topic's policy, and may report that first.
+    // Inspect up to 4 errors, because the consumer also fails to read the topic's policy, and may
+    // report that first.
     let mut errors = (0..4).filter_map(|_| consumer.next_or_error(IDLE).wait().err());
     assert!(errors.any(|it| it.to_string().contains("partition 0 does not answer")));
     Ok(())

@@ -1,5 +1,6 @@
-//! Tests damage to page files, to which queues spill their messages. Covers a running cluster and `tercetd recover`.
-//! Also checks that pages and backups keep their old formats at an old feature level.
+//! Tests damage to page files, to which queues spill their messages. Covers a running cluster and
+//! `tercetd recover`. Also checks that pages and backups keep their old formats at an old feature
+//! level.
 
 use client::Code;
 use fixture::{Nodes, Setup, program};
@@ -19,8 +20,9 @@ fn page_file(cluster: &Nodes) -> PathBuf {
     cluster.nodes()[0].data_dir.join("engine-00/pages/g1-2.page")
 }
 
-/// Starts one node, and pushes `MESSAGES` messages to the queue `jobs`, which spills them to page files. On return, the
-/// file at `page_file` has the only copy of its messages, because the WAL has dropped them.
+/// Starts one node, and pushes `MESSAGES` messages to the queue `jobs`, which spills them to page
+/// files. On return, the file at `page_file` has the only copy of its messages, because the WAL has
+/// dropped them.
 fn with_backlog(setup: Setup) -> Nodes {
     let flags = ["--queue-memory", "1MiB", "--segment-size", "17MiB", "--segments-max", "4"];
     let cluster = setup.flags(&flags).start();

@@ -1,4 +1,5 @@
-//! Tests the files in `deploy/proxy` and `docs/examples/python` with real nginx, HAProxy and Python.
+//! Tests the files in `deploy/proxy` and `docs/examples/python` with real nginx, HAProxy and
+//! Python.
 
 mod mocks;
 mod proxy;
@@ -83,8 +84,8 @@ fn keys_pass_unchanged(proxy: &Proxy) {
     for (path, _) in keys {
         assert_eq!(succeeds(proxy, &format!("GET /v1/cache/{path}"), b"").body, path.as_bytes());
     }
-    // The proxy must forward `%2F` undecoded. A lock's name is one path segment, so a decoded slash would match no
-    // route.
+    // The proxy must forward `%2F` undecoded. A lock's name is one path segment, so a decoded slash
+    // would match no route.
     assert_eq!(succeeds(proxy, "GET /v1/locks/a%2Fb", b"").text("/name"), "a/b");
 }
 
@@ -144,8 +145,9 @@ fn a_hang_up_leaves_the_wait_queue(proxy: &Proxy) {
     assert!(shown.contains("http later"), "the first wait outlasted the second: {shown}");
 }
 
-/// Runs `recipes.py`, which contains the assertions, and kills a node meanwhile. The script prints a line once all its
-/// workers are busy. This function then kills the node, and reports that on the script's stdin.
+/// Runs `recipes.py`, which contains the assertions, and kills a node meanwhile. The script prints
+/// a line once all its workers are busy. This function then kills the node, and reports that on the
+/// script's stdin.
 fn run_recipes_with_a_kill(kind: Kind) {
     let (mut cluster, proxy) = start(Setup::failover(3), kind);
     let mut python = Command::new("python3")
@@ -161,7 +163,8 @@ fn run_recipes_with_a_kill(kind: Kind) {
     if printed.next().is_some() {
         let leader = cluster.leader(0);
         cluster.kill(leader).expect("the node ends");
-        // Ignore a write error. It means that the script has already exited, and its exit status is checked below.
+        // Ignore a write error. It means that the script has already exited, and its exit status is
+        // checked below.
         let _ = writeln!(python.stdin.take().expect("it is piped"), "killed");
     }
     let ended = python.wait_with_output().expect("the script ends");

@@ -44,8 +44,8 @@ fn the_tool_follows_a_message_from_its_push_to_its_replay() {
 fn the_tool_pushes_and_removes_nothing_by_an_oversight() {
     let on = &start();
     text(on, "pause slip", 3);
-    // Push an empty message in two ways: from an empty stdin, and from an empty last argument (note the trailing
-    // space).
+    // Push an empty message in two ways: from an empty stdin, and from an empty last argument (note
+    // the trailing space).
     text(on, "push slip", 0);
     text(on, "push slip ", 0);
     assert_eq!(json(on, "stats slip")["ready"], 2);

@@ -1,4 +1,5 @@
-//! Tests on real nodes that topics, used through the client library, behave as docs/guide/queues.md describes.
+//! Tests on real nodes that topics, used through the client library, behave as docs/guide/queues.md
+//! describes.
 
 #[allow(dead_code)] // A test has no use for an example's `main`.
 #[path = "../../client/examples/orders.rs"]
@@ -45,8 +46,8 @@ fn a_backlog_beyond_memory_outlives_restart_and_restore_and_gives_its_files_back
     let page_bytes = || disk_bytes(&dir, "/pages/");
     wait::until_seen("the backlog is in page files", page_bytes, |&it| it > 3 * (12 << 20));
 
-    // Check that a consumer survives a restart of all nodes. Its session has a short TTL, so that the client also loses
-    // the session during the outage.
+    // Check that a consumer survives a restart of all nodes. Its session has a short TTL, so that
+    // the client also loses the session during the outage.
     let mortal = cluster.config().session_ttl(Duration::from_secs(1)).connect()?;
     let (session, mut idle) =
         (mortal.session(), mortal.topic("idle").without_creating().consumer(AHEAD));
@@ -94,7 +95,8 @@ fn a_node_warns_of_its_memory_before_it_refuses_a_push() -> TestResult {
     let topic = create(&cluster, "hog", Policy { partitions: 1, ..FEW })?;
     let send = || topic.send_all(["x"; 900]).wait()?.remove(0);
     assert!(!cluster.log(1).contains("raise --queue-memory"));
-    // Fill 82 % of the memory budget for per-message metadata. That must trigger the warning, but no refusal yet.
+    // Fill 82 % of the memory budget for per-message metadata. That must trigger the warning, but
+    // no refusal yet.
     (0..15).try_for_each(|_| send().map(drop))?;
     cluster.await_log(1, "raise --queue-memory");
     assert_eq!((0..3).find_map(|_| code(send())), Some(Code::QueueMemory));
@@ -277,7 +279,8 @@ fn a_prefetched_message_is_not_handed_out_after_its_visibility() -> TestResult {
     let on = &start();
     let topic = create(on, "stale", FEW)?;
     topic.send_all(["a", "b"]).wait()?;
-    // A consumer that stalls for half of the timeout gives its prefetch back uncounted, so leave room for a busy host.
+    // A consumer that stalls for half of the timeout gives its prefetch back uncounted, so leave
+    // room for a busy host.
     let mut consumer = topic.consumer(ConsumerOptions { visibility: 2 * STALL_MAX, ..AHEAD });
     let first = consumer.next(TIMEOUT).wait()?.expect("there is one");
     await_stats(&topic, "the deliveries time out", |it| it.in_flight == 0);
@@ -420,8 +423,9 @@ fn a_topic_leaves_a_queue_with_a_partition_s_name_alone() -> TestResult {
     assert!(matches!(client.topic("build#1").delete().wait(), Err(Error::Invalid { .. })));
     topic.delete().wait()?;
     assert_eq!(third.stats().wait()?.total.ready, 1);
-    // Check that the server also refuses a topic if a partition's queue name is taken. Give `build#1`, the name of
-    // partition 1, a schedule but no messages, so that the client's own check misses the conflict.
+    // Check that the server also refuses a topic if a partition's queue name is taken. Give
+    // `build#1`, the name of partition 1, a schedule but no messages, so that the client's own
+    // check misses the conflict.
     let hourly = Schedule::every(Duration::from_secs(3_600), "x");
     client.topic("build#1").without_creating().schedule("tick", hourly).wait()?;
     assert_eq!(code(topic.create(FEW).wait()), Some(Code::PolicyUnfit));

@@ -1,5 +1,5 @@
-//! Runs `docs/examples/raw_client.py` against real nodes. That client is written only from the protocol reference, so
-//! this tests the reference. The test fails if python3 is missing.
+//! Runs `docs/examples/raw_client.py` against real nodes. That client is written only from the
+//! protocol reference, so this tests the reference. The test fails if python3 is missing.
 
 use fixture::{Setup, servers};
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Runs the examples of README, the getting-started page and the guides exactly as they are printed.
+//! Runs the examples of README, the getting-started page and the guides exactly as they are
+//! printed.
 
 use fixture::{Elections, TestDir, program};
 use std::fs::File;
@@ -20,7 +21,8 @@ fn console(page: &str, heading: &str) -> Vec<String> {
     block.lines().filter_map(|line| line.strip_prefix("$ ").map(String::from)).collect()
 }
 
-/// Creates a directory that looks like a fully built clone of the repository, with links to this test's build output.
+/// Creates a directory that looks like a fully built clone of the repository, with links to this
+/// test's build output.
 fn clone() -> TestDir {
     let clone = TestDir::create();
     std::fs::create_dir_all(clone.join("target")).expect("a directory");
@@ -37,8 +39,9 @@ fn clone() -> TestDir {
 
 /// Returns a command that runs `script` with bash in the directory `clone`.
 ///
-/// The shell runs in a separate network namespace if possible, because the README's ports may be in use on the host. It
-/// joins the namespace of the process `inside` if given, and creates one otherwise.
+/// The shell runs in a separate network namespace if possible, because the README's ports may be in
+/// use on the host. It joins the namespace of the process `inside` if given, and creates one
+/// otherwise.
 fn shell(clone: &Path, inside: Option<&Child>, script: &str) -> Command {
     let own = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output();
     let own = own.is_ok_and(|tried| tried.status.success());
@@ -183,7 +186,8 @@ fn the_getting_started_commands_work_verbatim() {
         ["Build", "Start three nodes", "Use it", "Kill a node", "Take a backup", "Stop"];
     let _serialized = serialize_tests();
     let lines = HEADINGS.map(|heading| console("docs/start.md", heading)).concat();
-    // Turn on job control, as in an interactive shell. The traps ensure that no node outlives the shell.
+    // Turn on job control, as in an interactive shell. The traps ensure that no node outlives the
+    // shell.
     let script = format!(
         "set -m; trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT; trap 'exit 9' TERM\n{}",
         lines.join("\n")
@@ -205,8 +209,8 @@ fn the_getting_started_commands_work_verbatim() {
     }
 }
 
-/// Takes a file lock that serializes these tests, also across processes. The tests share the limit on locked memory,
-/// and they use the same ports if network namespaces are unavailable.
+/// Takes a file lock that serializes these tests, also across processes. The tests share the limit
+/// on locked memory, and they use the same ports if network namespaces are unavailable.
 fn serialize_tests() -> File {
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("readme.lock");
     let file = File::create(path).expect("the target directory is writable");

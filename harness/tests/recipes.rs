@@ -1,4 +1,5 @@
-//! The examples of docs/guide/recipes.md work as that page says, on real nodes, even when a client dies.
+//! The examples of docs/guide/recipes.md work as that page says, on real nodes, even when a client
+//! dies.
 #![allow(dead_code)] // A test has no use for an example's `main`.
 
 #[path = "../../client/examples/barrier.rs"]

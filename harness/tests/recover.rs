@@ -1,4 +1,5 @@
-//! A cluster permanently loses two of its three nodes, and a new cluster is recovered from the survivor's data.
+//! A cluster permanently loses two of its three nodes, and a new cluster is recovered from the
+//! survivor's data.
 
 use client::Client;
 use fixture::{Nodes, Setup, program};
@@ -54,9 +55,9 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     assert!(guard.fence() > issued, "{} after {issued}", guard.fence());
     drop(guard);
 
-    // Restart a node of the old cluster, which must not join the new one. It normally finds the new cluster at a peer's
-    // address, and exits with E137. If the new cluster answers too slowly, the node keeps running and logs that it has
-    // "no link" to its peers.
+    // Restart a node of the old cluster, which must not join the new one. It normally finds the new
+    // cluster at a peer's address, and exits with E137. If the new cluster answers too slowly, the
+    // node keeps running and logs that it has "no link" to its peers.
     cluster.spawn(3, &[]).expect("it starts");
     let is_excluded = |log: &String| log.contains("E137 ") || log.contains("no link");
     wait::until_seen("the old node finds no peer", || cluster.log_tail(3), is_excluded);
@@ -67,8 +68,8 @@ fn the_last_survivor_becomes_a_new_cluster_that_excludes_the_old_nodes() {
     client.cache().put("after", "all").wait().expect("the new cluster serves");
 }
 
-/// Writes keys and leaves a lock held. Returns the keys' versions, and the highest version or fencing token that the
-/// cluster issued.
+/// Writes keys and leaves a lock held. Returns the keys' versions, and the highest version or
+/// fencing token that the cluster issued.
 fn write(client: &Client) -> (BTreeMap<String, u64>, u64) {
     let mut versions = BTreeMap::new();
     for n in 0..KEYS {
@@ -104,7 +105,8 @@ fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Returns the checksum of each file in a data directory, except the lock file, which holds a process id.
+/// Returns the checksum of each file in a data directory, except the lock file, which holds a
+/// process id.
 fn images(dir: &Path) -> BTreeMap<String, u64> {
     let mut sums = BTreeMap::new();
     let mut dirs = vec![dir.to_owned()];

@@ -1,5 +1,5 @@
-//! Tests that a rolling restart causes no outage. Also tests that the chaos fault `TakeFiles`, which lowers a node's
-//! open-file limit, does not prevent a node from starting.
+//! Tests that a rolling restart causes no outage. Also tests that the chaos fault `TakeFiles`,
+//! which lowers a node's open-file limit, does not prevent a node from starting.
 
 use fixture::Setup;
 use harness::chaos::faults::Injector;
@@ -11,8 +11,9 @@ use std::thread::sleep;
 use std::time::Duration;
 use wait::{STALL_MAX, TIMEOUT};
 
-/// The test detects an election by the pause that it causes in writes, which is longer than any stall of the host.
-/// `make measure WHAT=restarts` measures how long a restart really pauses writes.
+/// The test detects an election by the pause that it causes in writes, which is longer than any
+/// stall of the host. `make measure WHAT=restarts` measures how long a restart really pauses
+/// writes.
 #[test]
 fn a_rolling_restart_waits_for_no_election_fails_no_write_and_loses_no_lock() {
     let mut cluster = Setup::replicated(3).shards(3).start();
@@ -40,8 +41,8 @@ fn the_take_files_fault_spares_a_starting_node_and_hits_a_serving_one() {
         sleep(Duration::from_millis(200));
         hands.heal().expect("the node has started");
     }
-    // The injector skips `TakeFiles` while a node is starting, so the loop above would also pass if it never injected
-    // that fault. Check that it does now that the node serves. Retry, because the injector also skips a node that is
-    // slow to report its status.
+    // The injector skips `TakeFiles` while a node is starting, so the loop above would also pass if
+    // it never injected that fault. Check that it does now that the node serves. Retry, because the
+    // injector also skips a node that is slow to report its status.
     wait::until("the fault is injected", || hands.begin(1, &take_files).unwrap().is_some());
 }

@@ -1,5 +1,5 @@
-//! Tests schedules that use time zone names or newer cron syntax, such as `@daily`. Covers the newest feature level,
-//! and a level that predates both.
+//! Tests schedules that use time zone names or newer cron syntax, such as `@daily`. Covers the
+//! newest feature level, and a level that predates both.
 
 use client::Code;
 use client::topic::Schedule;
@@ -49,8 +49,8 @@ fn below_their_level_no_schedule_is_stored_that_an_older_leader_could_not_read()
         Ok(()) => {
             assert_eq!(topic.schedules().wait().expect("they are listed")[0].schedule.zone, "JST-9")
         }
-        // On a host without time zone files, the name cannot be converted to a POSIX TZ rule, so the schedule is
-        // refused.
+        // On a host without time zone files, the name cannot be converted to a POSIX TZ rule, so
+        // the schedule is refused.
         Err(error) => assert_eq!(error.code(), Some(Code::BadSchedule)),
     }
 }

@@ -1,4 +1,5 @@
-//! Cluster settings and zones on real processes, changed by `tercet cluster` while clients are connected.
+//! Cluster settings and zones on real processes, changed by `tercet cluster` while clients are
+//! connected.
 
 use crate::common::background::BackgroundLoad;
 use crate::common::written::WrittenKeys;
@@ -124,8 +125,8 @@ fn initial_members_with_different_cache_sizes_agree_on_that_of_the_lowest_id() {
     assert!(log.contains("ignoring --cache-size 9MiB: the cluster has 7MiB"), "{log}");
 }
 
-/// Starts nodes with 3 shards, and waits until the cluster has recorded each node's profile, which includes its memory
-/// size and zone.
+/// Starts nodes with 3 shards, and waits until the cluster has recorded each node's profile, which
+/// includes its memory size and zone.
 fn start(nodes: u32, flags: &[&str]) -> Nodes {
     let cluster = Setup::failover(nodes).shards(3).flags(flags).start();
     let is_known = || state(&cluster).nodes.iter().all(|node| node.profile.memory_bytes > 0);
@@ -137,8 +138,8 @@ fn state(cluster: &Nodes) -> State {
     wait::until_ok("a node answers", || admin::cluster_state(&servers(cluster)))
 }
 
-/// Reads the cluster state, which lists the target voters of each Raft group. Waits until each group's leader reports
-/// exactly those voters, and returns the state.
+/// Reads the cluster state, which lists the target voters of each Raft group. Waits until each
+/// group's leader reports exactly those voters, and returns the state.
 fn await_placed(cluster: &Nodes) -> State {
     let state = state(cluster);
     let is_placed = |group: &Value| {

@@ -38,9 +38,9 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     guard.release().wait().unwrap();
     drop(waiter.wait().unwrap());
 
-    // Collect spans until the span of the last traced call, the acquire, has arrived. An election can interrupt an
-    // attempt and cause a retry, so wait for a span that has a log index (`tercet.index`), which an interrupted attempt
-    // lacks.
+    // Collect spans until the span of the last traced call, the acquire, has arrived. An election
+    // can interrupt an attempt and cause a retry, so wait for a span that has a log index
+    // (`tercet.index`), which an interrupted attempt lacks.
     let is_last = |it: &Value| it["name"] == "LockAcquireFor" && has(it, "tercet.index");
     let spans = collector.spans_until(|spans| spans.iter().any(is_last));
     let traces: BTreeSet<_> = spans.iter().map(|it| it["traceId"].as_str().unwrap()).collect();
@@ -49,8 +49,8 @@ fn a_traced_call_has_a_span_for_each_part_and_other_calls_have_none() {
     let (put, parts) = last_try(&spans, "CachePut");
     assert_eq!(names(&parts), ["edge", "propose", "commit", "apply", "reply"]);
     assert!(took(parts[2]) > Duration::ZERO, "a commit takes more than one turn");
-    // Allow some error in the span's timestamps. The node converts monotonic time to wall time by reading the two
-    // clocks one after the other.
+    // Allow some error in the span's timestamps. The node converts monotonic time to wall time by
+    // reading the two clocks one after the other.
     let slack = STALL_MAX.as_nanos();
     assert!(begun - slack < times(put).0 && times(put).1 < ended + slack, "{put}");
     let (get, parts) = last_try(&spans, "CacheGet");
@@ -117,9 +117,9 @@ fn slow_requests_are_all_counted_and_one_in_a_second_is_logged_with_its_parts() 
     let counted = || {
         sum(&cluster.nodes()[leader as usize - 1..][..1], "tercet_core_slow_requests_total") as u64
     };
-    // On a busy host, the setup requests may have been slow too. Wait until the log accounts for all slow requests so
-    // far. One log line summarizes several requests, so a later line could otherwise mix setup requests with the puts
-    // below.
+    // On a busy host, the setup requests may have been slow too. Wait until the log accounts for
+    // all slow requests so far. One log line summarizes several requests, so a later line could
+    // otherwise mix setup requests with the puts below.
     wait::until("earlier slow requests are logged", || counted() <= told(&all_lines()));
     let (logged_before, received_before) = (all_lines().len(), received());
 
@@ -204,7 +204,8 @@ fn answer(mut stream: &TcpStream, status: &str) {
     write!(stream, "HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").ok();
 }
 
-/// Returns the last span of a request kind, and its child spans. Asserts that the children cover it without a gap.
+/// Returns the last span of a request kind, and its child spans. Asserts that the children cover it
+/// without a gap.
 fn last_try<'a>(spans: &'a [Value], kind: &str) -> (&'a Value, Vec<&'a Value>) {
     let whole = spans.iter().rfind(|it| it["name"] == kind).expect(kind);
     let parts: Vec<_> = spans.iter().filter(|it| it["parentSpanId"] == whole["spanId"]).collect();

@@ -50,7 +50,8 @@ fn a_backfill_reads_page_files_and_subscriptions_outlive_a_split_and_a_restore()
     Ok(())
 }
 
-/// Receives and acks `count` messages, checks that there are no more, and returns their payloads in sorted order.
+/// Receives and acks `count` messages, checks that there are no more, and returns their payloads in
+/// sorted order.
 fn drain(topic: &Topic, count: usize) -> Result<Vec<String>, Error> {
     let (mut consumer, mut all) = (topic.consumer(ConsumerOptions::DEFAULT), Vec::new());
     while all.len() < count {
@@ -176,8 +177,8 @@ fn the_tool_manages_and_consumes_a_subscription() {
     assert_eq!(text(on, "ls tool", 0).matches("partition").count(), 0);
 }
 
-/// Creates the topic `orders`, whose only backlog is 3 messages in `audit`, and 2 and a dead letter in `billing`. Returns
-/// the id that the push of that dead letter returned.
+/// Creates the topic `orders`, whose only backlog is 3 messages in `audit`, and 2 and a dead letter
+/// in `billing`. Returns the id that the push of that dead letter returned.
 fn orders_with_backlog_in_subscriptions(on: &Nodes) -> String {
     text(on, "create orders --partitions 1 --deliveries-max 1", 0);
     text(on, "subscribe orders audit", 0);

@@ -44,14 +44,16 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     let load = BackgroundLoad::begin(&cluster);
     let mut older_level = None;
     for node in 1..=3 {
-        // Record the feature level that the older version reports. Ask node 3, because it is upgraded last.
+        // Record the feature level that the older version reports. Ask node 3, because it is
+        // upgraded last.
         older_level = levels(&cluster)[2];
         cluster.serve_with(program("tercetd"));
         cluster.stop_node(node).expect("a node stops");
         cluster.restart(node, &[]).expect("it starts with this version");
         cluster.wait_leaders().expect("every shard is led");
         if node == 2 {
-            // Roll node 2 back, and upgrade it again. A rollback must work until all nodes are upgraded.
+            // Roll node 2 back, and upgrade it again. A rollback must work until all nodes are
+            // upgraded.
             cluster.serve_with(older.clone());
             cluster.stop_node(node).expect("a node stops");
             cluster.restart(node, &[]).expect("it starts with the older version again");
@@ -60,7 +62,8 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
             cluster.stop_node(node).expect("a node stops");
             cluster.restart(node, &[]).expect("it starts with this version");
         }
-        // Kill node 1, so that nodes 2 and 3 must lead. Over the three rounds, that tests leaders of both versions.
+        // Kill node 1, so that nodes 2 and 3 must lead. Over the three rounds, that tests leaders
+        // of both versions.
         cluster.kill(1).expect("a node dies");
         cluster.wait_leaders().expect("the others go on");
         written_keys.assert_present(&client);
@@ -70,8 +73,8 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
     load.assert_no_violation();
     written_keys.assert_present(&client);
 
-    // Try to roll node 3 back. If the upgrade raised the feature level, the older version must refuse to start, and
-    // must leave the node's data intact.
+    // Try to roll node 3 back. If the upgrade raised the feature level, the older version must
+    // refuse to start, and must leave the node's data intact.
     cluster.serve_with(older);
     cluster.stop_node(3).expect("a node stops");
     if older_level == Some(Level::NEWEST.0.into()) {
@@ -79,8 +82,8 @@ fn an_older_version_is_rolled_to_this_one_under_load() {
         cluster.stop_node(3).expect("a node stops");
     } else {
         let refused = cluster.restart(3, &[]).expect_err("there is no way back").to_string();
-        // The older version rejects either the new feature level (E108), or a file format that the level introduced
-        // (E113).
+        // The older version rejects either the new feature level (E108), or a file format that the
+        // level introduced (E113).
         assert!(refused.contains("E108") || refused.contains("E113"), "{refused}");
     }
     cluster.serve_with(program("tercetd"));

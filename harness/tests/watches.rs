@@ -1,4 +1,5 @@
-//! Tests of watches that are slow, resumed or cut off, through the library and the CLI, on a real node.
+//! Tests of watches that are slow, resumed or cut off, through the library and the CLI, on a real
+//! node.
 
 use client::cache::{Position, Watch};
 use client::{Client, Code, Error};

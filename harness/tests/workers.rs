@@ -26,7 +26,8 @@ fn assert_command_ends_after(signal: Signal) {
     let cluster = Setup::one_node().start();
     let client = cluster.client();
     client.queue("jobs").push("job").wait().expect("it is pushed");
-    // The script prints two process ids: that of an orphaned child in a new Unix session, and its own.
+    // The script prints two process ids: that of an orphaned child in a new Unix session, and its
+    // own.
     let script = "(setsid sleep 60 & echo $!); echo $$; exec sleep 60";
     let mut worker = cluster.tool();
     worker.args(["queue", "work", "jobs", "--visibility", "10s"]);

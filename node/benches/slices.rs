@@ -1,25 +1,28 @@
-//! Measures how long incremental snapshots of a large state occupy their thread. A snapshot is taken, restored and
-//! freed in small steps called slices, and the benchmark reports the CPU time per step.
+//! Measures how long incremental snapshots of a large state occupy their thread. A snapshot is
+//! taken, restored and freed in small steps called slices, and the benchmark reports the CPU time
+//! per step.
 //!
 //! ```text
 //! cargo bench -p node --bench slices -- MIB [STATE...]
 //! ```
 //!
-//! `MIB` is the size of the state in MiB, such as 1024. The benchmark takes minutes, so it does nothing without `MIB`,
-//! and a plain `cargo bench` stays short. A `STATE` is a value size in bytes (cache entries of that size, and a tenth
-//! as many queue messages), or `locks` (sessions that hold locks).
+//! `MIB` is the size of the state in MiB, such as 1024. The benchmark takes minutes, so it does
+//! nothing without `MIB`, and a plain `cargo bench` stays short. A `STATE` is a value size in bytes
+//! (cache entries of that size, and a tenth as many queue messages), or `locks` (sessions that hold
+//! locks).
 //!
-//! Each `STATE` is measured in several runs, each in its own process. A run fills a state machine, takes a snapshot,
-//! restores it, swaps the restored copy in, and frees the old one.
+//! Each `STATE` is measured in several runs, each in its own process. A run fills a state machine,
+//! takes a snapshot, restores it, swaps the restored copy in, and frees the old one.
 //!
-//! All times are the thread's CPU time, which includes interrupts and page faults. The runs are identical step by step,
-//! so the table can filter that noise out:
+//! All times are the thread's CPU time, which includes interrupts and page faults. The runs are
+//! identical step by step, so the table can filter that noise out:
 //!
 //! - `longest` is the longest step of all runs.
 //! - `of least` takes each step's minimum over the runs, and shows the longest of those.
 //! - `own` does the same, but ignores samples that had a page fault.
 //!
-//! The row `nothing` is a loop that touches no memory, and shows the noise alone. Page faults are counted in one run.
+//! The row `nothing` is a loop that touches no memory, and shows the noise alone. Page faults are
+//! counted in one run.
 
 use engine::entry::kind;
 use engine::machine::{Checksum, Machine, MachineConfig, Restore, Restored, Slice, SliceProgress};
@@ -38,7 +41,8 @@ use wire::message::{CachePut, Expect, LockAcquire, LockMode, QueuePush, SessionO
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of puts between two slices of snapshot work: about as many as one loop iteration handles under load.
+/// The number of puts between two slices of snapshot work: about as many as one loop iteration
+/// handles under load.
 const PUTS_PER_ITERATION: u64 = 64;
 /// The size of the pieces in which a shard stores a snapshot.
 const PIECE_BYTES: usize = engine::limits::SNAPSHOT_PIECE_BYTES_MAX;
@@ -144,7 +148,8 @@ impl Load {
             self.open(n);
             (0..10).for_each(|at| self.acquire(n, &format!("lock-{n}-{at}"), LockMode::Exclusive));
         }
-        // If the environment variable `SHARED_GRANTS` is set, add one lock with that many shared holders.
+        // If the environment variable `SHARED_GRANTS` is set, add one lock with that many shared
+        // holders.
         let shared = std::env::var("SHARED_GRANTS").ok().and_then(|n| n.parse().ok());
         (0..shared.unwrap_or(0)).for_each(|n| self.acquire(n + 1, "shared", LockMode::Shared));
         if report {
@@ -152,8 +157,9 @@ impl Load {
         }
     }
 
-    /// Measures puts with and without a concurrent snapshot. The puts change the state, which must be identical in all
-    /// of the benchmark's repeated runs. So only the first run calls this, after its other measurements.
+    /// Measures puts with and without a concurrent snapshot. The puts change the state, which must
+    /// be identical in all of the benchmark's repeated runs. So only the first run calls this,
+    /// after its other measurements.
     fn measure_with_puts(&mut self, rows: u64) {
         let (mut turns, mut n) = (Laps::default(), 0);
         for _ in 0..2_000 {
@@ -314,7 +320,8 @@ fn run(mib: u64, state: &str, first: bool) {
     }
 }
 
-/// Runs the benchmark named by `state` several times, each in a new process, and prints a table of the results.
+/// Runs the benchmark named by `state` several times, each in a new process, and prints a table of
+/// the results.
 fn compare(mib: &str, state: &str) {
     let mut all: BTreeMap<String, Vec<Vec<(Duration, u64)>>> = BTreeMap::new();
     for n in 0..RUNS {

@@ -1,7 +1,7 @@
 //! Errors that stop a running node, and the `Latch` that records the first of them.
 //!
-//! A thread reports such an error through the `Latch` instead of a message to the control plane, because the control
-//! plane's mailbox may be full.
+//! A thread reports such an error through the `Latch` instead of a message to the control plane,
+//! because the control plane's mailbox may be full.
 
 use engine::effects::Outdated;
 use std::sync::OnceLock;
@@ -38,8 +38,8 @@ pub enum Fatal {
         "E207 writing a page of message bodies failed: {0}. Check the disk, then restart the node"
     )]
     PageWrite(String),
-    /// The data directory was deleted while the node was running. The node keeps running, because its memory may have the
-    /// only copy of the data.
+    /// The data directory was deleted while the node was running. The node keeps running, because
+    /// its memory may have the only copy of the data.
     #[error(
         "E209 {0} was deleted or moved, so this node acknowledges no further writes. If no other node has the data, do not stop this one: run `tercet cluster backup` now, and restore that file. Otherwise replace the node"
     )]

@@ -1,5 +1,6 @@
-//! The I/O that runs the engine: rings, sockets, files and threads. All `unsafe` code but that of `wire::crc` is here. Protocol
-//! decisions are made in `engine`; configuration, HTTP and telemetry are in `server`.
+//! The I/O that runs the engine: rings, sockets, files and threads. All `unsafe` code but that of
+//! `wire::crc` is here. Protocol decisions are made in `engine`; configuration, HTTP and telemetry
+//! are in `server`.
 //!
 //! | module | job |
 //! |---|---|
@@ -14,9 +15,10 @@
 //!
 //! # Invariants
 //!
-//! - In the steady state, a data thread takes no lock, allocates nothing per request, and makes no blocking sync.
-//!   There are three exceptions:
-//!   - It locks the list of peer addresses when it connects to a peer, and when the membership changes.
+//! - In the steady state, a data thread takes no lock, allocates nothing per request, and makes no
+//!   blocking sync. There are three exceptions:
+//!   - It locks the list of peer addresses when it connects to a peer, and when the membership
+//!     changes.
 //!   - With epoll, it takes a channel's lock to wake a WAL writer thread.
 //!   - With TLS, rustls allocates for each record.
 //! - Malformed input closes the connection that sent it, and affects nothing else.

@@ -1,8 +1,10 @@
-//! Bounded mailboxes between the data threads and the control plane, and the messages that they carry.
+//! Bounded mailboxes between the data threads and the control plane, and the messages that they
+//! carry.
 //!
-//! A [`mailbox`] has any number of senders ([`Post`]) and one receiver ([`Inbox`]). Sending takes no lock and never blocks:
-//! a full mailbox returns the message. An eventfd, the doorbell, wakes the receiver. A data thread reads it through its
-//! ring, and the control plane through its executor.
+//! A [`mailbox`] has any number of senders ([`Post`]) and one receiver ([`Inbox`]). Sending takes
+//! no lock and never blocks: a full mailbox returns the message. An eventfd, the doorbell, wakes
+//! the receiver. A data thread reads it through its ring, and the control plane through its
+//! executor.
 
 use crate::net::Socket;
 use crossbeam::queue::ArrayQueue;
@@ -22,13 +24,14 @@ pub const CONTROL_MAILBOX_MAX: usize = 4096;
 pub const TIMINGS_MAX: usize = 2048;
 /// The maximum bytes of [`ToCore::Across`] frames in one mailbox.
 const ACROSS_BYTES_MAX: usize = 64 << 20;
-/// The minimum size that one cross-engine frame (`ToCore::Across`) counts towards `ACROSS_BYTES_MAX`. However small
-/// these frames are, they thus fill at most half of the mailbox's `CORE_MAILBOX_MAX` entries. The other half stays free
-/// for messages that must not be lost.
+/// The minimum size that one cross-engine frame (`ToCore::Across`) counts towards
+/// `ACROSS_BYTES_MAX`. However small these frames are, they thus fill at most half of the mailbox's
+/// `CORE_MAILBOX_MAX` entries. The other half stays free for messages that must not be lost.
 const ACROSS_CHARGE_MIN: usize = ACROSS_BYTES_MAX / (CORE_MAILBOX_MAX / 2);
 
-/// The byte budget for cross-engine frames ([`ToCore::Across`]) in one mailbox. A shard split sends the shard's whole
-/// state in such frames, so limiting only their number would allow too much memory use.
+/// The byte budget for cross-engine frames ([`ToCore::Across`]) in one mailbox. A shard split sends
+/// the shard's whole state in such frames, so limiting only their number would allow too much
+/// memory use.
 #[derive(Default)]
 pub struct AcrossAllowance(AtomicUsize);
 
@@ -96,7 +99,8 @@ impl<T> Post<T> {
         let one = 1u64.to_ne_bytes();
         // SAFETY: the call reads only the eight bytes of `one`, which outlives the call.
         let wrote = unsafe { libc::write(self.0.bell.as_raw_fd(), one.as_ptr().cast(), one.len()) };
-        // A write to an eventfd fails only if its counter is full, and then the receiver wakes anyway.
+        // A write to an eventfd fails only if its counter is full, and then the receiver wakes
+        // anyway.
         debug_assert!(wrote == 8 || wrote == -1);
     }
 }
@@ -107,22 +111,26 @@ impl<T> Inbox<T> {
         self.0.queue.pop()
     }
 
-    /// Returns the blocking eventfd that senders signal. An 8-byte read from it blocks until the next signal.
+    /// Returns the blocking eventfd that senders signal. An 8-byte read from it blocks until the
+    /// next signal.
     pub fn bell(&self) -> BorrowedFd<'_> {
         self.0.bell.as_fd()
     }
 }
 
-/// A message from a data thread to the control plane. If the mailbox is full, the sender retries in its next iteration.
+/// A message from a data thread to the control plane. If the mailbox is full, the sender retries in
+/// its next iteration.
 pub enum ToControl {
-    /// Create or recycle a zero-filled WAL segment (`segments::prepare`), then answer [`ToCore::SegmentReady`].
+    /// Create or recycle a zero-filled WAL segment (`segments::prepare`), then answer
+    /// [`ToCore::SegmentReady`].
     MakeSegment {
         /// The engine that owns the segment.
         engine: u32,
         /// The segment's slot.
         slot: u32,
     },
-    /// Write a part of a snapshot. After the last part, sync the file and answer [`ToCore::SnapshotSaved`].
+    /// Write a part of a snapshot. After the last part, sync the file and answer
+    /// [`ToCore::SnapshotSaved`].
     SaveSnapshot {
         /// The engine that owns the snapshot.
         engine: u32,
@@ -166,8 +174,8 @@ pub enum ToControl {
         /// The operation.
         job: PageJob,
     },
-    /// An event for logs and telemetry. The control plane need not pass a leader change on to the other engines,
-    /// because the data threads do that themselves.
+    /// An event for logs and telemetry. The control plane need not pass a leader change on to the
+    /// other engines, because the data threads do that themselves.
     Note {
         /// The reporting engine.
         engine: u32,
@@ -192,24 +200,25 @@ pub enum ToControl {
         asker: Socket,
         /// The request.
         question: Question,
-        /// Each data thread may have only a few `Reach` and `RollCall` messages queued. This message counts towards
-        /// that limit until `permit` is dropped.
+        /// Each data thread may have only a few `Reach` and `RollCall` messages queued. This
+        /// message counts towards that limit until `permit` is dropped.
         permit: Arc<()>,
     },
-    /// Answer a roll call, in which another node says that its cluster expects a member at this node's address. The
-    /// caller may belong to any cluster.
+    /// Answer a roll call, in which another node says that its cluster expects a member at this
+    /// node's address. The caller may belong to any cluster.
     RollCall {
         /// The caller's connection, which the data plane hands over to the control plane.
         caller: Socket,
         /// The received roll call.
         call: wire::peer::RollCall,
-        /// Each data thread may have only a few `Reach` and `RollCall` messages queued. This message counts towards
-        /// that limit until `permit` is dropped.
+        /// Each data thread may have only a few `Reach` and `RollCall` messages queued. This
+        /// message counts towards that limit until `permit` is dropped.
         permit: Arc<()>,
     },
     /// The set of peers to which engine 0 has a live link. It is sent whenever the set changes.
     Linked(std::collections::BTreeSet<engine::ids::NodeId>),
-    /// Save a changed member list in the manifest. The data plane itself distributes the list to its engines.
+    /// Save a changed member list in the manifest. The data plane itself distributes the list to
+    /// its engines.
     Nodes {
         /// The member list, encoded as a snapshot of the meta group's state.
         nodes: Arc<[u8]>,
@@ -307,7 +316,8 @@ pub enum ToCore {
         /// The encoded frame.
         frame: Vec<u8>,
     },
-    /// The answer to `ToControl::Report`: the node's status, for the engine to send to the clients that asked for it.
+    /// The answer to `ToControl::Report`: the node's status, for the engine to send to the clients
+    /// that asked for it.
     Report {
         /// The engine that requested the status document.
         engine: u32,

@@ -1,4 +1,5 @@
-//! The reason that a starting node is not ready. The startup code sets it, and the HTTP probes report it.
+//! The reason that a starting node is not ready. The startup code sets it, and the HTTP probes
+//! report it.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -7,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct Startup(Arc<Mutex<String>>);
 
 impl Startup {
-    /// Sets the description of the current startup step. `what` is a clause about the node, such as "it is reading its
-    /// WALs".
+    /// Sets the description of the current startup step. `what` is a clause about the node, such as
+    /// "it is reading its WALs".
     pub fn set(&self, what: impl Into<String>) {
         *self.text() = what.into();
     }

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Every manifest that [`CODEC`] has encoded in this process.
 static MANIFESTS: Mutex<Vec<Manifest>> = Mutex::new(Vec::new());
 
-/// A test replacement for the server's manifest codec. It stores each manifest in `MANIFESTS`, and encodes only the
-/// index.
+/// A test replacement for the server's manifest codec. It stores each manifest in `MANIFESTS`, and
+/// encodes only the index.
 pub const CODEC: Codec = Codec {
     encode: |manifest| {
         let mut manifests = MANIFESTS.lock().expect("the lock is not poisoned");
@@ -31,8 +31,8 @@ impl TempDir {
         TempDir::below(&std::env::temp_dir())
     }
 
-    /// Creates an empty directory beside the test binary. That is on a disk, whereas the temporary directory may be a
-    /// tmpfs.
+    /// Creates an empty directory beside the test binary. That is on a disk, whereas the temporary
+    /// directory may be a tmpfs.
     pub fn on_disk() -> TempDir {
         let program = std::env::current_exe().expect("the test's program has a path");
         TempDir::below(program.parent().expect("it lies in a directory"))

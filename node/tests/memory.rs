@@ -1,5 +1,6 @@
-//! Tests that freed memory returns to the operating system, even while the thread that freed it is idle. Also tests
-//! fragmentation: after most cache entries are removed, the remaining ones must not keep much freed memory resident.
+//! Tests that freed memory returns to the operating system, even while the thread that freed it is
+//! idle. Also tests fragmentation: after most cache entries are removed, the remaining ones must
+//! not keep much freed memory resident.
 #![allow(clippy::unwrap_used)] // in a test a panic is the finding, in its helpers too
 
 use engine::entry::kind;
@@ -58,7 +59,8 @@ impl Cache {
         self.machine.apply(Elapsed::ZERO, request.facts().kind(), &body, &mut Vec::new());
     }
 
-    /// The total size of the allocator's 64 KiB slices that contain the values of these keys, in bytes.
+    /// The total size of the allocator's 64 KiB slices that contain the values of these keys, in
+    /// bytes.
     fn pinned<'k>(&self, keys: impl Iterator<Item = &'k String>) -> usize {
         const SLICE: usize = 64 << 10;
         let slice_of = |key: &String| match self.machine.get(key.as_bytes(), Elapsed::ZERO) {

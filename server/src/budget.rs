@@ -1,7 +1,7 @@
 //! A limit on the total memory of HTTP or Redis buffers, and each principal's part of it.
 //!
-//! A principal may use three quarters of the memory that other principals are not using. Anonymous callers are bound
-//! only by the node's limit.
+//! A principal may use three quarters of the memory that other principals are not using. Anonymous
+//! callers are bound only by the node's limit.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -27,7 +27,8 @@ pub struct Share<B: Deref<Target = Budget>> {
 }
 
 impl Budget {
-    /// Limits the total size of all shares to `bytes_max`, not counting the first `free_bytes` of each.
+    /// Limits the total size of all shares to `bytes_max`, not counting the first `free_bytes` of
+    /// each.
     pub fn new(bytes_max: usize, free_bytes: usize) -> Budget {
         Budget { bytes_max, free_bytes, charges: Mutex::default() }
     }
@@ -39,7 +40,8 @@ impl Budget {
 
     fn has_room(&self, charges: &Charges, principal: PrincipalId) -> bool {
         let Some(own) = charges.get(&principal) else { return true };
-        // One large reply can take a principal far past its limit. That excess does not count against the others.
+        // One large reply can take a principal far past its limit. That excess does not count
+        // against the others.
         let others = charges.iter().filter(|(id, _)| **id != principal);
         let taken = others.map(|(_, bytes)| (self.bytes_max / 4 * 3).min(*bytes)).sum();
         let left = self.bytes_max.saturating_sub(taken);
@@ -56,7 +58,8 @@ impl<B: Deref<Target = Budget>> Share<B> {
         Share { budget, principal, bytes: 0 }
     }
 
-    /// Sets the share's size, even beyond the limit. Returns false if it grew while its principal was at its limit.
+    /// Sets the share's size, even beyond the limit. Returns false if it grew while its principal
+    /// was at its limit.
     pub fn resize(&mut self, bytes: usize) -> bool {
         let new = bytes.saturating_sub(self.budget.free_bytes);
         let old = std::mem::replace(&mut self.bytes, new);

@@ -1,7 +1,8 @@
-//! The budget of file descriptors: how the open-file limit is divided among files, HTTP and wire-protocol connections.
+//! The budget of file descriptors: how the open-file limit is divided among files, HTTP and
+//! wire-protocol connections.
 //!
-//! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest equally, for the
-//! connections of clients.
+//! Descriptors for files, peer links and HTTP are reserved first. The data threads share the rest
+//! equally, for the connections of clients.
 
 use node::net::{CLIENTS_MAX, ConnectionLimits, NEWCOMERS_MAX};
 use rustix::process::{Resource, getrlimit};
@@ -19,20 +20,21 @@ const FILES_OF_NODE: u64 = 32;
 const FILES_OF_GATEWAY: u64 = 5;
 /// By default, HTTP connections may use 1/N of the open-file limit, where N is this value.
 const HTTP_ONE_IN: u64 = 8;
-/// The gateway threads together may use 1/N of the open-file limit, where N is this value. One thread is always
-/// allowed.
+/// The gateway threads together may use 1/N of the open-file limit, where N is this value. One
+/// thread is always allowed.
 const GATEWAYS_ONE_IN: u64 = 32;
-/// The gateways of authenticated principals together may use 1/N of the open-file limit, where N is this value. Each
-/// thread is always allowed `PRINCIPALS_MIN` such gateways.
+/// The gateways of authenticated principals together may use 1/N of the open-file limit, where N is
+/// this value. Each thread is always allowed `PRINCIPALS_MIN` such gateways.
 const PRINCIPALS_ONE_IN: u64 = 8;
 /// The lower bound of the per-thread limit on principals that have a gateway.
 const PRINCIPALS_MIN: u64 = 4;
-/// The maximum number of principals with a gateway on one thread. Each gateway has a client, and may have a near cache.
+/// The maximum number of principals with a gateway on one thread. Each gateway has a client, and
+/// may have a near cache.
 const PRINCIPALS_MAX: u64 = 256;
 /// The number of descriptors per data thread, for its I/O rings and wake-up events.
 const FILES_OF_THREAD: u64 = 24;
-/// The number of descriptors per engine besides its WAL segments: for snapshots, directories, and peer links that are
-/// still connecting.
+/// The number of descriptors per engine besides its WAL segments: for snapshots, directories, and
+/// peer links that are still connecting.
 const FILES_OF_ENGINE: u64 = 16;
 /// The minimum number of descriptors that are reserved for an engine's peer links.
 const LINKS_MIN: u64 = 8;
@@ -73,8 +75,8 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// The number of sets of gateways for each gateway thread: one for HTTP, and two for the Redis port, which also runs on a
-    /// data thread.
+    /// The number of sets of gateways for each gateway thread: one for HTTP, and two for the Redis
+    /// port, which also runs on a data thread.
     fn fronts(self) -> u64 {
         1 + 2 * u64::from(self.resp > 0)
     }
@@ -96,14 +98,16 @@ pub fn http_connections(files: u64) -> u32 {
     share.clamp(CONNECTIONS_MIN, CONNECTIONS_DEFAULT)
 }
 
-/// The number of gateway threads: one per data thread, or fewer if the open-file limit `files` is too low.
+/// The number of gateway threads: one per data thread, or fewer if the open-file limit `files` is
+/// too low.
 pub fn gateway_threads(files: u64, needs: Needs) -> u32 {
     let affordable =
         u32::try_from(files / GATEWAYS_ONE_IN / needs.of_gateway()).unwrap_or(u32::MAX);
     affordable.clamp(1, needs.threads)
 }
 
-/// Returns how many principals may have their own gateway on each gateway thread. The console has the same limit.
+/// Returns how many principals may have their own gateway on each gateway thread. The console has
+/// the same limit.
 pub fn principals(files: u64, needs: Needs) -> u64 {
     if !needs.has_principals {
         return 0;
@@ -112,8 +116,8 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
     (files / PRINCIPALS_ONE_IN / threads / needs.of_gateway()).clamp(PRINCIPALS_MIN, PRINCIPALS_MAX)
 }
 
-/// Computes each data thread's connection limits from its share of the open-file limit `files`, after reserving
-/// descriptors for `needs`.
+/// Computes each data thread's connection limits from its share of the open-file limit `files`,
+/// after reserving descriptors for `needs`.
 ///
 /// # Errors
 /// [`TooFewFiles`] if too few would be left for clients.
@@ -121,16 +125,16 @@ pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, T
     let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
     let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
-    // Count the gateways, the internal clients that forward requests to the cluster. Each gateway thread has one set
-    // per port (HTTP, Redis), and the console has one more set. A set has a gateway for each principal, and one for
-    // anonymous callers.
+    // Count the gateways, the internal clients that forward requests to the cluster. Each gateway
+    // thread has one set per port (HTTP, Redis), and the console has one more set. A set has a
+    // gateway for each principal, and one for anonymous callers.
     let gateways = (needs.fronts() * u64::from(gateway_threads(files, needs)) + 1)
         * (principals(files, needs) + 1);
     let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
-    // Reserve a quarter for connections that have not sent their hello yet. Any of them may be a peer, which must be
-    // able to connect even when clients are at their limit.
+    // Reserve a quarter for connections that have not sent their hello yet. Any of them may be a
+    // peer, which must be able to connect even when clients are at their limit.
     let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
     let clients = (of_thread - newcomers).min(CLIENTS_MAX as u64);
     if clients < CLIENTS_MIN {

@@ -1,4 +1,5 @@
-//! Tests that real nodes never serve a second cluster after they lose their disks, or return after a restore.
+//! Tests that real nodes never serve a second cluster after they lose their disks, or return after
+//! a restore.
 
 use crate::process::{Node, free, tercetd};
 use client::{Client, Code};
@@ -46,7 +47,8 @@ impl Hosts {
         command
     }
 
-    /// Starts or restarts `node`, with the node IDs in `peers` as its `--peers`. Its log file is truncated.
+    /// Starts or restarts `node`, with the node IDs in `peers` as its `--peers`. Its log file is
+    /// truncated.
     fn start(&mut self, node: usize, peers: &[usize], cores: u32) {
         let mut command = self.command(node, &[]);
         command.args(["--cores", &cores.to_string(), "--shards", "2"]);
@@ -81,7 +83,8 @@ impl Hosts {
         config.connect().unwrap_or_else(|error| panic!("{error}: {}", self.log(node)));
     }
 
-    /// Waits until a node has exited with the error `number`, and returns the output line with that error.
+    /// Waits until a node has exited with the error `number`, and returns the output line with that
+    /// error.
     fn await_exit(&mut self, node: usize, number: &str) -> String {
         let code = self.nodes[node - 1].as_mut().unwrap().await_exit();
         let log = self.log(node);
@@ -97,8 +100,8 @@ impl Hosts {
         command.args(["--servers", &servers.join(","), "cluster"]).args(arguments).output().unwrap()
     }
 
-    /// Runs `tercet cluster` until it succeeds, because a new cluster may have no leader yet. Returns the command's
-    /// standard error.
+    /// Runs `tercet cluster` until it succeeds, because a new cluster may have no leader yet.
+    /// Returns the command's standard error.
     fn tool_succeeds(&self, nodes: &[usize], arguments: &[&str]) -> String {
         let mut printed = String::new();
         let run = || {
@@ -111,9 +114,10 @@ impl Hosts {
     }
 }
 
-/// Node 3 creates the cluster without `--peers`, so after its disk is wiped, the same command would create a second
-/// cluster. Node 3 must find out that the first one still exists. It cannot learn that over a peer link: the node with
-/// the higher ID opens each link, and the wiped node 3 knows no peer to connect to.
+/// Node 3 creates the cluster without `--peers`, so after its disk is wiped, the same command would
+/// create a second cluster. Node 3 must find out that the first one still exists. It cannot learn
+/// that over a peer link: the node with the higher ID opens each link, and the wiped node 3 knows
+/// no peer to connect to.
 #[test]
 fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     let mut hosts = Hosts::new();
@@ -138,8 +142,9 @@ fn a_wiped_first_node_stops_stays_stopped_and_rejoins_as_the_error_says() {
     hosts.start(3, &[], 1);
     assert_eq!(hosts.await_exit(3, "E136"), error, "nobody calls it now");
 
-    // Nodes 1 and 2 are down, as if cut off by a partition, so the wiped node 3 hears nothing of the old cluster and
-    // bootstraps a second one. Node 3 must stop with E136 once nodes 1 and 2 are back.
+    // Nodes 1 and 2 are down, as if cut off by a partition, so the wiped node 3 hears nothing of
+    // the old cluster and bootstraps a second one. Node 3 must stop with E136 once nodes 1 and 2
+    // are back.
     hosts.wipe(3);
     hosts.start(3, &[], 1);
     hosts.await_serving(3);
@@ -167,9 +172,9 @@ fn old_nodes_do_not_start_beside_the_cluster_that_was_restored_from_theirs() {
     hosts.start(1, &[], 1);
     hosts.await_serving(1);
     for node in [2, 3] {
-        // A node of the old cluster must stop with E137 once it learns from node 1 that a restore has replaced that
-        // cluster. The old node probes its peers only once, at startup, and on a stalled host node 1 may not answer in
-        // time. So restart the old node until it stops.
+        // A node of the old cluster must stop with E137 once it learns from node 1 that a restore
+        // has replaced that cluster. The old node probes its peers only once, at startup, and on a
+        // stalled host node 1 may not answer in time. So restart the old node until it stops.
         hosts.start(node, &[1, 2, 3], 1);
         let log = || {
             let log = hosts.log(node);

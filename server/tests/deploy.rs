@@ -1,5 +1,6 @@
-//! Tests of the features that the container image, the systemd unit and the packages rely on: layered settings, the
-//! health check, `sd_notify` and man pages. The Kubernetes manifest and its rollout script are tested here too.
+//! Tests of the features that the container image, the systemd unit and the packages rely on:
+//! layered settings, the health check, `sd_notify` and man pages. The Kubernetes manifest and its
+//! rollout script are tested here too.
 
 use crate::process::{Node, free, tercetd};
 use fixture::{Elections, TestDir};
@@ -61,8 +62,8 @@ fn systemd_hears_ready_only_with_a_majority_and_the_watchdog_also_without() {
     manager.hear_until("is not heard");
     assert!(!manager.hear_until("WATCHDOG=1").contains("READY=1"));
 
-    // `stop` blocks, so call it on another thread while this one keeps reading notifications. The socket buffers only a
-    // few datagrams, so `STOPPING=1` could otherwise be dropped.
+    // `stop` blocks, so call it on another thread while this one keeps reading notifications. The
+    // socket buffers only a few datagrams, so `STOPPING=1` could otherwise be dropped.
     let stopping = std::thread::spawn(move || node.stop());
     manager.hear_until("STOPPING=1");
     assert_eq!(stopping.join().unwrap(), Some(0));
@@ -181,7 +182,8 @@ fn the_manifest_needs_no_privileges_and_no_prepared_host() {
     }
 }
 
-/// A mock `kubectl` for 3 pods, one per line of the file `pods`. An evicted pod is replaced at once by a ready one.
+/// A mock `kubectl` for 3 pods, one per line of the file `pods`. An evicted pod is replaced at once
+/// by a ready one.
 const KUBECTL: &str = r#"#!/bin/sh
 case "$1 $2" in
 "get statefulset") echo "default,2,2,new,3,$(grep -c True pods)" ;;
@@ -198,8 +200,9 @@ fn rollout(pods: &[&str], status: u8) -> (Option<i32>, String) {
     let place = TestDir::create();
     let line = |(n, pod)| format!("tercet-{n},uid,{pod}\n");
     fs::write(place.join("pods"), (1..).zip(pods).map(line).collect::<String>()).unwrap();
-    // Let a shell write the mock `kubectl`. If this process wrote the file, a child forked by a concurrent test could
-    // inherit the descriptor. Executing a file that is still open for writing fails with ETXTBSY.
+    // Let a shell write the mock `kubectl`. If this process wrote the file, a child forked by a
+    // concurrent test could inherit the descriptor. Executing a file that is still open for writing
+    // fails with ETXTBSY.
     let write = ["-c", "printf %s \"$0\" >kubectl && chmod +x kubectl", KUBECTL];
     printed(Command::new("sh").args(write).current_dir(&*place));
     let ended = Command::new(format!("{ROOT}/deploy/kubernetes/rollout.sh"))

@@ -1,5 +1,5 @@
-//! Tests of how the server handles environment variables, an unwritable standard error, signals and its listening
-//! sockets.
+//! Tests of how the server handles environment variables, an unwritable standard error, signals and
+//! its listening sockets.
 
 use crate::process::{Node, free, tercetd};
 use fixture::TestDir;
@@ -22,8 +22,8 @@ fn signal(node: &Node, signal: Signal) {
     kill_process(Pid::from_child(&node.child), signal).unwrap();
 }
 
-/// Runs `tercetd --check-config` with `file` as the text of its configuration file, and with one environment variable
-/// set. Returns the exit code, standard output and standard error.
+/// Runs `tercetd --check-config` with `file` as the text of its configuration file, and with one
+/// environment variable set. Returns the exit code, standard output and standard error.
 fn check(file: &str, (variable, value): (&str, &str)) -> (i32, String, String) {
     let place = TestDir::create();
     let path = place.join("tercet.toml");
@@ -105,8 +105,8 @@ fn a_crowd_connects_while_the_node_accepts_nobody() {
     signal(&node, Signal::STOP);
     let allowed = fs::read_to_string("/proc/sys/net/core/somaxconn").unwrap();
     for _ in 0..allowed.trim().parse::<u32>().unwrap().min(400) {
-        // Drop each connection at once. It still occupies a slot in the listen backlog, because the stopped node does
-        // not accept it.
+        // Drop each connection at once. It still occupies a slot in the listen backlog, because the
+        // stopped node does not accept it.
         TcpStream::connect_timeout(&addresses[0], TIMEOUT).unwrap();
     }
 }

@@ -16,8 +16,8 @@ const NAME: &str = "memory::a_state_that_is_read_back_takes_its_memory_once";
 const READER: &str = "TERCET_TEST_READS";
 const ENTRIES: u64 = 400;
 const ENTRY_BYTES: usize = 256 << 10;
-/// The memory that loading may use beyond the state itself. It covers the read buffer, one entry that is being decoded,
-/// and the allocator's rounding.
+/// The memory that loading may use beyond the state itself. It covers the read buffer, one entry
+/// that is being decoded, and the allocator's rounding.
 const OVERHEAD_BYTES: u64 = 16 << 20;
 const CONFIG: MachineConfig =
     MachineConfig { cluster: 1, cache_bytes_max: 1 << 30, secret: Secret::new([1; 16]) };

@@ -1,5 +1,5 @@
-//! A single `tercetd` whose command line, environment and standard error a test chooses, because its start is the
-//! subject. Other tests start their nodes with [`fixture::Setup`].
+//! A single `tercetd` whose command line, environment and standard error a test chooses, because
+//! its start is the subject. Other tests start their nodes with [`fixture::Setup`].
 
 use fixture::Elections;
 use load::cluster::ask::http_get;

@@ -1,4 +1,5 @@
-//! Tests the HTTP port of a node that requires security: the gateway's rights, the console's login and the audit log.
+//! Tests the HTTP port of a node that requires security: the gateway's rights, the console's login
+//! and the audit log.
 
 use crate::process::{Node, free, tercetd};
 use client::auth::{Policy, Token, TokenHash};
@@ -60,8 +61,8 @@ impl Secure {
         token
     }
 
-    /// Sends an HTTPS request, and returns the status code and the whole response. Each line of `headers` must end with
-    /// CRLF.
+    /// Sends an HTTPS request, and returns the status code and the whole response. Each line of
+    /// `headers` must end with CRLF.
     fn send(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
         let socket = TcpStream::connect(self.http).unwrap();
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
@@ -138,8 +139,9 @@ fn locks_and_deliveries_outlast_the_gateway_that_got_them() {
     let receipt = popped["messages"][0]["receipt"].as_str().unwrap();
     node.change(|policy| policy.set_role("a", kept.map(|it| it.parse().unwrap()).to_vec()));
     expect(403, call("GET /v1/cache/key"));
-    // The change of rights made the node replace this principal's gateway (its internal client). The old gateway closes
-    // in the background, which no event reveals. Give it time to release the message and the lock, which would be wrong.
+    // The change of rights made the node replace this principal's gateway (its internal client).
+    // The old gateway closes in the background, which no event reveals. Give it time to release the
+    // message and the lock, which would be wrong.
     std::thread::sleep(Duration::from_millis(500));
     expect(204, call(&format!("POST /v1/queues/q/ack?receipt={receipt}")));
     expect(204, call(&format!("POST /v1/locks/l/release?token={lock}")));

@@ -46,7 +46,8 @@ fn ask(to: SocketAddr, kind: wire::Kind, body: &[u8]) -> (wire::Header, Vec<u8>)
     }
 }
 
-/// Runs `tercetd` with arguments that must make its startup fail. Returns its error line and its exit code.
+/// Runs `tercetd` with arguments that must make its startup fail. Returns its error line and its
+/// exit code.
 fn refusal(arguments: &[&str]) -> (String, Option<i32>) {
     let Output { status, stderr, .. } = tercetd(arguments).output().unwrap();
     let text = String::from_utf8(stderr).unwrap();
@@ -125,7 +126,8 @@ fn three_nodes_become_one_cluster_and_a_killed_one_comes_back() {
         let more = ["--node", &id, "--peers", &peers, "--cores", "1", "--shards", "3"];
         Node::start(&place.join(&id), listens[at], https[at], &more)
     };
-    // Start the nodes as an ordered Kubernetes StatefulSet does: nodes 2 and 3 only after node 1 answers `/livez`.
+    // Start the nodes as an ordered Kubernetes StatefulSet does: nodes 2 and 3 only after node 1
+    // answers `/livez`.
     let mut nodes = vec![start(0)];
     nodes[0].wait_for("/livez");
     nodes[0].wait_unready(&format!("waiting for node 2 at {}, node 3", listens[1]));
@@ -176,7 +178,8 @@ fn an_invalid_start_is_refused_in_one_line() {
     }
 }
 
-/// Builds the command that starts a node under a resource limit. `limit` holds the arguments for `ulimit`.
+/// Builds the command that starts a node under a resource limit. `limit` holds the arguments for
+/// `ulimit`.
 fn start_limited(limit: &str, data_dir: &Path, listen: SocketAddr, http: SocketAddr) -> Command {
     let (listen, http) = (listen.to_string(), http.to_string());
     let mut command = Command::new("bash");

@@ -14,13 +14,15 @@ use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
-/// The placeholder server name for a host that is not a valid TLS name. It is used only if host names are not checked.
+/// The placeholder server name for a host that is not a valid TLS name. It is used only if host
+/// names are not checked.
 const ANY_NAME: &str = "tercet.internal";
 
 /// The CAs that a client trusts.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Trust {
-    /// The CAs with these fingerprints. The node sends its CA in the chain, and the host name is not checked.
+    /// The CAs with these fingerprints. The node sends its CA in the chain, and the host name is
+    /// not checked.
     Fingerprints(Vec<Fingerprint>),
     /// The CAs of a PEM file. The host name is checked.
     CaPem(Vec<u8>),
@@ -39,15 +41,16 @@ impl fmt::Debug for Trust {
 /// A factory of client-side [`Session`]s. It is cheap to clone.
 #[derive(Clone)]
 pub struct Connector {
-    /// Returns the current configuration. On a node, it changes when the security files are reloaded.
+    /// Returns the current configuration. On a node, it changes when the security files are
+    /// reloaded.
     pub(crate) config: Arc<dyn Fn() -> Arc<ClientConfig> + Send + Sync>,
     pub(crate) checks_host: bool,
     pub(crate) identify: Option<Identify>,
 }
 
-// `UnwindSafe` and `RefUnwindSafe` are not implemented automatically, because `config` contains a `dyn Fn`.
-// Implementing them is correct: the function returns an immutable TLS configuration, which a panic cannot leave half
-// changed.
+// `UnwindSafe` and `RefUnwindSafe` are not implemented automatically, because `config` contains a
+// `dyn Fn`. Implementing them is correct: the function returns an immutable TLS configuration,
+// which a panic cannot leave half changed.
 impl UnwindSafe for Connector {}
 impl RefUnwindSafe for Connector {}
 
@@ -82,8 +85,8 @@ impl Connector {
         Ok(Connector { config: Arc::new(move || Arc::clone(&config)), checks_host, identify: None })
     }
 
-    /// Starts a session with `host`: a name or an IP address, without a port. The ClientHello is available from
-    /// `Session::take_output` at once.
+    /// Starts a session with `host`: a name or an IP address, without a port. The ClientHello is
+    /// available from `Session::take_output` at once.
     ///
     /// # Errors
     /// When the host name is checked, and is not valid.
@@ -110,8 +113,9 @@ impl fmt::Debug for Connector {
     }
 }
 
-/// The ALPN protocol name with which a client announces that it pins the CA `ca`. If that CA issued the node's
-/// own certificate, the node presents that certificate instead of the operator's `--tls-cert`.
+/// The ALPN protocol name with which a client announces that it pins the CA `ca`. If that CA issued
+/// the node's own certificate, the node presents that certificate instead of the operator's
+/// `--tls-cert`.
 pub(crate) fn pinned_protocol(ca: &Fingerprint) -> Vec<u8> {
     format!("tercet-ca-{}", hex(&ca.0[..8])).into_bytes()
 }

@@ -13,8 +13,8 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     digest(&SHA256, bytes).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
-/// Generates a URL-safe token: [`TOKEN_PREFIX`] followed by 256 random bits. A cluster stores only the token's
-/// [`sha256`].
+/// Generates a URL-safe token: [`TOKEN_PREFIX`] followed by 256 random bits. A cluster stores only
+/// the token's [`sha256`].
 pub fn new_token() -> String {
     format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(random::<32>()))
 }

@@ -45,7 +45,8 @@ impl Error {
         self.kind
     }
 
-    /// Returns the TLS error that an I/O error wraps, if any, such as an error from a [`Stream`](crate::Stream).
+    /// Returns the TLS error that an I/O error wraps, if any, such as an error from a
+    /// [`Stream`](crate::Stream).
     pub fn of(error: &io::Error) -> Option<&Error> {
         error.get_ref()?.downcast_ref()
     }

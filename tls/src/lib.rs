@@ -1,5 +1,5 @@
-//! TLS 1.3 for clients, peers and HTTP, and the certificates and credentials around it. This is the only crate that names
-//! rustls, rcgen or a JWT library.
+//! TLS 1.3 for clients, peers and HTTP, and the certificates and credentials around it. This is the
+//! only crate that names rustls, rcgen or a JWT library.
 //!
 //! | feature | adds |
 //! |---|---|
@@ -11,7 +11,8 @@
 //! # Invariants
 //!
 //! - A node CA identifies nodes only, and a client CA identifies clients only.
-//! - Sessions are never resumed, so each connection is checked against the CAs that are trusted when it starts.
+//! - Sessions are never resumed, so each connection is checked against the CAs that are trusted
+//!   when it starts.
 //! - No error and no `Debug` output contains a key or a token.
 
 mod connector;

@@ -1,4 +1,5 @@
-//! Reads and writes PEM files. The parser tolerates a byte order mark, CRLF, indentation, and text around the sections.
+//! Reads and writes PEM files. The parser tolerates a byte order mark, CRLF, indentation, and text
+//! around the sections.
 
 use crate::error::Error;
 use base64::Engine;
@@ -33,7 +34,8 @@ impl Section {
     }
 }
 
-/// Decodes a text file, and removes all byte order marks. Concatenated files have such marks in the middle too.
+/// Decodes a text file, and removes all byte order marks. Concatenated files have such marks in the
+/// middle too.
 pub fn text(bytes: &[u8]) -> Result<String, Error> {
     if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
         return Err(Error::config("the text is encoded in UTF-16. Save it as UTF-8"));
@@ -110,7 +112,8 @@ pub fn pair(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, Error> {
     certified(chain, &key)
 }
 
-/// Pairs a certificate chain with its private key, after checking that `key` matches the chain's first certificate.
+/// Pairs a certificate chain with its private key, after checking that `key` matches the chain's
+/// first certificate.
 pub fn certified(
     chain: Vec<CertificateDer<'static>>,
     key: &PrivateKeyDer<'_>,

@@ -1,5 +1,5 @@
-//! One TLS connection without I/O. It decrypts the bytes that the caller has received, and encrypts the bytes that the
-//! caller will send.
+//! One TLS connection without I/O. It decrypts the bytes that the caller has received, and encrypts
+//! the bytes that the caller will send.
 
 use crate::error::{Error, ErrorKind};
 use rustls::pki_types::CertificateDer;
@@ -18,8 +18,9 @@ pub const HANDSHAKE_BYTES_MAX: usize = 32 << 10;
 /// The ALPN protocol name for connections between nodes.
 pub(crate) const PEER_PROTOCOL: &[u8] = b"tercet-peer";
 
-/// True if a connection's first bytes contain the ALPN name that nodes use with each other. This proves nothing,
-/// because anybody can send that name. Use the result only to prioritize handshakes.
+/// True if a connection's first bytes contain the ALPN name that nodes use with each other. This
+/// proves nothing, because anybody can send that name. Use the result only to prioritize
+/// handshakes.
 pub fn claims_peer(hello: &[u8]) -> bool {
     hello.windows(PEER_PROTOCOL.len()).any(|window| window == PEER_PROTOCOL)
 }
@@ -27,8 +28,8 @@ pub fn claims_peer(hello: &[u8]) -> bool {
 /// The identity that the other side's certificate proves.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Remote {
-    /// No identity: the other side sent no certificate, or the handshake is not complete. To a client, every server is
-    /// `Unknown`.
+    /// No identity: the other side sent no certificate, or the handshake is not complete. To a
+    /// client, every server is `Unknown`.
     Unknown,
     /// The node with this id, certified by a node CA.
     Node(u32),
@@ -41,8 +42,8 @@ pub enum Remote {
     },
 }
 
-/// A function that reads a verified certificate chain. It returns the other side's identity and, for a node, the name
-/// of the CA that signed the certificate. For a client, that name is empty.
+/// A function that reads a verified certificate chain. It returns the other side's identity and,
+/// for a node, the name of the CA that signed the certificate. For a client, that name is empty.
 pub(crate) type Identify = fn(&[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error>;
 
 /// Selects a server's TLS configuration from the ClientHello.
@@ -51,7 +52,8 @@ pub(crate) trait Choose: Send + Sync {
 }
 
 enum State {
-    /// A server that waits for the ClientHello. `unsent` buffers the plaintext that is passed to `send` meanwhile.
+    /// A server that waits for the ClientHello. `unsent` buffers the plaintext that is passed to
+    /// `send` meanwhile.
     #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node accepts"))]
     Accepting {
         acceptor: Box<Acceptor>,
@@ -59,23 +61,25 @@ enum State {
         unsent: Vec<u8>,
     },
     Running(Box<Connection>),
-    /// The session has failed with `error`. `alert` is the TLS alert that reports the failure to the other side.
+    /// The session has failed with `error`. `alert` is the TLS alert that reports the failure to
+    /// the other side.
     Failed {
         error: Error,
         alert: Vec<u8>,
     },
 }
 
-/// One side of a TLS connection. Its output buffer has no limit, so the caller must limit how much it sends.
+/// One side of a TLS connection. Its output buffer has no limit, so the caller must limit how much
+/// it sends.
 ///
-/// [`Session::receive`], [`Session::send`] and [`Session::close`] can each produce bytes for the socket, so call
-/// `take_output` after them. Do so after an error too, to send the TLS alert.
+/// [`Session::receive`], [`Session::send`] and [`Session::close`] can each produce bytes for the
+/// socket, so call `take_output` after them. Do so after an error too, to send the TLS alert.
 pub struct Session {
     state: State,
     identify: Option<Identify>,
     remote: Remote,
-    /// The name of the CA that signed the other side's certificate, in DER. It is empty unless the other side is a
-    /// node.
+    /// The name of the CA that signed the other side's certificate, in DER. It is empty unless the
+    /// other side is a node.
     #[cfg_attr(not(feature = "node"), allow(dead_code, reason = "only a node asks"))]
     issuer: Vec<u8>,
     handshake_bytes: usize,
@@ -111,7 +115,8 @@ impl Session {
     /// Consumes all of `ciphertext`, and appends what it decrypts to `plaintext`.
     ///
     /// # Errors
-    /// When the handshake or a record fails. The session is then over, and returns the same error again.
+    /// When the handshake or a record fails. The session is then over, and returns the same error
+    /// again.
     pub fn receive(&mut self, mut ciphertext: &[u8], plaintext: &mut Vec<u8>) -> Result<(), Error> {
         if let State::Failed { error, .. } = &self.state {
             return Err(error.clone());
@@ -127,7 +132,8 @@ impl Session {
         Ok(())
     }
 
-    /// Processes a prefix of `ciphertext`, as much as rustls accepts in one call, and advances the slice past it.
+    /// Processes a prefix of `ciphertext`, as much as rustls accepts in one call, and advances the
+    /// slice past it.
     fn advance(
         &mut self,
         ciphertext: &mut &[u8],
@@ -198,14 +204,15 @@ impl Session {
         Error::new(ErrorKind::PlainText, text)
     }
 
-    /// Encrypts `plaintext`. During the handshake it is buffered, and is output only after the other side is verified.
+    /// Encrypts `plaintext`. During the handshake it is buffered, and is output only after the
+    /// other side is verified.
     pub fn send(&mut self, plaintext: &[u8]) {
         match &mut self.state {
             _ if self.sent_close || plaintext.is_empty() => {}
             State::Accepting { unsent, .. } => unsent.extend_from_slice(plaintext),
             State::Running(connection) => {
-                // Ignore the error. The buffer has no limit, so a write fails only on a connection that has already
-                // ended.
+                // Ignore the error. The buffer has no limit, so a write fails only on a connection
+                // that has already ended.
                 let _ = connection.writer().write_all(plaintext);
             }
             State::Failed { .. } => {}
@@ -239,7 +246,8 @@ impl Session {
         !self.is_established
     }
 
-    /// True if no more plaintext can arrive, because the other side has closed the session or the session has failed.
+    /// True if no more plaintext can arrive, because the other side has closed the session or the
+    /// session has failed.
     pub fn is_closed(&self) -> bool {
         self.received_close || matches!(self.state, State::Failed { .. })
     }
@@ -252,7 +260,8 @@ impl Session {
         }
     }
 
-    /// Tells the other side that no more data will be sent. Plaintext written after this call is discarded.
+    /// Tells the other side that no more data will be sent. Plaintext written after this call is
+    /// discarded.
     pub fn close(&mut self) {
         if let State::Running(connection) = &mut self.state
             && !std::mem::replace(&mut self.sent_close, true)

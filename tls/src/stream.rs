@@ -6,12 +6,13 @@ use std::io::{self, Read, Write};
 /// The size of one socket read, in bytes. A full TLS record fits.
 const READ_BYTES: usize = 17 << 10;
 
-/// A blocking TLS stream over a socket. The socket's timeouts apply. The first read or write runs the handshake.
+/// A blocking TLS stream over a socket. The socket's timeouts apply. The first read or write runs
+/// the handshake.
 ///
 /// A TLS failure is wrapped in an I/O error, and [`Error::of`](crate::Error::of) extracts it.
 ///
-/// If the socket closes without a TLS `close_notify`, a read reports a normal end of stream. Truncation is still
-/// detected, because frames and HTTP bodies carry their own lengths.
+/// If the socket closes without a TLS `close_notify`, a read reports a normal end of stream.
+/// Truncation is still detected, because frames and HTTP bodies carry their own lengths.
 pub struct Stream<S> {
     session: Session,
     socket: S,
@@ -38,8 +39,8 @@ impl<S: Read + Write> Stream<S> {
         &self.session
     }
 
-    /// Returns the TLS session and the socket. Call this only after reading a complete reply, because decrypted but
-    /// unread bytes are lost.
+    /// Returns the TLS session and the socket. Call this only after reading a complete reply,
+    /// because decrypted but unread bytes are lost.
     pub fn into_parts(self) -> (Session, S) {
         (self.session, self.socket)
     }
@@ -87,8 +88,8 @@ impl<S: Read + Write> Stream<S> {
         result
     }
 
-    /// Reads from the socket once, and decrypts the bytes. Returns false if the other side has closed the session or
-    /// the socket.
+    /// Reads from the socket once, and decrypts the bytes. Returns false if the other side has
+    /// closed the session or the socket.
     fn read_input(&mut self) -> io::Result<bool> {
         // Pass empty input first, so that a session that has already failed returns its error here.
         self.session.receive(&[], &mut self.plaintext)?;
@@ -128,7 +129,8 @@ impl<S: Read + Write> Read for Stream<S> {
 }
 
 impl<S: Read + Write> Write for Stream<S> {
-    /// Encrypts and writes all of `bytes`. After an error an unknown part of them has been sent, so do not retry.
+    /// Encrypts and writes all of `bytes`. After an error an unknown part of them has been sent, so
+    /// do not retry.
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.handshake()?;
         self.session.send(bytes);

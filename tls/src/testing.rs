@@ -1,4 +1,5 @@
-//! Certificates, JWTs and node secrets for tests. These functions panic instead of returning errors.
+//! Certificates, JWTs and node secrets for tests. These functions panic instead of returning
+//! errors.
 
 use crate::digest::{Fingerprint, hex, random};
 use crate::issue::authority::{Authority, DAY_MS, parameters, unix_ms};
@@ -43,7 +44,8 @@ impl Cluster {
         path
     }
 
-    /// Returns settings that use only the node secret: no operator certificate, client CA or JWT keys.
+    /// Returns settings that use only the node secret: no operator certificate, client CA or JWT
+    /// keys.
     pub fn settings(&self, required: bool) -> Settings {
         let node_secret = self.dir.join("node-secret.pem");
         let names = Vec::new();
@@ -55,8 +57,8 @@ impl Cluster {
         Arc::new(Security::load(self.settings(required), node).expect("the secret is valid"))
     }
 
-    /// Returns a node's `Security` with a certificate that expired a day ago. Calling `reload` on it renews the
-    /// certificate.
+    /// Returns a node's `Security` with a certificate that expired a day ago. Calling `reload` on
+    /// it renews the certificate.
     pub fn expired_node(&self, node: u32) -> Arc<Security> {
         let then = unix_ms() - CERTIFICATE_LIFETIME_MS - DAY_MS;
         Arc::new(Security::load_at(self.settings(true), node, then).expect("the secret is valid"))
@@ -96,8 +98,8 @@ impl Ca {
         self.0.fingerprint()
     }
 
-    /// Issues a certificate that expires in `lifetime_s` seconds, and returns it with its key, in PEM. A negative
-    /// lifetime gives an expired certificate.
+    /// Issues a certificate that expires in `lifetime_s` seconds, and returns it with its key, in
+    /// PEM. A negative lifetime gives an expired certificate.
     pub fn issue(&self, common_name: &str, hosts: &[&str], lifetime_s: i64) -> (Vec<u8>, Vec<u8>) {
         let expires_ms = unix_ms().saturating_add_signed(lifetime_s * 1000);
         let params = parameters(common_name, unix_ms().min(expires_ms), expires_ms);
@@ -117,7 +119,8 @@ pub struct JwtIssuer {
 }
 
 impl JwtIssuer {
-    /// Creates an issuer with a new key for an algorithm such as `RS256`, `ES256` or `EdDSA`. `kid` is the key's id.
+    /// Creates an issuer with a new key for an algorithm such as `RS256`, `ES256` or `EdDSA`. `kid`
+    /// is the key's id.
     pub fn generate(algorithm: &str, kid: &str) -> JwtIssuer {
         let generate = |algorithm| KeyPair::generate_for(algorithm).expect("it is supported");
         let algorithm: Algorithm = algorithm.parse().expect("it is a JWT algorithm");
@@ -161,8 +164,8 @@ impl JwtIssuer {
     }
 }
 
-/// Passes bytes back and forth between two TLS sessions until neither has more to send. Returns the plaintext that each
-/// received, or its error.
+/// Passes bytes back and forth between two TLS sessions until neither has more to send. Returns the
+/// plaintext that each received, or its error.
 pub fn converse(a: &mut Session, b: &mut Session) -> [Result<Vec<u8>, Error>; 2] {
     let mut results = [Ok(Vec::new()), Ok(Vec::new())];
     let pass = |from: &mut Session, to: &mut Session, result: &mut Result<Vec<u8>, Error>| {

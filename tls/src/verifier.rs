@@ -1,7 +1,9 @@
-//! The cryptography provider, and a verifier that checks a server certificate's CA but not its host name.
+//! The cryptography provider, and a verifier that checks a server certificate's CA but not its host
+//! name.
 //!
-//! A cluster's own CA signs only that cluster's nodes, so its signature already proves that the server is one of them.
-//! Without the host name check, clients can reach a node by any address and through any proxy.
+//! A cluster's own CA signs only that cluster's nodes, so its signature already proves that the
+//! server is one of them. Without the host name check, clients can reach a node by any address and
+//! through any proxy.
 
 use crate::digest::Fingerprint;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -14,25 +16,27 @@ use std::sync::{Arc, LazyLock};
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
-    // List AES-128 first: it is the fastest with hardware support, and the client's order selects the cipher suite.
+    // List AES-128 first: it is the fastest with hardware support, and the client's order selects
+    // the cipher suite.
     let is_fastest = |suite| suite == rustls::CipherSuite::TLS13_AES_128_GCM_SHA256;
     provider.cipher_suites.sort_by_key(|suite| !is_fastest(suite.suite()));
     Arc::new(provider)
 });
 
-/// The cryptography provider for all of this crate's configurations. It is not installed as the process-wide default,
-/// which is the application's choice.
+/// The cryptography provider for all of this crate's configurations. It is not installed as the
+/// process-wide default, which is the application's choice.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::clone(&PROVIDER)
 }
 
-/// A verifier that accepts any certificate signed by one of the given CAs, without checking the certificate's names.
+/// A verifier that accepts any certificate signed by one of the given CAs, without checking the
+/// certificate's names.
 #[derive(Debug)]
 pub struct ByCa {
     /// The trusted CAs whose certificates are available locally.
     pub known: RootCertStore,
-    /// The fingerprints of CAs that are trusted without a local copy of their certificate. A server signed by such a CA
-    /// must include the CA's certificate in its chain.
+    /// The fingerprints of CAs that are trusted without a local copy of their certificate. A server
+    /// signed by such a CA must include the CA's certificate in its chain.
     pub pinned: Vec<Fingerprint>,
 }
 

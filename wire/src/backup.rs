@@ -28,18 +28,20 @@
 //!  16     4  CRC-32C of all preceding bytes of the file
 //! ```
 //!
-//! Both versions have this layout. They differ in what a snapshot may contain: version 1 is limited to the formats of
-//! feature levels up to 13.
+//! Both versions have this layout. They differ in what a snapshot may contain: version 1 is limited
+//! to the formats of feature levels up to 13.
 //!
 //! # How it works
 //!
-//! [`Writer`] produces the file's bytes as the snapshots arrive. A copy of the writer, taken before a section, can restart that
-//! section. [`Parser`] accepts the file in chunks of any size and emits its parts. Trust them only after [`Parser::finish`]
-//! succeeds, because a checksum follows the data that it covers.
+//! [`Writer`] produces the file's bytes as the snapshots arrive. A copy of the writer, taken before
+//! a section, can restart that section. [`Parser`] accepts the file in chunks of any size and emits
+//! its parts. Trust them only after [`Parser::finish`] succeeds, because a checksum follows the
+//! data that it covers.
 //!
 //! # Invariants
 //!
-//! - Any input is parsed as a backup or rejected with an error. The parser never panics, and buffers at most one header.
+//! - Any input is parsed as a backup or rejected with an error. The parser never panics, and
+//!   buffers at most one header.
 //! - A file without its trailer is rejected, even if it ends at a section boundary.
 
 use crate::bytes::{
@@ -130,14 +132,15 @@ pub fn version_of_level(level: u32) -> u32 {
     if level <= LEVEL_OF_OLDEST_MAX { VERSION_OLDEST } else { VERSION }
 }
 
-/// Returns the format version for a backup, from the feature level recorded in the meta shard's snapshot. `front` is
-/// the start of that snapshot.
+/// Returns the format version for a backup, from the feature level recorded in the meta shard's
+/// snapshot. `front` is the start of that snapshot.
 ///
-/// Only feature levels up to 13 use the older backup version, so only their snapshot formats are parsed. For any other
-/// snapshot, this returns the newest version.
+/// Only feature levels up to 13 use the older backup version, so only their snapshot formats are
+/// parsed. For any other snapshot, this returns the newest version.
 pub fn version_of_snapshot(front: &[u8]) -> u32 {
     let level = || {
-        // Skip the member list: a count, 24 bytes per member, and 8 more bytes if the count's highest bit is set.
+        // Skip the member list: a count, 24 bytes per member, and 8 more bytes if the count's
+        // highest bit is set.
         let mut from = Reader::new(front);
         let count = from.u32().ok()?;
         let members = u64::from(count & (u32::MAX >> 1)) * 24 + u64::from(count >> 31) * 8;
@@ -213,8 +216,8 @@ impl Section {
 
 // ---- Writing ----
 
-/// A streaming encoder of a backup file. To resume encoding from an earlier position, keep a copy of the encoder made
-/// at that position.
+/// A streaming encoder of a backup file. To resume encoding from an earlier position, keep a copy
+/// of the encoder made at that position.
 #[derive(Clone, Copy, Debug)]
 pub struct Writer {
     /// The number of bytes written so far. `sum` is their checksum.
@@ -230,7 +233,8 @@ impl Writer {
         Writer::begin_version(head, VERSION_OLDEST, out)
     }
 
-    /// Starts a backup of the given format version: see [`version_of_level`] and [`version_of_snapshot`].
+    /// Starts a backup of the given format version: see [`version_of_level`] and
+    /// [`version_of_snapshot`].
     pub fn begin_version(head: &Head, version: u32, out: &mut Vec<u8>) -> Writer {
         let mut writer = Writer { at: 0, sum: 0, section: 0 };
         writer.put(&head.encode(version), out);
@@ -307,7 +311,8 @@ pub struct Parser {
     /// The buffer for a header, checksum or trailer that is still incomplete.
     kept: [u8; HEAD_BYTES],
     kept_bytes: usize,
-    /// The number of bytes received, including buffered bytes. `sum` is the checksum of the bytes already parsed.
+    /// The number of bytes received, including buffered bytes. `sum` is the checksum of the bytes
+    /// already parsed.
     at: u64,
     sum: u32,
     section: u32,

@@ -1,8 +1,8 @@
 //! Little-endian encoding and decoding of integers, shared by all formats that do not use rkyv.
 //!
-//! Fixed layouts are accessed at constant offsets ([`u32_at`], [`put_u32_at`], ...), and the caller must
-//! supply the complete structure. Variable-length or untrusted data is decoded with a [`Reader`], which
-//! never reads past the end, and encoded with [`Put`].
+//! Fixed layouts are accessed at constant offsets ([`u32_at`], [`put_u32_at`], ...), and the caller
+//! must supply the complete structure. Variable-length or untrusted data is decoded with a
+//! [`Reader`], which never reads past the end, and encoded with [`Put`].
 
 use alloc::vec::Vec;
 

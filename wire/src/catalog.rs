@@ -1,5 +1,5 @@
-//! The catalog of all messages, from which the protocol reference, the golden vectors and tables for other languages are
-//! generated.
+//! The catalog of all messages, from which the protocol reference, the golden vectors and tables
+//! for other languages are generated.
 
 pub use crate::schema::description::{FieldRow, Message, Reader, Row, Value};
 

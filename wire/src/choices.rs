@@ -25,8 +25,8 @@ impl LockMode {
 }
 
 choice! {
-    /// The scope of a `LockReleaseAs`, with which a gateway releases a lock on behalf of its owner: a session or a
-    /// lease.
+    /// The scope of a `LockReleaseAs`, with which a gateway releases a lock on behalf of its owner:
+    /// a session or a lease.
     ReleaseScope {
         /// Releases one of the grant's reentrant acquires.
         0 Acquire level 15,
@@ -40,7 +40,8 @@ choice! {
 choice! {
     /// Selects which rows are returned when a shard's locks are listed.
     LockFilter {
-        /// Each lock that is held, or that is unavailable until its minimum hold time ends, with its oldest grant.
+        /// Each lock that is held, or that is unavailable until its minimum hold time ends, with
+        /// its oldest grant.
         0 Held level 6,
         /// Each lock that has waiters, with its oldest grant.
         1 Awaited level 6,
@@ -78,9 +79,11 @@ choice! {
 choice! {
     /// The way in which near caches (client-side caches) may cache a namespace's entries.
     NearCacheMode {
-        /// Near caches keep the entries that they read. A write is durable before it is acknowledged.
+        /// Near caches keep the entries that they read. A write is durable before it is
+        /// acknowledged.
         0 WriteThrough level 11,
-        /// A near cache may also own an entry that it writes. It then buffers writes in memory and writes them back later.
+        /// A near cache may also own an entry that it writes. It then buffers writes in memory and
+        /// writes them back later.
         1 WriteBack level 11,
         /// Entries are not cached, so writes never wait for a near cache.
         2 Uncopied level 11,
@@ -90,7 +93,8 @@ choice! {
 choice! {
     /// The algorithm that chooses the entries to evict when a budget is used up.
     Eviction {
-        /// S3-FIFO: new entries that were never read are evicted before older ones, so a scan does not displace the working set.
+        /// S3-FIFO: new entries that were never read are evicted before older ones, so a scan does
+        /// not displace the working set.
         0 S3Fifo level 11,
         /// Approximate LRU: the least recently read entries are evicted first.
         1 Lru level 11,
@@ -120,13 +124,16 @@ choice! {
 }
 
 choice! {
-    /// A step of an atomic group that is staged under a hold. A step without writes has one result, the hold's id.
+    /// A step of an atomic group that is staged under a hold. A step without writes has one result,
+    /// the hold's id.
     HoldStep {
         /// Takes the hold. Its id is the shard's watermark at that moment.
         0 Begin level 22,
-        /// Stores writes for the commit, and renews the hold. Each result is 1 if its key exists, and otherwise 0.
+        /// Stores writes for the commit, and renews the hold. Each result is 1 if its key exists,
+        /// and otherwise 0.
         1 Stage level 22,
-        /// Applies the staged writes. The hold ends once all are applied, so they become visible together.
+        /// Applies the staged writes. The hold ends once all are applied, so they become visible
+        /// together.
         2 Commit level 22,
         /// Discards the staged writes, and ends the hold.
         3 Abort level 22,

@@ -89,7 +89,8 @@ codes! {
     26 HeldShared "held-shared" "this transaction holds the lock in shared mode. Convert its grant to exclusive instead of acquiring the lock again",
     /// The grant covers several reentrant acquires, or has a pending conversion.
     27 HeldAgain "held-again" "the lock is held through several reentrant acquires, or its conversion is pending. Release the other acquires first, or wait for the conversion",
-    /// The request asks for more permits than the semaphore has, or than the transaction already holds.
+    /// The request asks for more permits than the semaphore has, or than the transaction already
+    /// holds.
     28 WeightTooLarge "weight-too-large" "the request asks for more permits than the semaphore has, or than this transaction already holds. Ask for fewer",
     /// A lock operation was applied to a semaphore permit, or the reverse.
     29 HeldCounted "held-counted" "a semaphore permit is not a lock: it cannot be converted, store a value, or be combined with a lock of the same name. Release the grant, then acquire the mode that you need",

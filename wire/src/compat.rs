@@ -1,9 +1,9 @@
-//! Hidden aliases for items that were renamed after a release, so that programs written against that release still
-//! compile.
+//! Hidden aliases for items that were renamed after a release, so that programs written against
+//! that release still compile.
 //!
-//! This file has the aliases for renamed modules, methods and associated constants. An alias for an item of `limits`,
-//! `message` or `queues` must be declared inside that module to keep its path, so each of those modules ends with a
-//! hidden `pub use`.
+//! This file has the aliases for renamed modules, methods and associated constants. An alias for an
+//! item of `limits`, `message` or `queues` must be declared inside that module to keep its path, so
+//! each of those modules ends with a hidden `pub use`.
 
 use crate::cache::ChangeKind;
 use crate::detail::Member;

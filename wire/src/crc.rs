@@ -1,16 +1,19 @@
 //! CRC-32C, the checksum of every frame and file.
 //!
-//! Most frames have 60 to 300 bytes. At that size the `crc32c` and `crc-fast` crates take two to three times as long as a plain
-//! loop over the CPU's instruction, so x86-64 has its own code here. Other CPUs use the `crc32c` crate.
+//! Most frames have 60 to 300 bytes. At that size the `crc32c` and `crc-fast` crates take two to
+//! three times as long as a plain loop over the CPU's instruction, so x86-64 has its own code here.
+//! Other CPUs use the `crc32c` crate.
 //!
-//! A CRC is linear, so a part whose checksum is known need not be read again for the checksum of the whole.
+//! A CRC is linear, so a part whose checksum is known need not be read again for the checksum of
+//! the whole.
 
 /// Calls a function of [`x86`] if the CPU supports it, and otherwise evaluates `$portable`.
 macro_rules! dispatch {
     ($function:ident($($argument:ident),*), $portable:expr) => {{
         #[cfg(target_arch = "x86_64")]
         if x86::is_supported() {
-            // SAFETY: the function is safe code, and needs only the CPU features that were just detected.
+            // SAFETY: the function is safe code, and needs only the CPU features that were just
+            // detected.
             return unsafe { x86::$function($($argument),*) };
         }
         $portable
@@ -62,10 +65,12 @@ mod x86 {
 
     cpufeatures::new!(features, "sse4.2", "pclmulqdq");
 
-    /// The Castagnoli polynomial. In all polynomials here, the highest bit is the coefficient of x^0.
+    /// The Castagnoli polynomial. In all polynomials here, the highest bit is the coefficient of
+    /// x^0.
     const POLYNOMIAL: u32 = 0x82f6_3b78;
     const ONE: u32 = 1 << 31;
-    /// The CRC instruction takes three cycles, and one can start in each cycle. So long inputs run in three lanes of this size.
+    /// The CRC instruction takes three cycles, and one can start in each cycle. So long inputs run
+    /// in three lanes of this size.
     const LANE_BYTES: usize = 128;
     /// `FACTORS[place][digit]` advances a register over `digit * 256^place` bytes.
     static FACTORS: [[u32; 256]; 3] = factors();

@@ -12,10 +12,11 @@
 //! 7  name                         the subscription that is full
 //! ```
 //!
-//! An owner number is the public identifier of a session ([`owner`]). A cycle may have more members than rows.
+//! An owner number is the public identifier of a session ([`owner`]). A cycle may have more members
+//! than rows.
 //!
-//! A client ignores a detail whose tag it does not know. A detail never contains a session id, because anyone who knows the id
-//! can act as that session.
+//! A client ignores a detail whose tag it does not know. A detail never contains a session id,
+//! because anyone who knows the id can act as that session.
 
 use crate::bytes::{Put, Reader};
 use crate::choices::LockMode;
@@ -36,8 +37,8 @@ const SUBSCRIPTION: u8 = 7;
 /// The size of a cycle member's row, excluding the lock's name, in bytes.
 const MEMBER_BYTES: usize = 8 + 8 + 2;
 
-/// Returns a session's owner number, a hash of its id that identifies the session in replies. The id itself must not be
-/// shown, because it would let others act as the session.
+/// Returns a session's owner number, a hash of its id that identifies the session in replies. The
+/// id itself must not be shown, because it would let others act as the session.
 pub fn owner(session: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&session, 0)
 }
@@ -53,7 +54,8 @@ pub struct Member<'a> {
     pub lock: Cow<'a, [u8]>,
 }
 
-/// The state that caused a call to be rejected. The shard stores it with the call's result, so a retry gets the same detail.
+/// The state that caused a call to be rejected. The shard stores it with the call's result, so a
+/// retry gets the same detail.
 ///
 /// ```
 /// # use wire::Detail;
@@ -73,7 +75,8 @@ pub enum Detail<'a> {
         /// The mode in which the lock is held.
         mode: LockMode,
     },
-    /// A deadlock cycle: each transaction waits for the next, and the last for the first. The first is the one that was rejected.
+    /// A deadlock cycle: each transaction waits for the next, and the last for the first. The first
+    /// is the one that was rejected.
     Circle {
         /// The number of transactions in the cycle.
         length: u16,
@@ -93,8 +96,8 @@ pub enum Detail<'a> {
     InBatch {
         /// The index of the rejected write, from 0.
         place: u16,
-        /// The cache entry's current version. It is 0 if the entry does not exist, or if the write was rejected for a
-        /// reason other than its version.
+        /// The cache entry's current version. It is 0 if the entry does not exist, or if the write
+        /// was rejected for a reason other than its version.
         version: u64,
     },
     /// The name of the subscription that has no room for the messages.

@@ -70,7 +70,8 @@ pub fn finish(out: &mut [u8], start: usize) {
     finish_by(out, start, crate::crc::sum);
 }
 
-/// Like [`finish`], for a caller that knows the checksums of parts of the body. `append` continues a checksum over the body.
+/// Like [`finish`], for a caller that knows the checksums of parts of the body. `append` continues
+/// a checksum over the body.
 #[inline]
 pub fn finish_with(out: &mut [u8], start: usize, append: impl FnOnce(u32, &[u8]) -> u32) {
     finish_by(out, start, |checked| {

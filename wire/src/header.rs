@@ -25,8 +25,8 @@ pub const HEADER_BYTES: usize = 56;
 pub const MAGIC: u32 = u32::from_le_bytes(*b"TCT1");
 /// The header's version, which is also the lowest protocol version that this crate supports.
 pub const VERSION: u8 = 1;
-/// The highest protocol version that this crate supports. From version 2 on, an error may carry a [`Detail`](crate::Detail).
-/// Version 3 adds error codes.
+/// The highest protocol version that this crate supports. From version 2 on, an error may carry a
+/// [`Detail`](crate::Detail). Version 3 adds error codes.
 pub const PROTOCOL_MAX: u8 = 3;
 /// The offset of the first byte that the checksum covers.
 pub(crate) const CHECKED_FROM: usize = 8;
@@ -42,7 +42,8 @@ pub struct Header {
     pub kind: Kind,
     /// The request id, which the sender chooses and the reply echoes.
     pub request: u64,
-    /// The shard that owns the name in the request, as computed by the sender. The receiving node recomputes the shard.
+    /// The shard that owns the name in the request, as computed by the sender. The receiving node
+    /// recomputes the shard.
     pub shard: u32,
     /// The time left for the request when it was sent, in milliseconds; 0 = no deadline.
     pub deadline_ms: u32,
@@ -73,7 +74,8 @@ impl Header {
         b
     }
 
-    /// Decodes a header and the length of its body. It does not verify the checksum; [`crate::split`] does.
+    /// Decodes a header and the length of its body. It does not verify the checksum;
+    /// [`crate::split`] does.
     ///
     /// # Errors
     /// [`WireError`] if the magic, version or flags differ from those that this release writes.

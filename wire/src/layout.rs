@@ -1,7 +1,8 @@
 //! The mapping of names to shards while the number of shards grows.
 //!
-//! A cluster doubles its `N` shards by splitting them one at a time, in order (linear hashing). When shard `s` splits,
-//! it keeps the names with `hash % 2N == s`. Its other names move to the new shard `s + N`.
+//! A cluster doubles its `N` shards by splitting them one at a time, in order (linear hashing).
+//! When shard `s` splits, it keeps the names with `hash % 2N == s`. Its other names move to the new
+//! shard `s + N`.
 //!
 //! While no doubling is in progress, the mapping is the same as [`name::shard`].
 
@@ -10,12 +11,14 @@ use crate::name;
 /// The highest number of shards of a cluster.
 pub const SHARDS_MAX: u32 = 4096;
 
-/// The amount by which the placement epoch (the version number of the cluster's topology) rises each time the shard
-/// count doubles. Other changes raise it by far less. Dividing the epoch in a request's header by this stride therefore
-/// gives the number of doublings that the client knew of when it routed the request.
+/// The amount by which the placement epoch (the version number of the cluster's topology) rises
+/// each time the shard count doubles. Other changes raise it by far less. Dividing the epoch in a
+/// request's header by this stride therefore gives the number of doublings that the client knew of
+/// when it routed the request.
 pub const EPOCH_STRIDE: u64 = 1_000_000_000;
 
-/// A cluster's shard layout at one moment. Layouts of one cluster are ordered from oldest to newest.
+/// A cluster's shard layout at one moment. Layouts of one cluster are ordered from oldest to
+/// newest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Layout {
     base: u32,
@@ -38,38 +41,40 @@ impl Layout {
         Layout { base: shards, split: 0 }
     }
 
-    /// The layout in which the first `split` of `base` shards have been split. `None` if there is no such layout.
+    /// The layout in which the first `split` of `base` shards have been split. `None` if there is
+    /// no such layout.
     pub fn new(base: u32, split: u32) -> Option<Layout> {
         (split < base && base <= SHARDS_MAX && base + split <= SHARDS_MAX)
             .then_some(Layout { base, split })
     }
 
-    /// The layout of a cluster that began with `initial_shards` and has `count` shards now. `None` if there is no such
-    /// layout.
+    /// The layout of a cluster that began with `initial_shards` and has `count` shards now. `None`
+    /// if there is no such layout.
     pub fn with_count(initial_shards: u32, count: u32) -> Option<Layout> {
         let base = initial_shards << count.checked_div(initial_shards)?.checked_ilog2()?;
         Layout::new(base, count - base)
     }
 
-    /// The number of shards at the start of the current round of doubling. If no round is in progress, this is the
-    /// total number of shards.
+    /// The number of shards at the start of the current round of doubling. If no round is in
+    /// progress, this is the total number of shards.
     pub fn base(self) -> u32 {
         self.base
     }
 
-    /// The number of shards that have been split in the current round of doubling. It is also the index of the next
-    /// shard to split.
+    /// The number of shards that have been split in the current round of doubling. It is also the
+    /// index of the next shard to split.
     pub fn split(self) -> u32 {
         self.split
     }
 
-    /// The number of shards. They are numbered from 0, so this is also the index of the next new shard.
+    /// The number of shards. They are numbered from 0, so this is also the index of the next new
+    /// shard.
     pub fn count(self) -> u32 {
         self.base + self.split
     }
 
-    /// Returns the layout after the next split, in which shard [`Layout::split`] gives half of its names to a new
-    /// shard, numbered [`Layout::count`].
+    /// Returns the layout after the next split, in which shard [`Layout::split`] gives half of its
+    /// names to a new shard, numbered [`Layout::count`].
     #[must_use]
     pub fn next(self) -> Layout {
         match self.split + 1 {
@@ -98,8 +103,8 @@ impl Layout {
         if shard < self.split { remainder(hash, 2 * self.base) } else { shard }
     }
 
-    /// True if `shard` owns the names with this hash, or owned them in an earlier layout. `initial_shards` is the shard
-    /// count with which the cluster began.
+    /// True if `shard` owns the names with this hash, or owned them in an earlier layout.
+    /// `initial_shards` is the shard count with which the cluster began.
     pub fn descends(self, initial_shards: u32, hash: u64, shard: u32) -> bool {
         let last = self.range(self.shard_of_hash(hash)).modulus;
         let moduli = core::iter::successors(Some(initial_shards), |modulus| modulus.checked_mul(2));
@@ -138,8 +143,8 @@ impl Range {
         [self.shard, self.shard + self.modulus].map(|shard| Range { shard, modulus })
     }
 
-    /// Returns the cluster's layout after this range's shard has split. Shards split in order, so all shards with lower
-    /// numbers have split by then.
+    /// Returns the cluster's layout after this range's shard has split. Shards split in order, so
+    /// all shards with lower numbers have split by then.
     pub fn layout_after_split(self) -> Layout {
         Layout { base: self.modulus, split: self.shard }.next()
     }

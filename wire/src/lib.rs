@@ -3,16 +3,19 @@
 //! A frame is a fixed [`Header`] of 56 bytes and a body. The body is an rkyv archive whose layout
 //! is simple enough to implement in any language: first the message's byte strings, concatenated,
 //! then its fixed part, with the fields in order, little-endian and unaligned.
-//! `docs/reference/protocol.md` specifies the format, and `tests/vectors.rs` checks golden vectors for each message.
+//! `docs/reference/protocol.md` specifies the format, and `tests/vectors.rs` checks golden vectors
+//! for each message.
 //!
 //! # How it works
 //!
 //! [`message`] declares every message once. Each declaration generates a struct that borrows its
-//! byte strings, with `encode` and `decode` methods that do not need rkyv. The feature `archive` adds the
-//! rkyv type and `view`, the checked access that the server uses. A test verifies that `view` and `decode` agree.
+//! byte strings, with `encode` and `decode` methods that do not need rkyv. The feature `archive`
+//! adds the rkyv type and `view`, the checked access that the server uses. A test verifies that
+//! `view` and `decode` agree.
 //!
-//! [`locks`], [`queues`], [`cache`], [`batch`] and [`topology`] define the rows that messages carry in their byte strings.
-//! [`catalog`] describes every message, for generators of documentation and of clients in other languages.
+//! [`locks`], [`queues`], [`cache`], [`batch`] and [`topology`] define the rows that messages carry
+//! in their byte strings. [`catalog`] describes every message, for generators of documentation and
+//! of clients in other languages.
 //!
 //! # Invariants
 //!
@@ -22,8 +25,8 @@
 //!
 //! # Limitations
 //!
-//! Bodies cannot be streamed. A frame is processed only when it is complete, so that its body can be
-//! read in place. The size of a frame is therefore limited ([`limits::FRAME_BYTES_MAX`]).
+//! Bodies cannot be streamed. A frame is processed only when it is complete, so that its body can
+//! be read in place. The size of a frame is therefore limited ([`limits::FRAME_BYTES_MAX`]).
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;

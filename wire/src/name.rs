@@ -1,10 +1,11 @@
-//! The mapping of names to shards. It must never change, and the golden vectors in `tests/vectors.rs` pin it.
+//! The mapping of names to shards. It must never change, and the golden vectors in
+//! `tests/vectors.rs` pin it.
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// Returns the part of a name that selects its shard: the bytes between the first `{` and the next `}`. If there is no
-/// such pair of braces, or it is empty, this is the whole name. For example, `a/{order-7}` and `b/{order-7}` share a
-/// shard.
+/// Returns the part of a name that selects its shard: the bytes between the first `{` and the next
+/// `}`. If there is no such pair of braces, or it is empty, this is the whole name. For example,
+/// `a/{order-7}` and `b/{order-7}` share a shard.
 #[inline]
 pub fn tag(name: &[u8]) -> &[u8] {
     let Some(open) = first_brace(name) else {
@@ -47,12 +48,14 @@ pub fn is_valid(name: &[u8]) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX
 }
 
-/// Returns the position of the first `{`. Most names have none, so a fast path checks 8 bytes at a time.
+/// Returns the position of the first `{`. Most names have none, so a fast path checks 8 bytes at a
+/// time.
 #[inline]
 fn first_brace(name: &[u8]) -> Option<usize> {
     // `fold` has no early exit, so the compiler merges the eight comparisons into one.
     let is_plain = |word: &[u8; 8]| word.iter().fold(true, |plain, b| plain & (*b != b'{'));
-    // `as_chunks` skips a final partial chunk, so also check the name's last 8 bytes, which include that chunk.
+    // `as_chunks` skips a final partial chunk, so also check the name's last 8 bytes, which include
+    // that chunk.
     if name.last_chunk().is_some_and(is_plain) && name.as_chunks().0.iter().all(is_plain) {
         return None;
     }

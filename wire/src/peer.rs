@@ -1,8 +1,9 @@
-//! The messages exchanged between nodes. Each engine communicates with those engines of a peer that can host one of its shards.
+//! The messages exchanged between nodes. Each engine communicates with those engines of a peer that
+//! can host one of its shards.
 //!
-//! The header's `shard` field holds the Raft group: 0 is the meta shard, and shard `s` is group `s + 1`.
-//! The consensus messages and their fields follow Raft (Ongaro and Ousterhout, In Search of
-//! an Understandable Consensus Algorithm, 2014; Ongaro's thesis, section 9.6 for pre-vote).
+//! The header's `shard` field holds the Raft group: 0 is the meta shard, and shard `s` is group
+//! `s + 1`. The consensus messages and their fields follow Raft (Ongaro and Ousterhout, In Search
+//! of an Understandable Consensus Algorithm, 2014; Ongaro's thesis, section 9.6 for pre-vote).
 
 use crate::error::WireError;
 use crate::header::Kind;
@@ -15,9 +16,10 @@ use alloc::vec::Vec;
 pub const PEER_FIRST: Kind = Kind(0x100);
 
 messages! { PEERS:
-    /// The first frame of a connection between nodes. The other side answers with its own `PeerHello`. If the two nodes
-    /// have different numbers of engines, two header fields are reused: `shard` is the recipient's engine to connect
-    /// to, and `epoch` is the recipient's number of engines.
+    /// The first frame of a connection between nodes. The other side answers with its own
+    /// `PeerHello`. If the two nodes have different numbers of engines, two header fields are
+    /// reused: `shard` is the recipient's engine to connect to, and `epoch` is the recipient's
+    /// number of engines.
     0x100 PeerHello {
         /// The cluster's id; all zero = the cluster is not bootstrapped yet.
         cluster: id = id(0x10),
@@ -33,7 +35,8 @@ messages! { PEERS:
         version: u8 = 1,
     }
 
-    /// The announcement of a newly bootstrapped cluster, which the node that created it sends to an empty node.
+    /// The announcement of a newly bootstrapped cluster, which the node that created it sends to an
+    /// empty node.
     0x101 Birth<'a> {
         /// The new cluster's id.
         cluster: id = id(0x10),
@@ -41,32 +44,35 @@ messages! { PEERS:
         shards: u32 = 12,
         /// The cache budget per shard, in bytes.
         cache_bytes_max: u64 = 64 << 20,
-        /// The initial members, one row each: a little-endian u32 node id and a 16-byte incarnation.
+        /// The initial members, one row each: a little-endian u32 node id and a 16-byte
+        /// incarnation.
         founders: bytes = &[1; 20],
     }
 
-    /// The cluster's nodes as the sender knows them. It is sent to a newly initialized node, and whenever the nodes change.
+    /// The cluster's nodes as the sender knows them. It is sent to a newly initialized node, and
+    /// whenever the nodes change.
     0x102 Nodes<'a> {
         /// The meta shard's state in its snapshot format. A newer state replaces an older one.
         nodes: bytes = b"TCMM",
     }
 
-    /// The Raft groups that the sender's engine leads, sent periodically and on each change. A node without a replica of a group
-    /// uses it to redirect clients.
+    /// The Raft groups that the sender's engine leads, sent periodically and on each change. A node
+    /// without a replica of a group uses it to redirect clients.
     0x103 Leads<'a> {
-        /// The groups, one row each: u32 group, u64 term, u8 member count, and a u32 node id per member.
+        /// The groups, one row each: u32 group, u64 term, u8 member count, and a u32 node id per
+        /// member.
         rows: bytes = b"\x03\0\0\0\x05\0\0\0\0\0\0\0\x01\x02\0\0\0",
     }
 
-    /// The highest feature level that the sender supports, sent every 1 s until the cluster has reached it. A node that never
-    /// sends it supports only level 1.
+    /// The highest feature level that the sender supports, sent every 1 s until the cluster has
+    /// reached it. A node that never sends it supports only level 1.
     0x104 FeatureLevel {
         /// The highest supported feature level.
         newest: u32 = 2,
     }
 
-    /// A heartbeat between engines, sent every 100 ms regardless of Raft activity. It is used to detect failures and measure
-    /// clock drift.
+    /// A heartbeat between engines, sent every 100 ms regardless of Raft activity. It is used to
+    /// detect failures and measure clock drift.
     0x105 Pulse {
         /// The sender's clock at the time of sending, in nanoseconds.
         sent_at: u64 = 123_456_789,
@@ -76,17 +82,19 @@ messages! { PEERS:
         held: u64 = 50_000_000,
     }
 
-    /// Asks a node to connect to `address` and report which node answers there. Anyone may send it, as the first and
-    /// only frame of a connection. Answered with the [`PeerHello`] of the node at `address`, or with `unavailable`. If
-    /// the node at `address` already belongs to a cluster, the reply's `incarnation` is all zero.
+    /// Asks a node to connect to `address` and report which node answers there. Anyone may send it,
+    /// as the first and only frame of a connection. Answered with the [`PeerHello`] of the node at
+    /// `address`, or with `unavailable`. If the node at `address` already belongs to a cluster, the
+    /// reply's `incarnation` is all zero.
     0x106 Reach<'a> {
         /// The address to connect to, as UTF-8 "host:port".
         address: bytes = b"10.0.0.4:7400",
     }
 
-    /// Asks a peer which cluster it belongs to. A member sends it to a peer that it has no connection to, as the first
-    /// and only frame of a new connection. A recipient that runs alone stops if the caller belongs to another cluster
-    /// and `to` is the recipient's node id. Answered with [`RollCallReply`].
+    /// Asks a peer which cluster it belongs to. A member sends it to a peer that it has no
+    /// connection to, as the first and only frame of a new connection. A recipient that runs alone
+    /// stops if the caller belongs to another cluster and `to` is the recipient's node id. Answered
+    /// with [`RollCallReply`].
     0x107 RollCall {
         /// The caller's cluster id.
         cluster: id = id(0x10),
@@ -100,20 +108,22 @@ messages! { PEERS:
     0x108 RollCallReply {
         /// The called node's cluster id; all zero = none yet.
         cluster: id = id(0x10),
-        /// The id of the cluster from whose backup the node's data directory was restored; all zero = none.
+        /// The id of the cluster from whose backup the node's data directory was restored; all zero
+        /// = none.
         restored_from: id = id(0x20),
         /// The contact flag: 1 = the node has been connected to a peer since it started.
         was_linked: u8 = 1,
     }
 
-    /// A warning that follows each [`Pulse`] while the sender's engine is close to its limit of client connections. Leaders avoid
-    /// transferring leadership to the sender.
+    /// A warning that follows each [`Pulse`] while the sender's engine is close to its limit of
+    /// client connections. Leaders avoid transferring leadership to the sender.
     0x109 ClientsFull {
         /// The time for which the warning applies unless it is repeated, in milliseconds.
         valid_ms: u32 = 300,
     }
 
-    /// The expiry clocks of the Raft groups that the sender leads, sent every 1 s from feature level 14 on.
+    /// The expiry clocks of the Raft groups that the sender leads, sent every 1 s from feature
+    /// level 14 on.
     0x10b ExpiryClocks<'a> {
         /// The groups, one row each: u32 group, u64 term, u64 expiry clock in nanoseconds.
         rows: bytes = b"\x03\0\0\0\x05\0\0\0\0\0\0\0\x00\xca\x9a\x3b\0\0\0\0",
@@ -161,7 +171,8 @@ messages! { PEERS:
         sent_at: u64 = 123_456_789,
         /// The number of log entries.
         count: u32 = 1,
-        /// The log entries in their WAL format, concatenated. Each is a header followed by a payload.
+        /// The log entries in their WAL format, concatenated. Each is a header followed by a
+        /// payload.
         entries: bytes = &[0xee; 48],
     }
 
@@ -169,8 +180,8 @@ messages! { PEERS:
     0x113 AppendReply {
         /// The follower's term.
         term: u64 = 5,
-        /// The highest index that is durable on the follower and matches the leader's log. If `reject` is 1, the index that the
-        /// leader should probe next.
+        /// The highest index that is durable on the follower and matches the leader's log. If
+        /// `reject` is 1, the index that the leader should probe next.
         index: u64 = 101,
         /// The term of the follower's log entry at `index`, if `reject` is 1.
         index_term: u64 = 4,
@@ -182,7 +193,8 @@ messages! { PEERS:
         reject: u8 = 1,
     }
 
-    /// A chunk of a snapshot, for a follower that needs entries already compacted from the leader's log.
+    /// A chunk of a snapshot, for a follower that needs entries already compacted from the leader's
+    /// log.
     0x114 Snapshot<'a> {
         /// The leader's term.
         term: u64 = 5,
@@ -218,7 +230,8 @@ messages! { PEERS:
         term: u64 = 5,
     }
 
-    /// Asks a node to create an empty replica of the group, which the leader is about to add as a learner.
+    /// Asks a node to create an empty replica of the group, which the leader is about to add as a
+    /// learner.
     0x120 Join {
         /// The leader's term.
         term: u64 = 5,
@@ -232,8 +245,8 @@ messages! { PEERS:
         sent_at: u64 = 123_456_789,
     }
 
-    /// Asks whether the sender's replica is still a member of its group. A replica that hears from no leader sends it to every
-    /// node.
+    /// Asks whether the sender's replica is still a member of its group. A replica that hears from
+    /// no leader sends it to every node.
     0x122 Stray {
         /// The replica's term.
         term: u64 = 5,
@@ -241,8 +254,9 @@ messages! { PEERS:
         incarnation: id = id(0x90),
     }
 
-    /// The leader's notice that a replica is not in the group's committed configuration. It is sent in response to [`Stray`], or
-    /// to a reply from an unknown replica. The replica removes itself unless it knows of a higher term.
+    /// The leader's notice that a replica is not in the group's committed configuration. It is sent
+    /// in response to [`Stray`], or to a reply from an unknown replica. The replica removes itself
+    /// unless it knows of a higher term.
     0x123 Leave {
         /// The leader's term.
         term: u64 = 6,
@@ -250,7 +264,8 @@ messages! { PEERS:
         incarnation: id = id(0x90),
     }
 
-    /// A new leader's request that a voter report the lower bound it has measured for the group's expiry clock.
+    /// A new leader's request that a voter report the lower bound it has measured for the group's
+    /// expiry clock.
     0x124 OutageAsk {
         /// The leader's term.
         term: u64 = 6,
@@ -264,8 +279,8 @@ messages! { PEERS:
         time: u64 = 31_000_000_000,
     }
 
-    /// Cross-shard messages, sent to the leader of the destination group. The destination ignores messages that it has
-    /// already accepted. The header's `shard` is the destination group.
+    /// Cross-shard messages, sent to the leader of the destination group. The destination ignores
+    /// messages that it has already accepted. The header's `shard` is the destination group.
     0x130 Mail<'a> {
         /// The source group.
         from: u32 = 3,
@@ -275,8 +290,8 @@ messages! { PEERS:
         mails: bytes = b"\x02\0\0\0ab",
     }
 
-    /// An acknowledgement of cross-shard messages, sent to the leader of the source group. The header's `shard` is the source
-    /// group.
+    /// An acknowledgement of cross-shard messages, sent to the leader of the source group. The
+    /// header's `shard` is the source group.
     0x131 MailTaken {
         /// The group that accepted the messages.
         by: u32 = 4,
@@ -284,8 +299,8 @@ messages! { PEERS:
         upto: u64 = 41,
     }
 
-    /// A best-effort message between the leaders of two groups, which is never stored. The header's `shard` is the destination
-    /// group.
+    /// A best-effort message between the leaders of two groups, which is never stored. The header's
+    /// `shard` is the destination group.
     0x132 Probe<'a> {
         /// The source group.
         from: u32 = 3,
@@ -293,16 +308,16 @@ messages! { PEERS:
         bytes: bytes = b"abc",
     }
 
-    /// An offer from a replica of a splitting shard (the parent) to copy its state to the new shard (the child).
-    /// Receiving it creates the child's replica. Like the other `Feed` messages, it is used from feature level 17 on,
-    /// and passes only between the engines of one node.
+    /// An offer from a replica of a splitting shard (the parent) to copy its state to the new shard
+    /// (the child). Receiving it creates the child's replica. Like the other `Feed` messages, it is
+    /// used from feature level 17 on, and passes only between the engines of one node.
     0x150 FeedOffer {
         /// The Raft group of the parent shard.
         parent: u32 = 1,
     }
 
-    /// A child replica's report of its progress in a split, and its request for the parent's next log entries or
-    /// snapshot chunk. The header's `shard` is the parent's group.
+    /// A child replica's report of its progress in a split, and its request for the parent's next
+    /// log entries or snapshot chunk. The header's `shard` is the parent's group.
     0x151 FeedAsk {
         /// The incarnation of the child's replica.
         incarnation: id = id(0x90),
@@ -310,7 +325,8 @@ messages! { PEERS:
         number: u64 = 7,
         /// The last index of the child's log.
         last: u64 = 100,
-        /// The last log index that is durable in the child, together with all its pages of message bodies; 0 = none.
+        /// The last log index that is durable in the child, together with all its pages of message
+        /// bodies; 0 = none.
         durable: u64 = 98,
         /// The index of the snapshot that is being received or installed; 0 = none.
         seed: u64 = 90,
@@ -320,7 +336,8 @@ messages! { PEERS:
         child: u32 = 4,
         /// The maximum total size of the log entries that the child accepts in one reply, in bytes.
         room: u32 = 1 << 20,
-        /// The replies that the child accepts: 0 = none, 1 = log entries, 2 = log entries or a snapshot.
+        /// The replies that the child accepts: 0 = none, 1 = log entries, 2 = log entries or a
+        /// snapshot.
         accepts: u8 = 2,
     }
 
@@ -348,8 +365,8 @@ messages! { PEERS:
         entries: bytes = &[0xee; 48],
     }
 
-    /// A parent replica's report on the progress of its local child replica. It is repeated to the parent's leader
-    /// until the split's cutover.
+    /// A parent replica's report on the progress of its local child replica. It is repeated to the
+    /// parent's leader until the split's cutover.
     0x154 SplitReady {
         /// The incarnation of the parent's replica.
         replica: id = id(0x80),
@@ -363,43 +380,47 @@ messages! { PEERS:
         pressure: u8 = 2,
     }
 
-    /// Asks a child's leader whether the child has committed its half of the split. The parent's leader sends it while
-    /// the parent is frozen for the cutover. Answered with [`SplitLive`] once the child has committed.
+    /// Asks a child's leader whether the child has committed its half of the split. The parent's
+    /// leader sends it while the parent is frozen for the cutover. Answered with [`SplitLive`] once
+    /// the child has committed.
     0x155 SplitAsk {
         /// The Raft group of the parent shard.
         parent: u32 = 1,
     }
 
-    /// The notice that a child has committed its half of the split. The header's `shard` is the parent's group.
+    /// The notice that a child has committed its half of the split. The header's `shard` is the
+    /// parent's group.
     0x156 SplitLive {
         /// The Raft group of the child shard.
         child: u32 = 4,
     }
 
-    /// The notice that a child has finished its part of the split. It is repeated to the meta shard's leader until the
-    /// meta shard has recorded it.
+    /// The notice that a child has finished its part of the split. It is repeated to the meta
+    /// shard's leader until the meta shard has recorded it.
     0x157 SplitDone {
         /// The number of the parent shard.
         shard: u32 = 0,
-        /// The parent's hash modulus before the split: the parent owned the names whose hash modulo `modulus` equals
-        /// `shard`.
+        /// The parent's hash modulus before the split: the parent owned the names whose hash modulo
+        /// `modulus` equals `shard`.
         modulus: u32 = 3,
     }
 
-    /// A node's profile, repeated to the meta shard's leader until the meta shard has recorded it. It is used from
-    /// feature level 17 on.
+    /// A node's profile, repeated to the meta shard's leader until the meta shard has recorded it.
+    /// It is used from feature level 17 on.
     0x160 NodeProfile<'a> {
         /// The node's id.
         node: u32 = 4,
-        /// The profile: u32 engines, u8 voting flag, u64 memory, u64 disk, u16 length and UTF-8 text of the zone.
+        /// The profile: u32 engines, u8 voting flag, u64 memory, u64 disk, u16 length and UTF-8
+        /// text of the zone.
         profile: bytes = b"\x02\0\0\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\x01\0a",
     }
 
-    /// A request for resource usage, which the meta shard's leader sends before a split or an increase of the
-    /// replication factor. With group 0 in the header it is answered with [`NodeHeadroom`], and otherwise by that
-    /// group's leader with [`ShardUsage`].
+    /// A request for resource usage, which the meta shard's leader sends before a split or an
+    /// increase of the replication factor. With group 0 in the header it is answered with
+    /// [`NodeHeadroom`], and otherwise by that group's leader with [`ShardUsage`].
     0x161 UsageAsk {
-        /// The id of this round of requests, which the reply echoes: the sender's clock when the round began.
+        /// The id of this round of requests, which the reply echoes: the sender's clock when the
+        /// round began.
         survey: u64 = 123_456_789,
     }
 
@@ -427,8 +448,8 @@ messages! { PEERS:
         disk_bytes: u64 = 8 << 30,
     }
 
-    /// A leader's report that it cannot reach a node to which one of its group's voting replicas should move. It is
-    /// repeated to the meta shard's leader, and used from feature level 19 on.
+    /// A leader's report that it cannot reach a node to which one of its group's voting replicas
+    /// should move. It is repeated to the meta shard's leader, and used from feature level 19 on.
     0x164 MoveBlocked<'a> {
         /// The group's number.
         group: u32 = 4,
@@ -436,8 +457,8 @@ messages! { PEERS:
         voters: bytes = b"\x01\0\0\0\x03\0\0\0",
     }
 
-    /// A node's budgets for queues, and what it is short of. It is sent to all peers every second and after each change,
-    /// from feature level 20 on.
+    /// A node's budgets for queues, and what it is short of. It is sent to all peers every second
+    /// and after each change, from feature level 20 on.
     0x165 NodeRoom {
         /// The node's memory budget, in bytes.
         memory_bytes: u64 = 256 << 20,
@@ -447,30 +468,32 @@ messages! { PEERS:
         queue_memory_bytes: u64 = 48 << 20,
         /// The disk space for all message bodies on the node, in bytes.
         queue_disk_bytes: u64 = 8 << 30,
-        /// The state that must not grow, as bits: 1 = keys and messages, 2 = locks, 4 = sessions, 8 = idempotency
-        /// records. 16 = the cause is disk space.
+        /// The state that must not grow, as bits: 1 = keys and messages, 2 = locks, 4 = sessions, 8
+        /// = idempotency records. 16 = the cause is disk space.
         shortage: u8 = 17,
         /// The flag for resident memory: 1 = it is so high that writes of values get `busy`.
         is_critical: u8 = 0,
     }
 
-    /// A shard's limits and demand, which its leader repeats to the meta shard's leader from feature level 20 on.
+    /// A shard's limits and demand, which its leader repeats to the meta shard's leader from
+    /// feature level 20 on.
     0x166 BudgetReport<'a> {
         /// The shard's group.
         group: u32 = 4,
-        /// Numbers of type u64: term, version, settings version and modulus; then limit, floor, need and want for each of
-        /// the cache, queue memory and queue disk.
+        /// Numbers of type u64: term, version, settings version and modulus; then limit, floor,
+        /// need and want for each of the cache, queue memory and queue disk.
         report: bytes = &[0; 128],
     }
 
     /// New limits for the group in the header, from the meta shard's leader.
     0x167 BudgetGrant<'a> {
-        /// Numbers of type u64: the sender's term, the reported version, and the limits of the cache, queue memory and
-        /// queue disk.
+        /// Numbers of type u64: the sender's term, the reported version, and the limits of the
+        /// cache, queue memory and queue disk.
         grant: bytes = &[0; 40],
     }
 
-    /// A replica's hash of its state, sent to the other members of the group. It is used from feature level 17 on.
+    /// A replica's hash of its state, sent to the other members of the group. It is used from
+    /// feature level 17 on.
     0x168 StateHash {
         /// The index of the log entry that asked for the hash.
         index: u64 = 120_034,
@@ -480,8 +503,8 @@ messages! { PEERS:
         incarnation: id = id(0x80),
     }
 
-    /// Asks a group's leader to replace the sender's replica, whose state differs from that of a majority of the voters.
-    /// It is repeated every 1 s. Older versions ignore it.
+    /// Asks a group's leader to replace the sender's replica, whose state differs from that of a
+    /// majority of the voters. It is repeated every 1 s. Older versions ignore it.
     0x16a Rebuild {
         /// The replica's incarnation.
         incarnation: id = id(0x80),
@@ -495,7 +518,8 @@ messages! { PEERS:
         bytes: u64 = 64 << 20,
         /// The shard's number.
         shard: u32 = 2,
-        /// The limit: 0 = cache, 1 = queue memory, 2 = queue disk, 3 = the shard's share of the cache.
+        /// The limit: 0 = cache, 1 = queue memory, 2 = queue disk, 3 = the shard's share of the
+        /// cache.
         resource: u8 = 1,
         /// The queue or namespace.
         name: bytes = b"jobs",
@@ -511,12 +535,13 @@ messages! { PEERS:
     0x141 PageGive<'a> {
         /// The page's number.
         page: u64 = 12,
-        /// The contents of the page's file; empty = committed log entries have removed all of the page's messages.
+        /// The contents of the page's file; empty = committed log entries have removed all of the
+        /// page's messages.
         file: bytes = b"TCPG",
     }
 
-    /// The leader's query, to every other replica, about a page that the leader cannot read: is that replica's copy
-    /// unreadable too? It is used from feature level 14 on.
+    /// The leader's query, to every other replica, about a page that the leader cannot read: is
+    /// that replica's copy unreadable too? It is used from feature level 14 on.
     0x142 PageCensus {
         /// The page's number.
         page: u64 = 12,
@@ -524,7 +549,8 @@ messages! { PEERS:
         sent_at: u64 = 123_456_789,
     }
 
-    /// The reply to [`PageCensus`] from a replica whose copy is missing or damaged. Other replicas do not reply.
+    /// The reply to [`PageCensus`] from a replica whose copy is missing or damaged. Other replicas
+    /// do not reply.
     0x143 PageMissing {
         /// The page's number.
         page: u64 = 12,

@@ -1,7 +1,8 @@
 //! The workspace's deterministic pseudorandom number generator. The seed determines every output.
 //!
-//! A component that needs randomness receives a seed at construction. Each use has its own stream, so
-//! an extra draw in one place does not affect any other. The generator is not cryptographically secure.
+//! A component that needs randomness receives a seed at construction. Each use has its own stream,
+//! so an extra draw in one place does not affect any other. The generator is not cryptographically
+//! secure.
 //!
 //! # Sources
 //!
@@ -120,7 +121,8 @@ macro_rules! numbers {
                     }
                     Bound::Unbounded => $ty::MAX,
                 };
-                // The casts are lossless: no type here is wider than `u64`, and the result is within the range.
+                // The casts are lossless: no type here is wider than `u64`, and the result is
+                // within the range.
                 self.within(first as u64, last as u64) as $ty
             }
         )*}

@@ -32,19 +32,19 @@ pub struct Placement {
     pub replicas: Vec<u32>,
 }
 
-/// The number of node ids that a call's sequence number can distinguish. HTTP gateways on several nodes can make calls
-/// in the same session. To avoid using the same sequence number, each gateway embeds `node id % NODE_ID_SPAN` in its
-/// numbers.
+/// The number of node ids that a call's sequence number can distinguish. HTTP gateways on several
+/// nodes can make calls in the same session. To avoid using the same sequence number, each gateway
+/// embeds `node id % NODE_ID_SPAN` in its numbers.
 pub const NODE_ID_SPAN: u32 = 128;
 
-/// True if two different node ids are equal modulo [`NODE_ID_SPAN`]. Such nodes must not be in the same cluster,
-/// because their gateways could use the same sequence numbers.
+/// True if two different node ids are equal modulo [`NODE_ID_SPAN`]. Such nodes must not be in the
+/// same cluster, because their gateways could use the same sequence numbers.
 pub fn ids_collide(one: u32, other: u32) -> bool {
     one != other && one % NODE_ID_SPAN == other % NODE_ID_SPAN
 }
 
-/// Returns the engine that hosts Raft group `group` on a node with `engines` engines. Group 0 is the meta shard, and shard `s` is
-/// group `s + 1`.
+/// Returns the engine that hosts Raft group `group` on a node with `engines` engines. Group 0 is
+/// the meta shard, and shard `s` is group `s + 1`.
 pub fn engine_of_group(group: u32, engines: u32) -> u32 {
     assert!(engines > 0, "a node has at least one engine");
     group.wrapping_sub(1) % engines * u32::from(group > 0)

@@ -1,4 +1,5 @@
-//! Tests of the backup format: it round-trips, any corruption is detected, and no input causes a panic.
+//! Tests of the backup format: it round-trips, any corruption is detected, and no input causes a
+//! panic.
 
 use proptest::prelude::*;
 use wire::backup::{BackupError, HEAD_BYTES, Head, Parser, Part, Section, VERSION, Writer};

@@ -1,5 +1,6 @@
-//! Checks that `client` does not depend on rkyv. Cargo unifies features across a build, so the rkyv features that
-//! select Tercet's format would also change the format of an application's own rkyv archives.
+//! Checks that `client` does not depend on rkyv. Cargo unifies features across a build, so the rkyv
+//! features that select Tercet's format would also change the format of an application's own rkyv
+//! archives.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,5 +1,5 @@
-//! Tests with untrusted input: arbitrary, truncated, bit-flipped and oversized. None may cause a panic or be wrongly
-//! accepted.
+//! Tests with untrusted input: arbitrary, truncated, bit-flipped and oversized. None may cause a
+//! panic or be wrongly accepted.
 
 use crate::common::{Example, Fields, Value, call, examples, lay_out, read};
 use proptest::prelude::*;
@@ -62,7 +62,8 @@ fn any_message() -> impl Strategy<Value = (usize, Fields)> {
     )
 }
 
-/// Runs every decoder on `body`. If the server's `view` accepts it, the client's `decode` must give the same fields.
+/// Runs every decoder on `body`. If the server's `view` accepts it, the client's `decode` must give
+/// the same fields.
 fn read_every_way(example: &Example, body: &[u8]) {
     let decoded = read(example.message.decode, body);
     #[cfg(feature = "archive")]
@@ -129,7 +130,8 @@ proptest! {
         buffer.extend(lay_out(&fields));
         for (at, byte) in changes {
             let body = &mut buffer[shift..];
-            // Corrupt only the last 80 bytes. They are mostly the fixed part, which has the offsets and lengths.
+            // Corrupt only the last 80 bytes. They are mostly the fixed part, which has the offsets
+            // and lengths.
             let at = body.len() - 1 - at.index(body.len().min(80));
             body[at] = byte;
         }
@@ -191,7 +193,8 @@ fn every_flipped_bit_of_a_frame_is_noticed() {
         bytes.extend_from_slice(&[0; 16]);
         let got = split(&bytes, FRAME_BYTES_MAX);
         assert!(!matches!(got, Ok(Some(_))), "bit {bit} was flipped and the frame accepted");
-        // Only a flipped bit in the length field may make the parser wait for more. Any other fails at once.
+        // Only a flipped bit in the length field may make the parser wait for more. Any other fails
+        // at once.
         assert!(got.is_err() || (64..96).contains(&bit), "bit {bit}: {got:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! Tests that the manual's protocol pages match the code. `make docs` generates the message sections and the worked
-//! examples. The other tables are parsed and compared with the crate.
+//! Tests that the manual's protocol pages match the code. `make docs` generates the message
+//! sections and the worked examples. The other tables are parsed and compared with the crate.
 
 mod examples;
 mod render;
@@ -30,8 +30,8 @@ fn rows(text: &str) -> Vec<Vec<String>> {
     body.map(|(_, line)| cells(line)).collect()
 }
 
-/// Asserts that a file equals the text that `must` generates from it. With `TERCET_WRITE` set, rewrites the file
-/// instead.
+/// Asserts that a file equals the text that `must` generates from it. With `TERCET_WRITE` set,
+/// rewrites the file instead.
 fn hold(path: &str, must: impl FnOnce(&str) -> String) {
     let is = std::fs::read_to_string(path).unwrap();
     let must = must(&is);

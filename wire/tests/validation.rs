@@ -1,4 +1,5 @@
-//! Tests of request validation: a field within its declared range passes, and one just outside is refused.
+//! Tests of request validation: a field within its declared range passes, and one just outside is
+//! refused.
 
 use wire::limits::{NAME_BYTES_MAX, VALUE_BYTES_MAX, WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 use wire::message::{CacheDelete, CachePut, Expect, FACTS, SessionOpen};

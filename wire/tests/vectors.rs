@@ -1,5 +1,5 @@
-//! Golden vectors: `vectors.txt` records the expected bytes of every message, and of frames, hashes, rows and codes.
-//! Existing lines never change. For a new message, `make fix` adds lines.
+//! Golden vectors: `vectors.txt` records the expected bytes of every message, and of frames,
+//! hashes, rows and codes. Existing lines never change. For a new message, `make fix` adds lines.
 
 use crate::common::{call, examples, hex, id, lay_out, read};
 use std::collections::BTreeSet;

@@ -115,9 +115,9 @@ pub enum Cache {
     },
     /// Print changes to keys, one per line, until interrupted
     ///
-    /// The events are `written`, `superseded` (written, but already changed again; `passed` in JSON),
-    /// `deleted`, `expired`, `evicted` and `lost` (the near cache that owned the key did not write
-    /// it back in time).
+    /// The events are `written`, `superseded` (written, but already changed again; `passed` in
+    /// JSON), `deleted`, `expired`, `evicted` and `lost` (the near cache that owned the key did not
+    /// write it back in time).
     ///
     /// No change is skipped. If the watch falls behind the history that the nodes retain, it fails
     /// with exit status 1. Once started, it waits through cluster outages and resumes from its
@@ -141,8 +141,8 @@ pub enum Cache {
     /// Show a key's coherence state: the near caches that hold or own it, and what a write would
     /// wait for
     ///
-    /// The query does not invalidate any cached entry or recall ownership. Near caches are identified by
-    /// ID. The exit status is 3 if the key does not exist.
+    /// The query does not invalidate any cached entry or recall ownership. Near caches are
+    /// identified by ID. The exit status is 3 if the key does not exist.
     #[command(after_help = "Example:\n  tercet cache why config/colour")]
     Why {
         /// Cache key
@@ -211,16 +211,16 @@ pub struct PolicyChange {
     /// Default time to live for keys written without one; 0 means no expiry
     #[arg(long, value_parser = millis)]
     pub ttl: Option<u32>,
-    /// Maximum random time added to the default TTL, up to 12h, so that keys written together do not
-    /// expire together
+    /// Maximum random time added to the default TTL, up to 12h, so that keys written together do
+    /// not expire together
     #[arg(long, value_parser = millis)]
     pub jitter: Option<u32>,
     /// Memory budget of the namespace in each shard, such as 16MiB; once set, it can be changed but
     /// not removed
     #[arg(long, value_name = "BYTES", value_parser = bytes)]
     pub budget: Option<u64>,
-    /// Eviction policy when the budget is full; `never` refuses writes that would grow the namespace;
-    /// `lru` and `never` need a budget
+    /// Eviction policy when the budget is full; `never` refuses writes that would grow the
+    /// namespace; `lru` and `never` need a budget
     #[arg(long, value_parser = choice(&EVICTIONS, eviction))]
     pub eviction: Option<(Eviction, OnFull)>,
 }
@@ -246,13 +246,15 @@ impl Rounds {
     }
 }
 
-/// Converts an index into `EVICTIONS` to an eviction algorithm and the behaviour of a full namespace.
+/// Converts an index into `EVICTIONS` to an eviction algorithm and the behaviour of a full
+/// namespace.
 fn eviction(number: u8) -> Option<(Eviction, OnFull)> {
     let evicts = Eviction::from_number(number).map(|eviction| (eviction, OnFull::Evict));
     evicts.or(Some((Eviction::S3Fifo, OnFull::Refuse)))
 }
 
-/// Returns a parser that accepts one of `names`, and converts that name's index to a value with `of_number`.
+/// Returns a parser that accepts one of `names`, and converts that name's index to a value with
+/// `of_number`.
 pub fn choice<T: Clone + Send + Sync + 'static>(
     names: &'static [&'static str],
     of_number: fn(u8) -> Option<T>,

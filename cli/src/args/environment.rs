@@ -9,8 +9,8 @@ use wire::limits::NOTE_BYTES_MAX;
 use wire::text::items;
 
 impl Args {
-    /// Parses this process's arguments. An empty environment variable counts as unset. Exits on a usage error, as clap
-    /// does.
+    /// Parses this process's arguments. An empty environment variable counts as unset. Exits on a
+    /// usage error, as clap does.
     pub fn of_process() -> Args {
         let command = without_empty_variables(Args::command().version(commit::version!()));
         let matches = command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit());
@@ -26,7 +26,8 @@ impl Args {
     }
 }
 
-/// Makes clap ignore empty environment variables, for every option of `command` and of its subcommands.
+/// Makes clap ignore empty environment variables, for every option of `command` and of its
+/// subcommands.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty =
         |name: &OsStr| std::env::var(name).is_ok_and(|value| items(&value).next().is_none());
@@ -35,8 +36,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         .mut_subcommands(without_empty_variables)
 }
 
-/// Returns a warning if the user passed a `--grace` above a third of `--ttl`, to which it will be capped. The default
-/// `--grace` is capped without a warning.
+/// Returns a warning if the user passed a `--grace` above a third of `--ttl`, to which it will be
+/// capped. The default `--grace` is capped without a warning.
 fn cut_grace(command: &Command, matches: &ArgMatches) -> Option<String> {
     let Command::Lock(Lock::Run { grace, ttl, .. }) = command else { return None };
     let source = matches.subcommand()?.1.subcommand()?.1.value_source("grace");
@@ -46,8 +47,8 @@ fn cut_grace(command: &Command, matches: &ArgMatches) -> Option<String> {
     })
 }
 
-/// Returns a warning if `--note` will be truncated. The library prefixes the note with the host name and the process
-/// ID, which count towards its length limit.
+/// Returns a warning if `--note` will be truncated. The library prefixes the note with the host
+/// name and the process ID, which count towards its length limit.
 fn cut_note(command: &Command) -> Option<String> {
     let Command::Lock(Lock::Run { note: Some(note), .. }) = command else { return None };
     let prefix =
@@ -56,7 +57,8 @@ fn cut_note(command: &Command) -> Option<String> {
     (note.len() > most).then(|| format!("--note has {} bytes and is cut to {most}", note.len()))
 }
 
-/// Names the environment variable in an error if the invalid value came from one. By itself, clap names only the flag.
+/// Names the environment variable in an error if the invalid value came from one. By itself, clap
+/// names only the flag.
 fn with_variable(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
         && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)

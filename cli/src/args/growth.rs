@@ -17,8 +17,9 @@ pub enum Config {
     /// Change a setting
     ///
     /// The cluster refuses a value that a node cannot afford, and then changes nothing. A smaller
-    /// cache evicts entries. A lower limit removes nothing, and refuses new locks, queues or waiters.
-    /// After a change of replicas or leader-zone, follow the moves with `tercet cluster status`.
+    /// cache evicts entries. A lower limit removes nothing, and refuses new locks, queues or
+    /// waiters. After a change of replicas or leader-zone, follow the moves with
+    /// `tercet cluster status`.
     #[command(after_help = "Examples:\n  tercet cluster config set cache-total 24GiB\n  \
         tercet cluster config set replicas 5\n  tercet cluster config set leader-zone ''")]
     Set {
@@ -60,9 +61,9 @@ pub enum Setting {
 /// Clients of releases without splits cannot follow one. If any are connected, the command names
 /// them and changes nothing.
 ///
-/// The command warns if Redis databases in the spread layout contain keys: after a split, WATCH, MSETNX, RENAME and
-/// scripts can fail with CROSSSLOT for keys without a common {tag}. On a terminal, it then asks
-/// whether to continue.
+/// The command warns if Redis databases in the spread layout contain keys: after a split, WATCH,
+/// MSETNX, RENAME and scripts can fail with CROSSSLOT for keys without a common {tag}. On a
+/// terminal, it then asks whether to continue.
 #[derive(Group, Debug)]
 #[command(after_help = "Examples:\n  tercet cluster split\n  tercet cluster split --shards 48")]
 pub struct Split {
@@ -70,8 +71,8 @@ pub struct Split {
     /// split in progress, or else twice the current number]
     #[arg(long, value_name = "N")]
     pub shards: Option<u32>,
-    /// Split even if clients too old to support splits are connected; they get retryable errors until they are
-    /// restarted
+    /// Split even if clients too old to support splits are connected; they get retryable errors
+    /// until they are restarted
     #[arg(long)]
     pub ignore_old_clients: bool,
     /// Do not ask for confirmation if Redis databases contain keys

@@ -33,7 +33,8 @@ pub struct Init {
     pub retire_ca: bool,
 }
 
-/// The set-up steps of `docker/compose.yaml`. They are subcommands because the image has no shell. Each is idempotent.
+/// The set-up steps of `docker/compose.yaml`. They are subcommands because the image has no shell.
+/// Each is idempotent.
 #[derive(Subcommand, Debug)]
 pub enum Provision {
     Nodes(Nodes),
@@ -48,7 +49,8 @@ pub enum Provision {
 /// Create the files of `tercet init` for a new cluster, and leave an existing cluster as it is
 #[derive(Group, Debug)]
 pub struct Nodes {
-    /// Directory for the files of `tercet init`, the nodes' `defaults.toml` and the tool's `servers`
+    /// Directory for the files of `tercet init`, the nodes' `defaults.toml` and the tool's
+    /// `servers`
     #[arg(long)]
     pub dir: PathBuf,
     /// Directory for a copy of ca.pem

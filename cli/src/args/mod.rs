@@ -1,6 +1,7 @@
 //! Command-line definitions. The doc comments on commands and arguments are the `--help` text.
 //!
-//! Every released command, flag and value stays valid. After a rename, the old name remains as an alias.
+//! Every released command, flag and value stays valid. After a rename, the old name remains as an
+//! alias.
 
 pub mod auth;
 mod cache;
@@ -67,8 +68,8 @@ pub struct Common {
     /// Node addresses, a connection string, or @FILE for a file that contains either
     ///
     /// Addresses are separated by commas or whitespace; the default port is 7400. A connection
-    /// string is tercets://TOKEN@HOST:PORT,...?ca=FINGERPRINT. One that contains a token is accepted
-    /// only from a file or the environment, because other users can read a command line.
+    /// string is tercets://TOKEN@HOST:PORT,...?ca=FINGERPRINT. One that contains a token is
+    /// accepted only from a file or the environment, because other users can read a command line.
     #[arg(id = "servers", long = "servers", short = 's', global = true, value_name = "HOST:PORT")]
     #[arg(env = "TERCET_SERVERS", hide_env_values = true, default_value = "127.0.0.1:7400")]
     given: Vec<servers::Given>,
@@ -123,7 +124,8 @@ pub enum Command {
     /// Read, write and inspect the cache
     #[command(subcommand)]
     Cache(Cache),
-    /// Add, remove and replace nodes, split shards, change settings, take backups, and show placement
+    /// Add, remove and replace nodes, split shards, change settings, take backups, and show
+    /// placement
     ///
     /// The cluster moves replicas automatically and stays available meanwhile. The membership
     /// commands request a change and wait for it to complete. If one is interrupted, run it again.
@@ -153,7 +155,8 @@ pub enum Command {
 }
 
 impl Command {
-    /// True if the command needs `--servers` resolved. Other commands work even if `--servers` names a missing file.
+    /// True if the command needs `--servers` resolved. Other commands work even if `--servers`
+    /// names a missing file.
     pub fn uses_servers(&self) -> bool {
         !matches!(
             self,
@@ -244,8 +247,8 @@ pub enum Lock {
     /// the fencing token to the resource that the lock protects.
     ///
     /// SIGHUP, SIGINT, SIGQUIT and SIGTERM are forwarded to the command and all its descendants;
-    /// SIGUSR1 and SIGUSR2 to the command only. A nested `lock run` or `queue work` gets a signal in
-    /// place of its own commands. Ctrl-C reaches the command directly from the terminal. If the
+    /// SIGUSR1 and SIGUSR2 to the command only. A nested `lock run` or `queue work` gets a signal
+    /// in place of its own commands. Ctrl-C reaches the command directly from the terminal. If the
     /// command dies of it, so does this process, after it has released the lock.
     ///
     /// By default, the command is stopped before the lock can expire. If the lock cannot be
@@ -393,8 +396,9 @@ pub enum Lock {
         #[arg(long, conflicts_with_all = ["json", "dot"])]
         svg: bool,
     },
-    // These two old names are separate commands, not clap aliases. The compatibility checks in `harness/compat` find
-    // commands and their usage lines through the command list in `--help`, so each name needs its own entry there.
+    // These two old names are separate commands, not clap aliases. The compatibility checks in
+    // `harness/compat` find commands and their usage lines through the command list in `--help`, so
+    // each name needs its own entry there.
     /// Alias of `history`
     Journal(History),
     /// Alias of `revoke`
@@ -489,8 +493,8 @@ pub enum Cluster {
     },
     /// Show the replicas that are still to move, and recommend the next steps
     ///
-    /// The steps are to add memory or nodes, to split shards, to restart nodes with more cores, and to use
-    /// zones. The command changes nothing.
+    /// The steps are to add memory or nodes, to split shards, to restart nodes with more cores, and
+    /// to use zones. The command changes nothing.
     #[command(after_help = "Examples:\n  tercet cluster plan\n  \
         tercet cluster plan --json | jq -r '.next[].step'")]
     Plan,

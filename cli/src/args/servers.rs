@@ -33,8 +33,8 @@ impl std::fmt::Debug for Given {
 impl Common {
     /// Fails if the command line contains a token, which other users can read in the process list.
     pub fn check_no_token(&self) -> Result<(), String> {
-        // In a connection string, an `@` appears before the hosts only if there is a token. Search for the `@` instead
-        // of parsing, so that a token in a malformed string is also detected.
+        // In a connection string, an `@` appears before the hosts only if there is a token. Search
+        // for the `@` instead of parsing, so that a token in a malformed string is also detected.
         let has_token = |Given(text): &Given| {
             let before_parameters = text.split('?').next().unwrap_or_default();
             !text.trim_start().starts_with('@') && before_parameters.contains('@')
@@ -60,7 +60,8 @@ impl Common {
         ConnectionString::parse(&given.join(",")).map_err(|error| self.invalid(reason(error)))
     }
 
-    /// Sets the addresses and the transport from `--servers`. An `@FILE` is read only once, because it may be a pipe.
+    /// Sets the addresses and the transport from `--servers`. An `@FILE` is read only once, because
+    /// it may be a pipe.
     pub fn resolve(&mut self) -> Result<(), String> {
         let connection = self.parse_servers()?;
         self.transport = connection.transport().map_err(|error| self.invalid(reason(error)))?;

@@ -28,7 +28,8 @@ pub enum Subscriptions {
         /// Start with the messages that the topic retains or has yet to deliver, instead of now
         #[arg(long)]
         from_retained: bool,
-        /// Take over the topic's policy, such as its delivery limit, instead of starting from the defaults
+        /// Take over the topic's policy, such as its delivery limit, instead of starting from the
+        /// defaults
         #[arg(long)]
         inherit: bool,
         /// When full, drop the oldest messages instead of refusing pushes to the topic

@@ -1,5 +1,5 @@
-//! The edits that `tercet auth` makes to an access policy. If an edit fails, the caller must discard its copy of the
-//! policy.
+//! The edits that `tercet auth` makes to an access policy. If an edit fails, the caller must
+//! discard its copy of the policy.
 
 use crate::args::auth::Quota;
 use crate::output::{Failure, exit};
@@ -7,12 +7,14 @@ use wire::auth::{
     ADMIN, ANONYMOUS, POLICY_BYTES_MAX, Permission, Policy, Principal, TokenHash, Verb,
 };
 
-/// The time for which an expired token stays in the policy, so that its users are told that it has expired.
+/// The time for which an expired token stays in the policy, so that its users are told that it has
+/// expired.
 ///
-/// The value equals the lifetime of a node's certificate, which protects valid tokens from a wrong clock.
-/// `prune_tokens` uses this tool's clock, so it would remove a valid token if that clock were more than this far ahead.
-/// But the tool would then also see the node's certificate as expired, and could not connect. This protection does not
-/// apply to a policy that exceeds its size limit, because `prune_tokens` then ignores this delay.
+/// The value equals the lifetime of a node's certificate, which protects valid tokens from a wrong
+/// clock. `prune_tokens` uses this tool's clock, so it would remove a valid token if that clock
+/// were more than this far ahead. But the tool would then also see the node's certificate as
+/// expired, and could not connect. This protection does not apply to a policy that exceeds its size
+/// limit, because `prune_tokens` then ignores this delay.
 const EXPIRED_KEPT_MS: u64 = 90 * 86_400_000;
 
 pub fn refused(why: String) -> Failure {
@@ -58,7 +60,8 @@ pub fn holders<'a>(policy: &'a Policy, role: &str) -> Vec<&'a str> {
     holders.map(|it| it.name.as_str()).collect()
 }
 
-/// Adds a principal with the existing `roles`. The permissions in `allow` go into a new role named after the principal.
+/// Adds a principal with the existing `roles`. The permissions in `allow` go into a new role named
+/// after the principal.
 pub fn add_principal(
     policy: &mut Policy,
     name: &str,
@@ -87,7 +90,8 @@ pub fn set_roles(policy: &mut Policy, name: &str, roles: &[String]) -> Result<()
     Ok(())
 }
 
-/// Removes a principal. Also removes the role with the same name, if this principal was that role's only holder.
+/// Removes a principal. Also removes the role with the same name, if this principal was that role's
+/// only holder.
 pub fn remove_principal(policy: &mut Policy, name: &str) -> Result<(), Failure> {
     find(policy, name)?;
     if holders(policy, name) == [name] {
@@ -142,8 +146,8 @@ pub fn revoke_initial(policy: &mut Policy, hash: TokenHash) -> Result<(), Failur
     Ok(())
 }
 
-/// Removes the tokens that expired long ago. If the policy is then still too large, also removes the recently expired
-/// tokens.
+/// Removes the tokens that expired long ago. If the policy is then still too large, also removes
+/// the recently expired tokens.
 pub fn prune_tokens(policy: &mut Policy, unix_ms: u64) {
     for expired_by in [unix_ms.saturating_sub(EXPIRED_KEPT_MS), unix_ms] {
         for principal in &mut policy.principals {

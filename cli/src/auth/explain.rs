@@ -1,5 +1,5 @@
-//! `tercet auth can`: reports whether a principal may perform an action, and why. It evaluates the same
-//! [`wire::auth::Rights`] that nodes enforce.
+//! `tercet auth can`: reports whether a principal may perform an action, and why. It evaluates the
+//! same [`wire::auth::Rights`] that nodes enforce.
 
 use super::{Shown, edit};
 use crate::output::{self, Failure};
@@ -49,9 +49,11 @@ pub fn explain(
     Ok((allowed, (document, text)))
 }
 
-/// Returns the verb and the name by which a node would allow the action, or the given ones if it would not.
+/// Returns the verb and the name by which a node would allow the action, or the given ones if it
+/// would not.
 ///
-/// Some verbs include others. And `TOPIC@SUBSCRIPTION` stands for the queues of a subscription, whose names are longer.
+/// Some verbs include others. And `TOPIC@SUBSCRIPTION` stands for the queues of a subscription,
+/// whose names are longer.
 fn deciding(policy: &Policy, principal: &str, verb: Verb, name: &[u8]) -> (Verb, Vec<u8>) {
     let including = match verb {
         Verb::QueueInspect => rules::QUEUE_VISIBLE,
@@ -77,7 +79,8 @@ fn queue_of_subscription(name: &[u8]) -> Option<Vec<u8>> {
     Some(if address.subscription == DEFAULT { address.topic.to_vec() } else { address.name() })
 }
 
-/// Explains a decision by naming the permission that allows the action, or else the principal's closest permissions.
+/// Explains a decision by naming the permission that allows the action, or else the principal's
+/// closest permissions.
 fn reason(policy: &Policy, principal: &Principal, verb: Verb, name: &[u8]) -> String {
     let those = |matches: &dyn Fn(&Permission) -> bool| {
         let grants = policy.grants(principal).filter(|(_, permission)| matches(permission));

@@ -1,8 +1,9 @@
 //! `tercet auth`: principals, roles, tokens and quotas.
 //!
-//! The cluster's access policy is one document. A command reads it, applies a function from the `edit` module, and
-//! writes it back with compare-and-set. The `show` module formats the policy, `explain` implements `tercet auth can`,
-//! and `tokens` creates and revokes tokens. A new token is the only secret that the tool prints.
+//! The cluster's access policy is one document. A command reads it, applies a function from the
+//! `edit` module, and writes it back with compare-and-set. The `show` module formats the policy,
+//! `explain` implements `tercet auth can`, and `tokens` creates and revokes tokens. A new token is
+//! the only secret that the tool prints.
 
 mod edit;
 mod explain;
@@ -42,8 +43,9 @@ fn can(common: &Common, principal: &str, verb: Verb, name: Option<&[u8]>, output
         return Err(Failure::Usage(format!("{verb} applies to the whole cluster. Omit the name")));
     }
     let who = common.auth().who()?;
-    // Only administrators may read the full policy. If the caller asks about its own rights, use `who.policy` instead:
-    // it is the part of the policy that concerns the caller, and needs no permission.
+    // Only administrators may read the full policy. If the caller asks about its own rights, use
+    // `who.policy` instead: it is the part of the policy that concerns the caller, and needs no
+    // permission.
     let policy = match who.policy.name_of(who.principal) == Some(principal) {
         true => who.policy,
         false => common.auth().policy()?,
@@ -125,8 +127,8 @@ fn quota(common: &Common, limits: &Quota, output: &Output) -> Done {
     )
 }
 
-/// Applies `edit` to the cluster's policy, and returns the edited policy. If another client changes the policy
-/// concurrently, `edit` runs again on the newer version.
+/// Applies `edit` to the cluster's policy, and returns the edited policy. If another client changes
+/// the policy concurrently, `edit` runs again on the newer version.
 fn change(
     common: &Common,
     edit: impl Fn(&mut Policy) -> Result<(), Failure>,

@@ -14,7 +14,8 @@ pub fn unix_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Formats the caller's identity. `policy` is the excerpt of the cluster's policy that describes the caller.
+/// Formats the caller's identity. `policy` is the excerpt of the cluster's policy that describes
+/// the caller.
 pub fn identity(policy: &Policy, id: PrincipalId) -> Shown {
     if let Some(own) = policy.principal(id) {
         return without_tokens(policy, own);

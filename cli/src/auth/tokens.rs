@@ -50,7 +50,8 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     let token = Token { hash: hash(&secret), expires_unix_ms };
     let written = change(common, |policy| {
         let tokens = &mut edit::find_mut(policy, principal)?.tokens;
-        // Do not add the token twice: an earlier attempt may have been applied although its reply was lost.
+        // Do not add the token twice: an earlier attempt may have been applied although its reply
+        // was lost.
         if !tokens.contains(&token) {
             tokens.push(token);
         }
@@ -77,10 +78,11 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits until every responding node enforces this version of the policy. Returns the IDs of the nodes that still lag
-/// at the timeout.
+/// Waits until every responding node enforces this version of the policy. Returns the IDs of the
+/// nodes that still lag at the timeout.
 fn await_policy(common: &Common, version: u64) -> Vec<u32> {
-    // Ignore errors: the token's hash is already stored, so the caller must go on to print the token.
+    // Ignore errors: the token's hash is already stored, so the caller must go on to print the
+    // token.
     let Ok(topology) = common.transport.topology(&common.servers) else { return Vec::new() };
     let (mut nodes, until) = (topology.nodes, Instant::now() + SPREAD_WITHIN);
     loop {
@@ -97,7 +99,8 @@ fn await_policy(common: &Common, version: u64) -> Vec<u32> {
 }
 
 fn revoke(common: &Common, id: &str) -> Result<String, Failure> {
-    // The error omits the value, because the user may have passed the secret token instead of its ID.
+    // The error omits the value, because the user may have passed the secret token instead of its
+    // ID.
     if id.len() != 12 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         let why = "a token ID has 12 hexadecimal digits. See `tercet auth token list`";
         return Err(Failure::Usage(why.into()));
@@ -106,8 +109,8 @@ fn revoke(common: &Common, id: &str) -> Result<String, Failure> {
     Ok(id.to_ascii_lowercase())
 }
 
-/// Revokes the initial admin token. The caller must be using that token, because a revocation records the token's full
-/// hash, which only its holder can compute.
+/// Revokes the initial admin token. The caller must be using that token, because a revocation
+/// records the token's full hash, which only its holder can compute.
 fn revoke_initial(common: &Common) -> Result<String, Failure> {
     let is_admin = common.auth().who()?.principal == PrincipalId::ADMIN;
     let Some(secret) = common.connection.as_ref().and_then(|it| it.token()).filter(|_| is_admin)

@@ -1,11 +1,11 @@
 //! `tercet cache check`: tests a running cluster for stale reads.
 //!
-//! Each shard has one test key, which only this process writes. Each round overwrites the key while the near caches
-//! still have the previous round's value. Once the write is acknowledged, every read that promises freshness must
-//! return the new value.
+//! Each shard has one test key, which only this process writes. Each round overwrites the key while
+//! the near caches still have the previous round's value. Once the write is acknowledged, every
+//! read that promises freshness must return the new value.
 //!
-//! A missing key is not a violation, because it may have been evicted. It is reported separately, and its shard does
-//! not count as checked.
+//! A missing key is not a violation, because it may have been evicted. It is reported separately,
+//! and its shard does not count as checked.
 
 use super::why::explain;
 use crate::Done;
@@ -20,8 +20,8 @@ use wire::text::Readable;
 
 /// The time by which a test key's TTL exceeds the interval between rounds.
 const TTL_MARGIN: Duration = Duration::from_secs(60);
-/// The number of replica reads per check. The client picks a random replica for each read, so six reads reach any given
-/// replica out of three with 90 % probability.
+/// The number of replica reads per check. The client picks a random replica for each read, so six
+/// reads reach any given replica out of three with 90 % probability.
 const REPLICA_READS: usize = 6;
 /// The time limit for a lagging replica to catch up. The replica is polled every `LAG_STEP`.
 const LAG_MAX: Duration = Duration::from_secs(1);
@@ -161,8 +161,8 @@ impl KeyChecker {
         self.note(&event);
         let entry = entry.ok_or(Stop::Gone)?;
         match &self.written {
-            // Accept a version above the last acknowledged one: it comes from an unacknowledged write that was applied
-            // late.
+            // Accept a version above the last acknowledged one: it comes from an unacknowledged
+            // write that was applied late.
             Some(written) if entry.version <= written.version && entry != *written => {
                 Err(Stop::Stale(format!("{event} after {} was acknowledged", shown(written))))
             }

@@ -1,4 +1,5 @@
-//! `tercet cache`: reads, writes and lists keys. Submodules implement the `check`, `namespace`, `stats`, `top`, `watch` and `why` commands.
+//! `tercet cache`: reads, writes and lists keys. Submodules implement the `check`, `namespace`,
+//! `stats`, `top`, `watch` and `why` commands.
 
 mod check;
 mod namespace;
@@ -144,7 +145,8 @@ fn watch(common: &Common, prefix: &OsStr, resume: watch::Resume, output: &Output
 fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output) -> Done {
     let client = common.connect()?;
     let entries = match (keys, freshness) {
-        // Prefer `get` to `read` where possible, because `get` works at every cluster feature level.
+        // Prefer `get` to `read` where possible, because `get` works at every cluster feature
+        // level.
         ([key], Freshness::Linearizable) => vec![client.cache().get(key.as_bytes()).wait()?],
         _ => client.cache().read(keys.iter().map(|key| key.as_bytes()), freshness).wait()?,
     };

@@ -1,7 +1,8 @@
 //! `tercet cache stats` and `tercet cache top`: cache counters from the nodes' status documents.
 //!
-//! A replica's counters begin at zero when it starts, so the values of different replicas are not comparable. A rate is
-//! therefore computed from the increase of each replica's own counter, which keeps it valid across a leader change.
+//! A replica's counters begin at zero when it starts, so the values of different replicas are not
+//! comparable. A rate is therefore computed from the increase of each replica's own counter, which
+//! keeps it valid across a leader change.
 
 use crate::Done;
 use crate::args::{Common, Rounds};
@@ -87,12 +88,12 @@ struct Sample {
 
 impl Sample {
     fn take(common: &Common, client: &Client) -> Result<Sample, Failure> {
-        // Listing namespaces fails if a shard has no leader, or below feature level 11. Ignore the error, so that the
-        // cluster-wide rates are still shown.
+        // Listing namespaces fails if a shard has no leader, or below feature level 11. Ignore the
+        // error, so that the cluster-wide rates are still shown.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
         let nodes = match client.topology().0 {
-            // The only node of a cluster may be unreachable at its advertised address, so look it up through
-            // `--servers`.
+            // The only node of a cluster may be unreachable at its advertised address, so look it
+            // up through `--servers`.
             lone if lone.len() == 1 => common.transport.topology(&common.servers)?.nodes,
             nodes => nodes,
         };
@@ -116,8 +117,8 @@ impl Sample {
             });
             all[column] = rate(more.sum());
         }
-        // A namespace's counters are summed over the current shard leaders. If a leader has changed, the two samples
-        // are not comparable, so omit the namespace rows.
+        // A namespace's counters are summed over the current shard leaders. If a leader has
+        // changed, the two samples are not comparable, so omit the namespace rows.
         let same_leaders = led == leaders(&before.replicas);
         let rows = self.namespaces.iter().filter(|_| same_leaders).filter_map(|now| {
             let then = before.namespaces.iter().find(|it| it.name == now.name)?;
@@ -145,8 +146,8 @@ fn leaders(replicas: &Replicas) -> BTreeMap<u64, u32> {
     replicas.iter().filter(|(_, it)| it["role"] == "leader").map(|(place, _)| *place).collect()
 }
 
-/// True if a column is summed over all replicas, since followers serve reads too. Other columns show the leader's
-/// value.
+/// True if a column is summed over all replicas, since followers serve reads too. Other columns
+/// show the leader's value.
 fn is_summed(column: &str) -> bool {
     matches!(column, "hits" | "misses")
 }
@@ -168,8 +169,8 @@ fn with_hit_percent(mut row: Value) -> Value {
     row
 }
 
-/// The estimated gain in hit rate from switching the eviction algorithm (S3-FIFO to LRU, or the reverse), in percentage
-/// points. Null until the cache has been full.
+/// The estimated gain in hit rate from switching the eviction algorithm (S3-FIFO to LRU, or the
+/// reverse), in percentage points. Null until the cache has been full.
 fn other_policy_gain(leader: &Value) -> Value {
     let count = |what| leader["machine"][format!("shadow_{what}")].as_f64().unwrap_or_default();
     tenths(100.0 * (count("other_hits") - count("hits")) / count("reads"))

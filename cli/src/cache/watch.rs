@@ -40,7 +40,8 @@ pub fn follow(
     };
     let mut complained_at: Option<Instant> = None;
     loop {
-        // Save the position only after printing, so that the next run may repeat a change but never skips one.
+        // Save the position only after printing, so that the next run may repeat a change but never
+        // skips one.
         if let Some(file) = &mut file {
             file.update(&watch)?;
         }

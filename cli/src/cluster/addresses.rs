@@ -1,4 +1,5 @@
-//! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster adopts it.
+//! `tercet cluster move-node`, and the check that all nodes can reach an address before the cluster
+//! adopts it.
 
 use super::{Candidate, Outcome, Tool, candidate, check_member};
 use crate::output::{Failure, exit};
@@ -19,8 +20,9 @@ impl Tool<'_> {
     ) -> Result<Outcome, Failure> {
         let refuse =
             |why: String| Err(Failure::Other(exit::FAILED, format!("nothing was done: {why}")));
-        // Do not check that `view` shows an available cluster. It is built by probing the nodes at their registered
-        // addresses, so a node that has moved appears to be down until this command registers its new address.
+        // Do not check that `view` shows an available cluster. It is built by probing the nodes at
+        // their registered addresses, so a node that has moved appears to be down until this
+        // command registers its new address.
         let view = self.view()?;
         check_member(&view, id)?;
         if view.node(id).is_some_and(|node| node.standing.as_deref() == Some("drained")) {
@@ -49,7 +51,8 @@ impl Tool<'_> {
                 let node =
                     view.node(id).filter(|node| node.address == address && node.error.is_none());
                 node.ok_or(format!("node {id} does not answer there yet"))?;
-                // Ignore leaderless shards: they may be waiting for other nodes whose addresses have also changed.
+                // Ignore leaderless shards: they may be waiting for other nodes whose addresses
+                // have also changed.
                 let unreached =
                     view.groups(|it: &Group| it.leader.is_some() && it.missing.contains(&id));
                 match unreached.is_empty() {
@@ -67,8 +70,9 @@ impl Tool<'_> {
         })
     }
 
-    /// In a single-node cluster, fails if the existing node is unreachable at its advertised address. Peers and clients
-    /// will depend on that address once the cluster grows. `joiner` is the address of the node to be added.
+    /// In a single-node cluster, fails if the existing node is unreachable at its advertised
+    /// address. Peers and clients will depend on that address once the cluster grows. `joiner` is
+    /// the address of the node to be added.
     pub(super) fn check_lone_member(
         &self,
         topology: &Topology,
@@ -79,8 +83,8 @@ impl Tool<'_> {
         let is_loopback = |address: &str| {
             address.to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.ip().is_loopback()))
         };
-        // Match the advertised address as text instead of resolving it. A host name often resolves to loopback on its
-        // own host, although other hosts can reach it.
+        // Match the advertised address as text instead of resolving it. A host name often resolves
+        // to loopback on its own host, although other hosts can reach it.
         let is_local = ["127.", "[::1]", "localhost:"].iter().any(|it| advertised.starts_with(it));
         if member.address == advertised && (!is_local || is_loopback(joiner)) {
             return Ok(());
@@ -92,8 +96,9 @@ impl Tool<'_> {
         Err(Failure::Other(exit::UNAVAILABLE, text))
     }
 
-    /// Fails if any cluster member reports that it cannot reach `candidate` at `address`. A member that does not
-    /// respond causes only a warning, because it may be the node that `candidate` replaces.
+    /// Fails if any cluster member reports that it cannot reach `candidate` at `address`. A member
+    /// that does not respond causes only a warning, because it may be the node that `candidate`
+    /// replaces.
     pub(super) fn check_reach(
         &mut self,
         candidate: &Candidate,
@@ -134,8 +139,8 @@ impl Tool<'_> {
 }
 
 impl Candidate {
-    /// True if `met`, the identity that a probe reported, matches this candidate. The incarnation and the cluster ID
-    /// are compared only if the probe reported them.
+    /// True if `met`, the identity that a probe reported, matches this candidate. The incarnation
+    /// and the cluster ID are compared only if the probe reported them.
     fn is(&self, met: &NodeIdentity) -> bool {
         met.node == self.node
             && met.incarnation.is_none_or(|it| it == self.incarnation)

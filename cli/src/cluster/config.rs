@@ -1,4 +1,5 @@
-//! `tercet cluster config`: the settings that the meta shard stores. The tool parses a value, and the cluster validates it.
+//! `tercet cluster config`: the settings that the meta shard stores. The tool parses a value, and
+//! the cluster validates it.
 
 use super::{Outcome, Tool, check_meta_majority};
 use crate::args::growth::{Config, Setting};

@@ -1,7 +1,8 @@
-//! Backups encrypted in the [age](https://age-encryption.org/v1) format. The plaintext exists only in memory.
+//! Backups encrypted in the [age](https://age-encryption.org/v1) format. The plaintext exists only
+//! in memory.
 //!
-//! When taking a backup, the tool has only public keys, so it cannot decrypt the file to verify it. Instead, it
-//! verifies the plaintext just before encrypting it.
+//! When taking a backup, the tool has only public keys, so it cannot decrypt the file to verify it.
+//! Instead, it verifies the plaintext just before encrypting it.
 
 use crate::args::Common;
 use crate::files::{self, PRIVATE, Staged, failed};
@@ -18,12 +19,13 @@ use wire::backup::{BackupError, Parser, Part};
 
 /// The magic bytes at the start of every binary file in the `age` encryption format.
 const MAGIC: &[u8] = b"age-encryption.org/";
-/// The maximum number of attempts at a backup to a file. If a shard's leader changes, that shard must be read again.
-/// The encrypted stream cannot be rewound to the start of the shard, so the whole backup restarts.
+/// The maximum number of attempts at a backup to a file. If a shard's leader changes, that shard
+/// must be read again. The encrypted stream cannot be rewound to the start of the shard, so the
+/// whole backup restarts.
 const TRIES_MAX: u32 = 3;
 
-/// Parses the values of `--encrypt-to`. Errors do not quote the value, because the user may have passed a secret key by
-/// mistake.
+/// Parses the values of `--encrypt-to`. Errors do not quote the value, because the user may have
+/// passed a secret key by mistake.
 pub fn recipients(texts: &[String]) -> Result<Vec<Recipient>, Failure> {
     let why = "--encrypt-to needs an age public key, which starts with age1. `age-keygen -y FILE` prints it";
     texts.iter().map(|text| text.trim().parse().map_err(|_| Failure::Usage(why.into()))).collect()
@@ -37,8 +39,8 @@ pub struct Encrypted<'a> {
 }
 
 impl Encrypted<'_> {
-    /// Writes the backup to `path`. A pipe or device is written directly. A regular file is replaced only once the
-    /// backup is complete.
+    /// Writes the backup to `path`. A pipe or device is written directly. A regular file is
+    /// replaced only once the backup is complete.
     pub fn take(&self, path: &Path, progress: &mut dyn FnMut(u64)) -> Result<Summary, Failure> {
         let failed = |why| failed(path, &why);
         if path.metadata().is_ok_and(|it| !it.is_file()) {
@@ -50,8 +52,8 @@ impl Encrypted<'_> {
             let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
             match self.attempt(&mut staged, progress) {
                 Ok(summary) => return staged.replace().map(|()| summary).map_err(failed),
-                // An OS error means that writing the file failed, so give up. Any other stream error means that a shard
-                // must be read again, so the next arm restarts the backup.
+                // An OS error means that writing the file failed, so give up. Any other stream
+                // error means that a shard must be read again, so the next arm restarts the backup.
                 Err(backup::Failure::Stream(why)) if why.raw_os_error().is_some() => {
                     return Err(failed(why));
                 }
@@ -91,7 +93,8 @@ impl Encrypted<'_> {
     }
 }
 
-/// Opens a pipe or a character device for writing. For a pipe, waits up to `timeout` for a reader to open it.
+/// Opens a pipe or a character device for writing. For a pipe, waits up to `timeout` for a reader
+/// to open it.
 fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     let kind = path.metadata()?.file_type();
     if !kind.is_fifo() && !kind.is_char_device() {
@@ -104,8 +107,8 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     receiver.recv_timeout(timeout).map_err(late)?
 }
 
-/// Reads a whole backup and checks its integrity. An encrypted backup requires `identity_files`, and an unencrypted one
-/// must be given none.
+/// Reads a whole backup and checks its integrity. An encrypted backup requires `identity_files`,
+/// and an unencrypted one must be given none.
 pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failure> {
     let refused = |why: String| Failure::Other(exit::FAILED, format!("{}: {why}", path.display()));
     let identities = identities(identity_files)?;

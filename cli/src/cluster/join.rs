@@ -1,4 +1,5 @@
-//! The checks that run before a node is added to the cluster, and the advice that is printed afterwards.
+//! The checks that run before a node is added to the cluster, and the advice that is printed
+//! afterwards.
 
 use super::{Candidate, POLL_EVERY, Tool, plan};
 use crate::output::{Failure, exit};
@@ -9,12 +10,13 @@ use wire::topology::{NODE_ID_SPAN, ids_collide};
 
 /// The maximum number of nodes in `--peers`.
 const PEERS_MAX: usize = 9;
-/// The time allowed for a new node to announce itself to the cluster. Which replicas it gets is not known until then.
+/// The time allowed for a new node to announce itself to the cluster. Which replicas it gets is not
+/// known until then.
 const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 
-/// Fails if the joining node is not a member yet, and its ID differs from a member's ID by a multiple of
-/// `NODE_ID_SPAN`. An HTTP gateway puts its node ID modulo `NODE_ID_SPAN` into the sequence numbers of its calls, so
-/// the two nodes could give different calls the same number.
+/// Fails if the joining node is not a member yet, and its ID differs from a member's ID by a
+/// multiple of `NODE_ID_SPAN`. An HTTP gateway puts its node ID modulo `NODE_ID_SPAN` into the
+/// sequence numbers of its calls, so the two nodes could give different calls the same number.
 pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(), Failure> {
     let id = candidate.node;
     let is_member = topology.nodes.iter().any(|node| node.id == id);
@@ -31,8 +33,8 @@ pub(super) fn check_id(candidate: &Candidate, topology: &Topology) -> Result<(),
 }
 
 impl Tool<'_> {
-    /// Waits until the new node `id` has announced itself. Prints and returns a warning if the resulting placement
-    /// gives it no replica of a data shard.
+    /// Waits until the new node `id` has announced itself. Prints and returns a warning if the
+    /// resulting placement gives it no replica of a data shard.
     pub(super) fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
         let since = Instant::now();
         // Skip the check if `state` fails, because older releases do not report their placement.
@@ -65,9 +67,9 @@ impl Tool<'_> {
         Ok(None)
     }
 
-    /// Prints a recommended `--peers` value for each member whose current value lists no other node. After losing its
-    /// disk, such a member would try to bootstrap a second cluster. `joiner` and `address` are the ID and address of
-    /// the node that has just joined.
+    /// Prints a recommended `--peers` value for each member whose current value lists no other
+    /// node. After losing its disk, such a member would try to bootstrap a second cluster. `joiner`
+    /// and `address` are the ID and address of the node that has just joined.
     pub(super) fn advise_peers(
         &self,
         members: &Topology,

@@ -1,9 +1,12 @@
-//! `tercet cluster`: membership changes, splits, settings, leadership transfers, backups and replica placement.
+//! `tercet cluster`: membership changes, splits, settings, leadership transfers, backups and
+//! replica placement.
 //!
-//! The cluster does the work: once a node is registered or drained, each shard's leader moves its own replicas. The tool only requests
-//! the change and polls for its completion. An interrupted change therefore continues, and repeating the command resumes the wait.
+//! The cluster does the work: once a node is registered or drained, each shard's leader moves its
+//! own replicas. The tool only requests the change and polls for its completion. An interrupted
+//! change therefore continues, and repeating the command resumes the wait.
 //!
-//! `join` and `addresses` validate a node before it is added or moved, `remove` removes nodes, `backup`, `encryption` and `rotation` write backups, and `table` prints the status.
+//! `join` and `addresses` validate a node before it is added or moved, `remove` removes nodes,
+//! `backup`, `encryption` and `rotation` write backups, and `table` prints the status.
 
 mod addresses;
 mod backup;
@@ -38,8 +41,9 @@ const POLL_EVERY: Duration = Duration::from_millis(250);
 const STARTED_WITHIN: Duration = Duration::from_secs(5);
 /// The time for which a change must look complete in every poll before the tool reports success.
 const QUIET_FOR: Duration = Duration::from_secs(1);
-/// The longer time used instead of [`QUIET_FOR`] if a new node has no replica yet and no node reports the intended
-/// placement. The tool then cannot tell whether replicas are still going to move to the new node.
+/// The longer time used instead of [`QUIET_FOR`] if a new node has no replica yet and no node
+/// reports the intended placement. The tool then cannot tell whether replicas are still going to
+/// move to the new node.
 const QUIET_FOR_EMPTY: Duration = Duration::from_secs(5);
 /// The time allowed for a leadership transfer.
 const TRANSFER_MAX: Duration = Duration::from_secs(5);
@@ -121,8 +125,8 @@ struct Tool<'a> {
     transport: &'a Transport,
     /// The node addresses to contact: those from `--servers`, and those learnt from the topology.
     servers: Vec<String>,
-    /// Every address that was ever in `servers`. An address is removed from `servers` if the node there belongs to
-    /// another cluster, and this list prevents it from being added again.
+    /// Every address that was ever in `servers`. An address is removed from `servers` if the node
+    /// there belongs to another cluster, and this list prevents it from being added again.
     learnt: Vec<String>,
     /// The cluster's ID, as first reported by a node in `--servers`.
     cluster: Option<[u8; 16]>,
@@ -167,7 +171,8 @@ impl Tool<'_> {
         Ok((View::new(&topology, &probes), Growth::new(&survey::statuses(&probes))))
     }
 
-    /// Reads the meta shard's state. All known nodes are queried, because a single node may be out of date.
+    /// Reads the meta shard's state. All known nodes are queried, because a single node may be out
+    /// of date.
     fn state(&mut self) -> Result<wire::cluster::State, Error> {
         self.topology()?;
         self.transport.cluster_state(&self.servers)
@@ -228,7 +233,8 @@ impl Tool<'_> {
         self.explained(added)
     }
 
-    /// Converts the error of a cluster change to a `Failure`, and appends its likely cause, if one is found:
+    /// Converts the error of a cluster change to a `Failure`, and appends its likely cause, if one
+    /// is found:
     ///
     /// - for a timeout or an unknown outcome, the reason why the meta shard cannot make changes;
     /// - for `ChangeInProgress`, the unresponsive nodes that the earlier change is waiting for.
@@ -252,8 +258,8 @@ impl Tool<'_> {
         Err(Failure::Other(failure.status(), format!("{failure}. {why}")))
     }
 
-    /// Waits until the new node `id` responds, all shards have their intended replicas, and the node is a voter in each
-    /// Raft group in `groups`. With `Wait::No`, returns immediately.
+    /// Waits until the new node `id` responds, all shards have their intended replicas, and the
+    /// node is a voter in each Raft group in `groups`. With `Wait::No`, returns immediately.
     fn await_node(
         &mut self,
         id: u32,
@@ -368,10 +374,12 @@ impl Tool<'_> {
         })
     }
 
-    /// Polls the cluster until `is_done` has returned `Ok` continuously for the duration that `quiet` returns.
+    /// Polls the cluster until `is_done` has returned `Ok` continuously for the duration that
+    /// `quiet` returns.
     ///
-    /// An `Err` from `is_done` describes the remaining work, and is printed whenever it changes. `what` begins the
-    /// timeout error, and says what has already been done, such as "node 4 was added".
+    /// An `Err` from `is_done` describes the remaining work, and is printed whenever it changes.
+    /// `what` begins the timeout error, and says what has already been done, such as "node 4 was
+    /// added".
     fn watch(
         &mut self,
         what: &str,
@@ -417,8 +425,8 @@ impl Tool<'_> {
     }
 }
 
-/// Queries the identity of the node at `address`. Retries while the node is starting, or has yet to adopt the cluster's
-/// engine count, `engines`.
+/// Queries the identity of the node at `address`. Retries while the node is starting, or has yet to
+/// adopt the cluster's engine count, `engines`.
 fn await_present(
     transport: &Transport,
     address: &str,
@@ -438,7 +446,8 @@ fn await_present(
     }
 }
 
-/// Queries the identity of the node at `address`, and checks that the node can belong to this cluster.
+/// Queries the identity of the node at `address`, and checks that the node can belong to this
+/// cluster.
 fn candidate(
     transport: &Transport,
     address: &str,
@@ -499,8 +508,8 @@ fn check_member(view: &View, id: u32) -> Result<(), Failure> {
     Err(Failure::Other(exit::NOT_THERE, text))
 }
 
-/// Fails if the meta shard has no majority. Commands call this before requesting a change, because without a majority
-/// the request would end with an unknown outcome instead of a clear error.
+/// Fails if the meta shard has no majority. Commands call this before requesting a change, because
+/// without a majority the request would end with an unknown outcome instead of a clear error.
 fn check_meta_majority(view: &View) -> Result<(), Failure> {
     match view.membership_blocker() {
         Some(why) if view.groups[0].state() == State::NoMajority => {

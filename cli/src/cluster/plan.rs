@@ -1,4 +1,5 @@
-//! `tercet cluster plan`: the replicas that are still to move, and the steps that would add capacity or fault tolerance. It changes nothing.
+//! `tercet cluster plan`: the replicas that are still to move, and the steps that would add
+//! capacity or fault tolerance. It changes nothing.
 
 use super::{Outcome, Tool, table};
 use crate::output::Failure;
@@ -15,7 +16,8 @@ pub(super) const GROWTH_LEVEL: u32 = 17;
 /// The minimum number of zones that a cluster needs to survive the loss of any one zone.
 const ZONES_MIN: usize = 3;
 
-/// The changes needed to bring a Raft group's current replicas and leader to their intended placement.
+/// The changes needed to bring a Raft group's current replicas and leader to their intended
+/// placement.
 struct Move {
     group: u32,
     add: Vec<u32>,
@@ -28,7 +30,8 @@ struct Move {
 type Step = (&'static str, String);
 
 impl Tool<'_> {
-    /// Prints and returns a warning for each node to which the placement gives more cache than fits its memory.
+    /// Prints and returns a warning for each node to which the placement gives more cache than fits
+    /// its memory.
     pub(super) fn warn_of_overloads(&mut self) -> Result<Vec<String>, Failure> {
         // Older releases do not report their placement.
         let warnings = Vec::from_iter(self.state().iter().flat_map(overloads));
@@ -98,7 +101,8 @@ impl Move {
     }
 }
 
-/// Returns true if the placement assigns no data shard to `node`, either as a voter or as an observer.
+/// Returns true if the placement assigns no data shard to `node`, either as a voter or as an
+/// observer.
 pub(super) fn is_idle(state: &State, node: u32) -> bool {
     shards_on(state, node) == 0
 }
@@ -108,7 +112,8 @@ fn shards_on(state: &State, node: u32) -> u64 {
     state.groups.iter().skip(1).filter(is_there).count() as u64
 }
 
-/// Describes each node whose share of the cache is more than `tercet cluster config set` would give it.
+/// Describes each node whose share of the cache is more than `tercet cluster config set` would give
+/// it.
 fn overloads(state: &State) -> impl Iterator<Item = String> {
     let per_shard = state.settings.cache_total_bytes / u64::from(state.target_shards.max(1));
     state.nodes.iter().filter_map(move |&Member { id, ref profile, .. }| {
@@ -123,7 +128,8 @@ fn overloads(state: &State) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the recommendations, in the order in which to follow them. `cpus` maps a node ID to its host's CPU count.
+/// Returns the recommendations, in the order in which to follow them. `cpus` maps a node ID to its
+/// host's CPU count.
 fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
     let (shards, replicas) = (state.target_shards, state.settings.replicas as usize);
     if state.level < GROWTH_LEVEL {
@@ -150,8 +156,8 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         );
         steps.push(("add-node", text));
     }
-    // Double the shard count until there is a shard for each core of the voting nodes, so that every engine can lead
-    // one.
+    // Double the shard count until there is a shard for each core of the voting nodes, so that
+    // every engine can lead one.
     let engines: u32 = voting.iter().map(|node| cores(node)).sum();
     let mut enough = shards;
     while enough < engines && 2 * enough <= SHARDS_MAX {
@@ -209,7 +215,8 @@ mod tests {
     use wire::cluster::{Profile, Settings};
     use wire::layout::Layout;
 
-    /// Builds a cluster with one single-engine node per entry of `zones`. All shards are on the first three nodes.
+    /// Builds a cluster with one single-engine node per entry of `zones`. All shards are on the
+    /// first three nodes.
     fn state(shards: u32, zones: &[&str]) -> State {
         let member = |(id, zone): (u32, &&str)| {
             let profile = Profile { zone: zone.to_string(), ..Profile::plain(1) };

@@ -1,5 +1,5 @@
-//! Implements `tercet cluster remove-node`, and the hint that recommends this command when a dead node blocks a cluster
-//! change.
+//! Implements `tercet cluster remove-node`, and the hint that recommends this command when a dead
+//! node blocks a cluster change.
 
 use super::{Outcome, QUIET_FOR, Tool, Wait, check_member, check_meta_majority, no_leader, table};
 use crate::output::{Failure, exit};
@@ -31,12 +31,13 @@ impl Tool<'_> {
         })
     }
 
-    /// Removes nodes. All of them are marked as drained before the wait begins, so that no replica moves to a node that
-    /// is also being removed.
+    /// Removes nodes. All of them are marked as drained before the wait begins, so that no replica
+    /// moves to a node that is also being removed.
     pub(super) fn remove(&mut self, ids: &[u32], wait: Wait) -> Result<Outcome, Failure> {
         let ((view, growth), mut ids) = (self.survey()?, sorted(ids.to_vec()));
         ids.dedup();
-        // Skip IDs that are not members, because an earlier run may have removed them. Fail only if none is a member.
+        // Skip IDs that are not members, because an earlier run may have removed them. Fail only if
+        // none is a member.
         let (ids, gone): (Vec<u32>, Vec<u32>) =
             ids.into_iter().partition(|id| view.node(*id).is_some());
         if ids.is_empty() {
@@ -82,8 +83,9 @@ impl Tool<'_> {
             !gone.contains(&it.id) && !is_drained(it) && !growth.non_voting.contains(&it.id)
         };
         match view.nodes.iter().filter(stays).count() {
-            // No voting node would remain, so fail before draining any node. The nodes are drained one at a time, and
-            // the cluster would refuse only to drain the last voting node, when the rest are already drained.
+            // No voting node would remain, so fail before draining any node. The nodes are drained
+            // one at a time, and the cluster would refuse only to drain the last voting node, when
+            // the rest are already drained.
             0 if gone.len() > 1 => Err(Failure::Other(
                 exit::FAILED,
                 "nothing was done: no voting node would remain. Add one first".into(),
@@ -112,16 +114,16 @@ fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
     if !leaderless.is_empty() {
         return Err(no_leader(&leaderless));
     }
-    // Keep waiting while any leader is out of date or is changing its group's members. A leader that has not learned of
-    // the drain could still add a replica on a drained node.
+    // Keep waiting while any leader is out of date or is changing its group's members. A leader
+    // that has not learned of the drain could still add a replica on a drained node.
     if !view.lagging_leaders().is_empty() || view.groups.iter().any(|it| it.changing) {
         return Err("the last changes are not committed yet".into());
     }
     Ok(())
 }
 
-/// If a replica move or a split is waiting for unresponsive nodes, returns advice to start or remove them, to be
-/// appended to a message. Otherwise returns an empty string.
+/// If a replica move or a split is waiting for unresponsive nodes, returns advice to start or
+/// remove them, to be appended to a message. Otherwise returns an empty string.
 pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
     let is_awaited = |id: u32| {
         let awaits = |group: &Group| {

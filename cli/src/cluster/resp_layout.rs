@@ -1,4 +1,5 @@
-//! `tercet cluster resp-layout`: shows the layout of the Redis databases, or asks for a conversion and follows it.
+//! `tercet cluster resp-layout`: shows the layout of the Redis databases, or asks for a conversion
+//! and follows it.
 
 use super::{Outcome, Tool, check_meta_majority};
 use crate::args::growth::RespLayout as Command;

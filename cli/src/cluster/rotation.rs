@@ -1,12 +1,14 @@
-//! `tercet cluster backup DIR --keep N --every PERIOD`: periodic backups, of which the newest N are retained.
+//! `tercet cluster backup DIR --keep N --every PERIOD`: periodic backups, of which the newest N are
+//! retained.
 //!
-//! A backup is named `tercet-CLUSTER-20261225T181403.250Z.backup`, so names sort by time. An encrypted one also ends in `.age`, and
-//! belongs to the same series.
+//! A backup is named `tercet-CLUSTER-20261225T181403.250Z.backup`, so names sort by time. An
+//! encrypted one also ends in `.age`, and belongs to the same series.
 //!
 //! # Invariants
-//! - Nothing is deleted before a new backup is complete, and the new backup is never deleted, even if the clock went backwards.
-//! - Only files with such a name and the same cluster ID are deleted. The backups of a replacement cluster therefore never displace those
-//!   of the cluster that was lost.
+//! - Nothing is deleted before a new backup is complete, and the new backup is never deleted, even
+//!   if the clock went backwards.
+//! - Only files with such a name and the same cluster ID are deleted. The backups of a replacement
+//!   cluster therefore never displace those of the cluster that was lost.
 
 use super::{Outcome, backup};
 use crate::Done;
@@ -75,8 +77,9 @@ impl<'a> Rotation<'a> {
         take: impl Fn() -> Result<Outcome, Failure>,
         output: &Output,
     ) -> Done {
-        // If the newest backup is less than one period old, delay the first one. Otherwise each restart of this command
-        // would take a backup, and frequent restarts would rotate out all older backups within minutes.
+        // If the newest backup is less than one period old, delay the first one. Otherwise each
+        // restart of this command would take a backup, and frequent restarts would rotate out all
+        // older backups within minutes.
         let whole = self.names()?.into_iter().filter(|name| is_complete(name));
         let newest = whole.filter_map(|name| self.age(&name)).min();
         let mut pause = newest.map_or(Duration::ZERO, |age| period.saturating_sub(age));
@@ -99,11 +102,12 @@ impl<'a> Rotation<'a> {
         }
     }
 
-    /// Returns the files to delete now that the backup `new` is complete: the oldest backups beyond `keep`, and
-    /// abandoned temporary files. Only names that start with `prefix` are considered.
+    /// Returns the files to delete now that the backup `new` is complete: the oldest backups beyond
+    /// `keep`, and abandoned temporary files. Only names that start with `prefix` are considered.
     fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut names = self.names()?;
-        // Keep the backups that started after this one, or two concurrent runs could delete each other's backups.
+        // Keep the backups that started after this one, or two concurrent runs could delete each
+        // other's backups.
         let meanwhile = new.to_string()..=name_now(prefix);
         names.retain(|name| {
             let plain = plain_name(name);

@@ -1,4 +1,5 @@
-//! `tercet cluster split`: sets the target number of shards, and reports progress while the shards split.
+//! `tercet cluster split`: sets the target number of shards, and reports progress while the shards
+//! split.
 
 use super::{Outcome, QUIET_FOR, Tool, all_healthy, check_meta_majority, table};
 use crate::args::Common;
@@ -55,8 +56,8 @@ impl Tool<'_> {
             }
             self.explained(self.transport.cluster_split(&self.servers, target))?;
         }
-        // Include --shards in the advice for resuming. Without it, repeating the command after this split has finished
-        // would begin another split.
+        // Include --shards in the advice for resuming. Without it, repeating the command after this
+        // split has finished would begin another split.
         self.resume = format!("run `tercet cluster split --shards {target}`");
         if before < target {
             let text = match command.pause {
@@ -75,7 +76,8 @@ impl Tool<'_> {
         Ok(outcome(shards, shards >= target, text))
     }
 
-    /// Waits until the split has finished or is paused. Returns the number of shards, and the text to print.
+    /// Waits until the split has finished or is paused. Returns the number of shards, and the text
+    /// to print.
     fn follow_split(
         &mut self,
         command: &Split,
@@ -114,8 +116,9 @@ impl Tool<'_> {
     }
 }
 
-/// Returns a warning that multi-key Redis commands can fail after a split, if any Redis database contains keys. The
-/// warning is only advice, so any error, such as a missing permission to list namespaces, returns `None`.
+/// Returns a warning that multi-key Redis commands can fail after a split, if any Redis database
+/// contains keys. The warning is only advice, so any error, such as a missing permission to list
+/// namespaces, returns `None`.
 fn redis_warning(common: &Common) -> Option<String> {
     let namespaces = common.connect().ok()?.cache().namespaces().list().wait().ok()?;
     let used = namespaces.iter().filter(|it| it.bytes > 0 && redis::is_database(&it.name));

@@ -92,8 +92,9 @@ pub fn problems(view: &View, output: &Output) -> String {
     out
 }
 
-/// Returns one line each for a split in progress, a zone whose loss would cost a shard its majority, a shard with a
-/// diverged replica, reverted nodes, a node that has failed, and replicas that are lost.
+/// Returns one line each for a split in progress, a zone whose loss would cost a shard its
+/// majority, a shard with a diverged replica, reverted nodes, a node that has failed, and replicas
+/// that are lost.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
     let split = growth.split.iter().map(|split| progress(view, split));
     let zones = growth.critical_zones(view).into_iter().map(|(zone, groups)| {

@@ -1,5 +1,5 @@
-//! `tercet init`: creates and changes the node secret, without contacting a node. The `provision` module does the same
-//! for Docker Compose.
+//! `tercet init`: creates and changes the node secret, without contacting a node. The `provision`
+//! module does the same for Docker Compose.
 
 mod provision;
 
@@ -103,8 +103,8 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
         secret.retire_ca()?;
         ("retired the CA that did not issue certificates", "Check `tercet status`")
     };
-    // Write the node secret last. An interrupted command then leaves it unchanged, so running the command again
-    // rewrites all three files consistently.
+    // Write the node secret last. An interrupted command then leaves it unchanged, so running the
+    // command again rewrites all three files consistently.
     files::replace(&dir.ca, &secret.ca_pem(), PUBLIC)?;
     if let Some(admin) = admin.filter(|it| !it.fingerprints().is_empty()) {
         let admin = admin.with_fingerprints(secret.fingerprints().iter().map(|it| it.0));
@@ -140,7 +140,8 @@ impl From<tls::Error> for Failure {
     }
 }
 
-/// The directory of `node-secret.pem`, `admin.tercet` and `ca.pem`, locked against a concurrent `tercet init`.
+/// The directory of `node-secret.pem`, `admin.tercet` and `ca.pem`, locked against a concurrent
+/// `tercet init`.
 struct Directory {
     secret: PathBuf,
     admin: PathBuf,
@@ -157,15 +158,16 @@ impl Directory {
 
     fn open(path: &Path) -> Result<Directory, Failure> {
         let lock = File::open(path).map_err(|why| failed(path, &why))?;
-        // Continue if locking fails, because some network file systems cannot lock a directory. Each file is still
-        // written atomically.
+        // Continue if locking fails, because some network file systems cannot lock a directory.
+        // Each file is still written atomically.
         let _unsupported = flock(&lock, FlockOperation::LockExclusive);
         let file = |name: &str| path.strip_prefix(".").unwrap_or(path).join(name);
         let [secret, admin, ca] = ["node-secret.pem", "admin.tercet", "ca.pem"].map(file);
         Ok(Directory { secret, admin, ca, _lock: lock })
     }
 
-    /// Writes all three files or none. `mode` sets the permissions of the node secret and of `admin.tercet`.
+    /// Writes all three files or none. `mode` sets the permissions of the node secret and of
+    /// `admin.tercet`.
     fn generate(&self, addresses: &[String], mode: u32) -> Result<NodeSecret, Failure> {
         let paths = [&self.secret, &self.admin, &self.ca];
         if let Some(path) = paths.iter().find(|path| path.symlink_metadata().is_ok()) {
@@ -176,7 +178,8 @@ impl Directory {
             return Err(Failure::Other(exit::FAILED, why));
         }
         let (secret, token) = NodeSecret::generate();
-        // Write the node secret last, so that no node starts with a secret whose admin token was never saved.
+        // Write the node secret last, so that no node starts with a secret whose admin token was
+        // never saved.
         let contents = [
             (&self.admin, admin_line(addresses, &secret, token), mode),
             (&self.ca, secret.ca_pem(), PUBLIC),

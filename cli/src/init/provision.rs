@@ -1,4 +1,5 @@
-//! `tercet provision`: the set-up steps of `docker/compose.yaml`, which run at every `docker compose up`.
+//! `tercet provision`: the set-up steps of `docker/compose.yaml`, which run at every
+//! `docker compose up`.
 
 use super::Directory;
 use crate::Done;
@@ -13,8 +14,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use wire::auth::{Permission, Policy, Token, TokenHash, Verb};
 
-/// The file mode of secrets. They are group-readable, because Compose runs the nodes and Prometheus as different users
-/// of one group.
+/// The file mode of secrets. They are group-readable, because Compose runs the nodes and Prometheus
+/// as different users of one group.
 const GROUP: u32 = 0o640;
 /// The name of Prometheus' principal and role.
 const SCRAPER: &str = "prometheus";
@@ -29,7 +30,8 @@ pub fn provision(common: &Common, command: &Provision, output: &Output) -> Done 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Writes the files that the nodes, the `tercet` command and Prometheus need at startup. Returns whether they use TLS.
+/// Writes the files that the nodes, the `tercet` command and Prometheus need at startup. Returns
+/// whether they use TLS.
 fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
     let path = std::path::absolute(&nodes.dir)?;
     let dir = Directory::create(&path)?;
@@ -70,8 +72,9 @@ fn has_data(nodes: &Nodes) -> Result<bool, Failure> {
     Ok(false)
 }
 
-/// Registers the token in `dir/token` for the `prometheus` principal, so that Prometheus can read metrics. Generates
-/// the token if the file cannot be read. Returns false, and does nothing, if the connection does not use TLS.
+/// Registers the token in `dir/token` for the `prometheus` principal, so that Prometheus can read
+/// metrics. Generates the token if the file cannot be read. Returns false, and does nothing, if the
+/// connection does not use TLS.
 fn scraper(common: &Common, dir: &Path) -> Result<bool, Failure> {
     if !common.transport.is_tls() {
         return Ok(false);

@@ -1,4 +1,5 @@
-//! `tercet lock history` and `tercet lock top`: reports from the recent history that each shard's leader keeps in memory.
+//! `tercet lock history` and `tercet lock top`: reports from the recent history that each shard's
+//! leader keeps in memory.
 
 use super::inspect::{GREY, mode};
 use crate::Done;

@@ -1,4 +1,5 @@
-//! `tercet lock ls` and `tercet lock show`, and the formatting of holders and waiters that other lock commands share.
+//! `tercet lock ls` and `tercet lock show`, and the formatting of holders and waiters that other
+//! lock commands share.
 
 use crate::Done;
 use crate::args::Common;
@@ -43,7 +44,8 @@ fn head() -> String {
     format!("{:<11} {:>7} {:>7}  {:<16}  lock", "mode", "held", "waiters", "holder")
 }
 
-/// Formats one row of the list. The name comes last, because the widths of later names are not known yet.
+/// Formats one row of the list. The name comes last, because the widths of later names are not
+/// known yet.
 fn line(lock: &Listed, output: &Output) -> String {
     let Listed { holders, waiters, party, .. } = lock;
     let (held, by) = match (lock.closed(), holders) {
@@ -73,8 +75,9 @@ fn listed(lock: &Listed) -> Value {
 pub fn show(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
-    // Estimate how long a waiter waits, from the lock's history. If reading the history fails, omit the estimate
-    // instead of failing the command, because a cluster of an older release keeps no history.
+    // Estimate how long a waiter waits, from the lock's history. If reading the history fails, omit
+    // the estimate instead of failing the command, because a cluster of an older release keeps no
+    // history.
     let pace = match seen.waiters {
         0 => None,
         _ => client.locks().history(lock.as_bytes()).wait().ok().and_then(|it| it.expected_wait(1)),

@@ -1,6 +1,7 @@
 //! `tercet lock`: dispatches its subcommands, and implements `acquire` and `release`.
 //!
-//! `run` holds a lock while a command runs, and `revoke` ends other clients' grants. `inspect`, `history`, `why` and `graph` only read.
+//! `run` holds a lock while a command runs, and `revoke` ends other clients' grants. `inspect`,
+//! `history`, `why` and `graph` only read.
 
 mod revoke;
 mod graph;
@@ -91,7 +92,8 @@ impl Share {
     }
 }
 
-/// Connects with a session TTL, and tries again for up to `wait` while no node answers. Also returns the rest of the wait.
+/// Connects with a session TTL, and tries again for up to `wait` while no node answers. Also
+/// returns the rest of the wait.
 fn connect_within(
     common: &Common,
     ttl: Duration,
@@ -119,7 +121,8 @@ fn connect_within(
 
 /// Acquires a lock that stays held after this process exits, by leaving its session open.
 ///
-/// The session may live slightly longer than `ttl`, so the lock also gets a lease of `ttl`, which releases it on time.
+/// The session may live slightly longer than `ttl`, so the lock also gets a lease of `ttl`, which
+/// releases it on time.
 fn acquire(
     common: &Common,
     lock: &OsStr,
@@ -134,7 +137,8 @@ fn acquire(
     signals::park_if_terminating();
     match done {
         Ok(()) => client.detach(),
-        // The user did not get the fencing token and cannot release the lock, so close the session to release it.
+        // The user did not get the fencing token and cannot release the lock, so close the session
+        // to release it.
         Err(_) => client.close(),
     }
     done.map(|()| ExitCode::SUCCESS)
@@ -174,8 +178,9 @@ fn acquire_and_print(
     Ok(())
 }
 
-/// Rewrites a misleading `LockHeld` error for text output. The cluster also returns that code for a lock that has no
-/// holder but is still within its minimum hold time. JSON output keeps the cluster's error.
+/// Rewrites a misleading `LockHeld` error for text output. The cluster also returns that code for a
+/// lock that has no holder but is still within its minimum hold time. JSON output keeps the
+/// cluster's error.
 fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> Failure {
     let (Failure::Client(error) | Failure::As(_, error)) = &failure else { return failure };
     // Keep an error that has a detail: the detail names a holder, so the lock really is held.

@@ -1,6 +1,8 @@
-//! `tercet lock revoke`: revokes a lock's grants, or reopens a lock that a minimum hold time keeps closed.
+//! `tercet lock revoke`: revokes a lock's grants, or reopens a lock that a minimum hold time keeps
+//! closed.
 //!
-//! Grants are listed first and then revoked by fencing token, so a client that acquires the lock in between keeps it.
+//! Grants are listed first and then revoked by fencing token, so a client that acquires the lock in
+//! between keeps it.
 
 use super::inspect;
 use crate::Done;

@@ -1,13 +1,16 @@
 //! `tercet lock run`: runs a command while holding a lock.
 //!
 //! # How it works
-//! One thread turns signals into events, another waits for the grant and then for its loss, and the main thread acts on the events. The
-//! command runs under a [`Supervisor`] process, which terminates it and its descendants before the lock can be granted again, even if this
-//! process is stopped or killed. If the supervisor is killed, this process inherits the descendants and terminates them.
+//! One thread turns signals into events, another waits for the grant and then for its loss, and the
+//! main thread acts on the events. The command runs under a [`Supervisor`] process, which
+//! terminates it and its descendants before the lock can be granted again, even if this process is
+//! stopped or killed. If the supervisor is killed, this process inherits the descendants and
+//! terminates them.
 //!
-//! A terminal sends Ctrl-C to the whole foreground process group, which includes the command. This process therefore ignores signals from
-//! the kernel, except a hangup that only it receives, and forwards those from other processes. Without a terminal the command gets its own process group, so that a signal
-//! to the group of `tercet` does not reach it twice.
+//! A terminal sends Ctrl-C to the whole foreground process group, which includes the command. This
+//! process therefore ignores signals from the kernel, except a hangup that only it receives, and
+//! forwards those from other processes. Without a terminal the command gets its own process group,
+//! so that a signal to the group of `tercet` does not reach it twice.
 
 use super::{Share, connect_within, explain};
 use crate::Done;
@@ -37,8 +40,8 @@ use wire::text::Readable;
 const DEFAULT_WAIT: Duration = Duration::from_secs(600);
 /// The interval at which the lock's state is polled between events.
 const POLL_EVERY: Duration = Duration::from_millis(50);
-/// The capacity of the event channel. It fits one event for each kind of signal that this process handles, one for the
-/// lock's grant and one for its loss. Senders block when it is full.
+/// The capacity of the event channel. It fits one event for each kind of signal that this process
+/// handles, one for the lock's grant and one for its loss. Senders block when it is full.
 const EVENTS_MAX: usize = 9;
 
 /// The environment variable that lists the owner numbers of the enclosing runs, outermost first.
@@ -48,7 +51,8 @@ const OUTER_RUNS: &str = "TERCET_LOCK_OWNERS";
 #[derive(Clone)]
 pub struct RunOptions {
     pub name: OsString,
-    /// The time to wait for the cluster and the lock. Without it, only the lock is awaited, for `DEFAULT_WAIT`.
+    /// The time to wait for the cluster and the lock. Without it, only the lock is awaited, for
+    /// `DEFAULT_WAIT`.
     pub wait: Option<Duration>,
     pub share: Share,
     /// The number of permits, if the lock is a semaphore.
@@ -66,7 +70,8 @@ pub struct RunOptions {
     pub note: String,
 }
 
-/// Returns the default note, the program's file name. Arguments are omitted, because they may contain passwords.
+/// Returns the default note, the program's file name. Arguments are omitted, because they may
+/// contain passwords.
 pub fn note_of(command: &[OsString]) -> String {
     Path::new(&command[0]).file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
@@ -74,8 +79,9 @@ pub fn note_of(command: &[OsString]) -> String {
 impl RunOptions {
     /// The time between SIGTERM and SIGKILL: `--grace`, capped at a third of the TTL.
     ///
-    /// SIGTERM is sent as soon as the lock is within this time of expiring, and each heartbeat postpones the expiry. If
-    /// the grace period were close to the TTL, a single late heartbeat would be enough to trigger SIGTERM.
+    /// SIGTERM is sent as soon as the lock is within this time of expiring, and each heartbeat
+    /// postpones the expiry. If the grace period were close to the TTL, a single late heartbeat
+    /// would be enough to trigger SIGTERM.
     fn grace(&self) -> Duration {
         self.grace.min(crate::args::grace_max(self.ttl))
     }
@@ -147,7 +153,8 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
             Err(_) => unreachable!("the signals' thread keeps its sender"),
         }
     };
-    // Check that the lock is still held, because this process may have been suspended since the grant arrived.
+    // Check that the lock is still held, because this process may have been suspended since the
+    // grant arrived.
     if guard.lost().is_some() {
         return Err(give_up(client, options, not_started(&guard), guard));
     }
@@ -175,7 +182,8 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     Ok(ExitCode::from(status))
 }
 
-/// Releases the lock after its command has ended. If the lock was lost meanwhile, returns the reason.
+/// Releases the lock after its command has ended. If the lock was lost meanwhile, returns the
+/// reason.
 fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option<String> {
     let why = outcome.is_none_or(|outcome| outcome.lost).then(|| match guard.lost() {
         Some(error) => error.to_string(),
@@ -185,19 +193,20 @@ fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option
     let (was_held, reported) = (guard.is_valid(), guard.lost());
     let released = guard.release().wait();
     client.close_within(CLOSE_MAX);
-    // Report the lock as lost if it was revoked too late for the supervisor to notice. There are two signs of that: the
-    // guard has been notified of the revocation (`reported`), or the guard still looked valid (`was_held`) but the
-    // cluster refused the release.
+    // Report the lock as lost if it was revoked too late for the supervisor to notice. There are
+    // two signs of that: the guard has been notified of the revocation (`reported`), or the guard
+    // still looked valid (`was_held`) but the cluster refused the release.
     let taken = reported.or(released.err().filter(|_| was_held));
     let taken = taken.filter(|error| matches!(error, Error::Refused { .. }));
     why.or(taken.map(|error| error.to_string()))
 }
 
-/// Releases the lock of a command that never started, and returns `failure`. It cancels `--min-hold`, so that another
-/// client can run the job without waiting.
+/// Releases the lock of a command that never started, and returns `failure`. It cancels
+/// `--min-hold`, so that another client can run the job without waiting.
 fn give_up(client: Client, options: &RunOptions, failure: Failure, guard: LockGuard) -> Failure {
     if !options.min_hold.is_zero() && guard.is_valid() {
-        // A downgrade cancels the minimum hold time. Even if it fails, closing the session releases the lock.
+        // A downgrade cancels the minimum hold time. Even if it fails, closing the session releases
+        // the lock.
         drop(guard.downgrade().wait());
     }
     client.close_within(CLOSE_MAX);
@@ -265,8 +274,8 @@ fn report_outcome(
     Ok(status)
 }
 
-/// Runs the command under a supervisor, forwarding signals and the lock's deadline. Returns `None` if the supervisor
-/// was killed.
+/// Runs the command under a supervisor, forwarding signals and the lock's deadline. Returns `None`
+/// if the supervisor was killed.
 fn supervise(
     options: &RunOptions,
     command: &[OsString],
@@ -309,19 +318,21 @@ fn supervise(
 
 fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &LockGuard) {
     if let Some(Error::Refused { .. }) = guard.lost() {
-        // The lock was revoked and may already have a new holder, so give the supervisor a final deadline.
+        // The lock was revoked and may already have a new holder, so give the supervisor a final
+        // deadline.
         return supervisor.revoke(match options.on_lost {
             OnLost::Term => options.grace(),
             OnLost::Kill | OnLost::Warn => Duration::ZERO,
         });
     }
-    // Read the clock before the remaining time, so that a suspension between the two can only make the deadline
-    // earlier.
+    // Read the clock before the remaining time, so that a suspension between the two can only make
+    // the deadline earlier.
     let now = Moment::now();
     supervisor.hold_until(deadline(now, guard.remaining(), options.ttl));
 }
 
-/// Returns the time by which the command must be killed, if its lock is held for `remaining` from `now`.
+/// Returns the time by which the command must be killed, if its lock is held for `remaining` from
+/// `now`.
 fn deadline(now: Moment, remaining: Duration, ttl: Duration) -> Moment {
     match remaining {
         Duration::ZERO => Moment::PAST,
@@ -330,8 +341,8 @@ fn deadline(now: Moment, remaining: Duration, ttl: Duration) -> Moment {
     }
 }
 
-/// True if the command has not received the signal itself. The kernel sends terminal signals such as Ctrl-C to the whole
-/// foreground process group, but a hangup only to the session's leader.
+/// True if the command has not received the signal itself. The kernel sends terminal signals such
+/// as Ctrl-C to the whole foreground process group, but a hangup only to the session's leader.
 fn should_forward(origin: &Origin) -> bool {
     match (origin.signal, origin.cause) {
         (SIGCHLD, _) => false,
@@ -340,7 +351,8 @@ fn should_forward(origin: &Origin) -> bool {
     }
 }
 
-/// Turns SIGCHLD, and each signal that must be forwarded to the command, into an event. Returns a flag that SIGINT sets.
+/// Turns SIGCHLD, and each signal that must be forwarded to the command, into an event. Returns a
+/// flag that SIGINT sets.
 fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> {
     let mut watched = not_ignored(&FORWARDED)?;
     let interrupted = Arc::new(AtomicBool::new(false));

@@ -1,4 +1,5 @@
-//! `tercet lock why`: follows the chain of a lock's holders and the locks that they wait for, across shards.
+//! `tercet lock why`: follows the chain of a lock's holders and the locks that they wait for,
+//! across shards.
 
 use super::history;
 use super::inspect::{RED, count, holder, shown};

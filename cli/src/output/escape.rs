@@ -3,7 +3,8 @@
 use serde_json::Value;
 use wire::text::{Readable, is_printable};
 
-/// Escapes every unprintable character except line feeds and tabs. If `colours` is true, ANSI colour codes are kept.
+/// Escapes every unprintable character except line feeds and tabs. If `colours` is true, ANSI
+/// colour codes are kept.
 pub fn text(text: &str, colours: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
@@ -20,8 +21,8 @@ pub fn payload(bytes: &[u8]) -> String {
     bytes.utf8_chunks().map(|it| text(it.valid(), false) + &it.invalid().readable()).collect()
 }
 
-/// Formats JSON on one line, escaping all unprintable characters. Standard JSON leaves DEL and the C1 controls
-/// unescaped, and terminals act on them.
+/// Formats JSON on one line, escaping all unprintable characters. Standard JSON leaves DEL and the
+/// C1 controls unescaped, and terminals act on them.
 pub fn json(document: &Value) -> String {
     let mut safe = String::new();
     for c in document.to_string().chars() {

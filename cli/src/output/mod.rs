@@ -1,8 +1,8 @@
 //! Text and JSON output, and the mapping from failures to exit statuses.
 //!
-//! Unprintable characters are escaped, so that they cannot control the terminal. Commands escape names with
-//! [`wire::text::Readable`]. In addition, all output except a piped payload passes through the `escape` module, because
-//! error messages and notes quote text from servers and files.
+//! Unprintable characters are escaped, so that they cannot control the terminal. Commands escape
+//! names with [`wire::text::Readable`]. In addition, all output except a piped payload passes
+//! through the `escape` module, because error messages and notes quote text from servers and files.
 
 mod escape;
 
@@ -196,8 +196,9 @@ impl Output {
         Ok(())
     }
 
-    /// Prints a payload. With `--json`, prints `document`. Otherwise prints `note` to standard error and the bytes to
-    /// standard output. The bytes are escaped only if standard output is a terminal.
+    /// Prints a payload. With `--json`, prints `document`. Otherwise prints `note` to standard
+    /// error and the bytes to standard output. The bytes are escaped only if standard output is a
+    /// terminal.
     pub fn bytes(&self, document: &Value, bytes: &[u8], note: &str) -> Result<(), Failure> {
         if self.json {
             return self.result(document, "");
@@ -231,7 +232,8 @@ impl Output {
         Ok(())
     }
 
-    /// Asks a question on the terminal. Returns true without asking if there is no terminal, or the output is JSON.
+    /// Asks a question on the terminal. Returns true without asking if there is no terminal, or the
+    /// output is JSON.
     pub fn confirm(&self, question: &str) -> Result<bool, Failure> {
         if self.json || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
             return Ok(true);
@@ -241,7 +243,8 @@ impl Output {
         Ok(["y", "yes"].iter().any(|it| answer.trim().eq_ignore_ascii_case(it)))
     }
 
-    /// Prints a JSON report to standard error, for commands whose standard output belongs to a child process.
+    /// Prints a JSON report to standard error, for commands whose standard output belongs to a
+    /// child process.
     pub fn report(&self, document: &Value) {
         // If this write fails, the exit status still reports the outcome.
         let _unread = put(&mut io::stderr().lock(), &[escape::json(document).as_bytes(), b"\n"]);
@@ -294,13 +297,15 @@ impl From<PrintError> for Failure {
     }
 }
 
-/// Writes the pieces and flushes. A broken pipe counts as a failure, because the reader did not get the data.
+/// Writes the pieces and flushes. A broken pipe counts as a failure, because the reader did not get
+/// the data.
 fn put(out: &mut impl Write, pieces: &[&[u8]]) -> Result<(), PrintError> {
     let written = pieces.iter().try_for_each(|piece| out.write_all(piece));
     written.and_then(|()| out.flush()).map_err(PrintError)
 }
 
-/// Converts a name to JSON: a string if it is valid UTF-8, otherwise an object that contains the name in base64.
+/// Converts a name to JSON: a string if it is valid UTF-8, otherwise an object that contains the
+/// name in base64.
 pub fn name(bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!(text),
@@ -308,8 +313,8 @@ pub fn name(bytes: &[u8]) -> Value {
     }
 }
 
-/// Adds `bytes` to a JSON document, as base64 in the field `{key}_base64`. If the bytes are text, they are also added
-/// in the field `{key}`.
+/// Adds `bytes` to a JSON document, as base64 in the field `{key}_base64`. If the bytes are text,
+/// they are also added in the field `{key}`.
 pub fn add_bytes(document: &mut Map<String, Value>, key: &str, bytes: &[u8]) {
     document.insert(format!("{key}_base64"), json!(STANDARD.encode(bytes)));
     if let Ok(text) = std::str::from_utf8(bytes) {
@@ -317,7 +322,8 @@ pub fn add_bytes(document: &mut Map<String, Value>, key: &str, bytes: &[u8]) {
     }
 }
 
-/// Returns the bytes of a command-line argument. If the argument is `-`, reads standard input instead.
+/// Returns the bytes of a command-line argument. If the argument is `-`, reads standard input
+/// instead.
 pub fn argument(argument: &OsStr) -> Result<Vec<u8>, Failure> {
     if argument != "-" {
         return Ok(argument.as_bytes().to_vec());

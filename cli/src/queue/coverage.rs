@@ -75,7 +75,8 @@ pub fn warn_of_deleted_default(topic: &Topic, output: &Output) -> Result<(), Fai
     )
 }
 
-/// Names the topic's other subscriptions that have dead letters, if the command shows those of the default one.
+/// Names the topic's other subscriptions that have dead letters, if the command shows those of the
+/// default one.
 pub fn note_other_dead_letters(topic: &Topic, output: &Output) -> Result<(), Failure> {
     if topic.subscription_name().is_some() {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Formats policies, queue depths, messages, events and schedules, each as a JSON document and as text.
+//! Formats policies, queue depths, messages, events and schedules, each as a JSON document and as
+//! text.
 
 use crate::output::{add_bytes, name};
 use client::text::{format_duration, kebab_case};
@@ -27,13 +28,14 @@ pub fn with_payload(mut document: Value, payload: &[u8]) -> Value {
     document
 }
 
-/// Converts a message ID to the form that commands accept: a JSON number for a message in partition 0, and otherwise a
-/// string.
+/// Converts a message ID to the form that commands accept: a JSON number for a message in partition
+/// 0, and otherwise a string.
 pub fn id_of(id: MessageId) -> Value {
     if id.partition == 0 { json!(id.id) } else { json!(id.to_string()) }
 }
 
-/// Translates a JSON key or value to the term used in text output. JSON keeps its older names for compatibility.
+/// Translates a JSON key or value to the term used in text output. JSON keeps its older names for
+/// compatibility.
 pub fn term(word: &str) -> &str {
     match word {
         "buried" => "dead-lettered",

@@ -1,4 +1,5 @@
-//! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail` and `trace`.
+//! The `tercet queue` commands that inspect queues: `ls`, `stats`, `peek`, `dlq`, `replay`, `tail`
+//! and `trace`.
 
 use super::coverage::{Covered, note_other_dead_letters};
 use super::format::{self, HEAD};
@@ -81,8 +82,8 @@ fn read(
     Ok(())
 }
 
-/// Formats a queue or a topic. The text covers all subscriptions. The document has their counts in the fields that end with
-/// `_total`, and those of the topic's own partitions in the others.
+/// Formats a queue or a topic. The text covers all subscriptions. The document has their counts in
+/// the fields that end with `_total`, and those of the topic's own partitions in the others.
 fn summed(summary: &Summary) -> (Value, String) {
     let Summary { own, total, subscriptions, .. } = summary;
     let is_topic = own.version > 0;
@@ -162,7 +163,8 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     output.result(&document, &text)
 }
 
-/// Adds the counters to `document` under keys that end with `suffix`, with their rates over `seconds`. Returns them as text.
+/// Adds the counters to `document` under keys that end with `suffix`, with their rates over
+/// `seconds`. Returns them as text.
 fn counters(
     document: &mut Value,
     suffix: &str,
@@ -197,7 +199,8 @@ fn counts(it: &Totals) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// Appends a line for each priority, consumer or group to `text`, and returns the statistics as JSON.
+/// Appends a line for each priority, consumer or group to `text`, and returns the statistics as
+/// JSON.
 fn shares(of: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> Value {
     for (key, Breakdown { messages, oldest, dwell }) in all.iter().take(SHARES_MAX) {
         *text += &format!("\n{of} {key}: {messages} message(s)");

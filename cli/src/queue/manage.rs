@@ -1,4 +1,5 @@
-//! The `tercet queue` commands that change topics: policies, quotas, bulk operations on messages, and schedules.
+//! The `tercet queue` commands that change topics: policies, quotas, bulk operations on messages,
+//! and schedules.
 
 use super::coverage::{Covered, listed};
 use super::format::{self, about, fields};
@@ -44,7 +45,8 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
                 creates: auto_create.unwrap_or(before.creates),
                 policy: policy.of(before.policy),
             };
-            // Write even values that appear unchanged, because an earlier attempt may have reached only some shards.
+            // Write even values that appear unchanged, because an earlier attempt may have reached
+            // only some shards.
             if reset
                 || messages.or(bytes).is_some()
                 || auto_create.is_some()
@@ -122,7 +124,8 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
     output.note(&removed)
 }
 
-/// Applies `change` to the selected messages of each covered subscription, and returns their number.
+/// Applies `change` to the selected messages of each covered subscription, and returns their
+/// number.
 fn change_each(
     client: &Scope<'_>,
     covered: &Covered,
@@ -229,7 +232,8 @@ pub fn schedule(
     )
 }
 
-/// Returns a failure that explains an empty pop, if the topic has ready messages but has halted delivery.
+/// Returns a failure that explains an empty pop, if the topic has ready messages but has halted
+/// delivery.
 pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
     let partitions = (sub_queue == SubQueue::Live).then(|| topic.stats().wait().ok())??.partitions;
     let why = partitions.iter().filter(|it| it.ready > 0).find_map(|it| match it.halt {
@@ -241,8 +245,8 @@ pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
     Some(Failure::Other(exit::NOT_THERE, format!("the topic has messages, but {why}")))
 }
 
-/// Converts a filter to a selection of live messages. An empty filter is refused, so that a forgotten option does not
-/// select every message.
+/// Converts a filter to a selection of live messages. An empty filter is refused, so that a
+/// forgotten option does not select every message.
 fn explicit_selection(filter: Filter) -> Result<Selection, Failure> {
     let which = Some(filter.of(SubQueue::Live)).filter(|it| *it != Selection::of(SubQueue::Live));
     which.ok_or_else(|| {

@@ -1,6 +1,7 @@
 //! `tercet queue`: dispatches its subcommands, and implements `push`, `pop`, `ack` and `nack`.
 //!
-//! `work` runs a command per message, `manage`, `subscription` and `schedule` change topics, `inspect` reads them, and `format` renders the results.
+//! `work` runs a command per message, `manage`, `subscription` and `schedule` change topics,
+//! `inspect` reads them, and `format` renders the results.
 
 mod work;
 mod manage;
@@ -30,10 +31,12 @@ use std::process::ExitCode;
 use std::time::{Duration, UNIX_EPOCH};
 use wire::text::Readable;
 
-/// The margin added to the visibility timeout to get the session TTL of a `pop` without `--ack`. A message returns to
-/// its queue when the session expires, so the session must outlive the visibility timeout.
+/// The margin added to the visibility timeout to get the session TTL of a `pop` without `--ack`. A
+/// message returns to its queue when the session expires, so the session must outlive the
+/// visibility timeout.
 const SLACK: Duration = Duration::from_secs(5);
-/// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10 minutes, minus `SLACK`.
+/// The maximum visibility timeout of a `pop` without `--ack`: the maximum session TTL of 10
+/// minutes, minus `SLACK`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
 /// A client, and the subscriptions that the command is about.
@@ -137,8 +140,8 @@ fn topic(client: &Scope<'_>, name: &OsStr) -> Topic {
     }
 }
 
-/// Returns a hint for the user if no queue has this name. Returns `None` if the queue exists, or if the check is
-/// refused, for example for lack of permission.
+/// Returns a hint for the user if no queue has this name. Returns `None` if the queue exists, or if
+/// the check is refused, for example for lack of permission.
 fn missing(client: &Scope<'_>, name: &OsStr) -> Result<Option<String>, Failure> {
     match topic(client, name).exists().wait() {
         // The command itself reports a missing subscription.
@@ -156,9 +159,9 @@ fn note_if_missing(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<
     missing(client, name)?.map_or(Ok(()), |text| output.note(&text))
 }
 
-/// Returns a plain queue handle for the partition that stores message `id`. `tercet queue ack` and `nack` run in a
-/// different session from the `pop` that received the message, and the plain queue API accepts an ack or nack from any
-/// session.
+/// Returns a plain queue handle for the partition that stores message `id`. `tercet queue ack` and
+/// `nack` run in a different session from the `pop` that received the message, and the plain queue
+/// API accepts an ack or nack from any session.
 fn partition_of(client: &Scope<'_>, name: &OsStr, id: MessageId) -> client::Queue {
     client.queue(topic(client, name).partition_name(id.partition))
 }
@@ -189,8 +192,8 @@ fn push(
     output: &Output,
 ) -> Result<(), Failure> {
     let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
-    // Prefer the plain queue API, because it works at every cluster feature level. Use the topic API only if `name` is
-    // a topic, or if `extras` has an option that only topics support.
+    // Prefer the plain queue API, because it works at every cluster feature level. Use the topic
+    // API only if `name` is a topic, or if `extras` has an option that only topics support.
     let Sent { id, fate: send_status } =
         if extras == Extras::default() && topic.policy().wait()?.is_none() {
             let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
@@ -228,8 +231,8 @@ fn with(message: Outgoing, extras: Extras) -> Outgoing {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum After {
     Ack,
-    /// The message is left unacknowledged. The session stays open, so the message is hidden until its visibility
-    /// timeout expires.
+    /// The message is left unacknowledged. The session stays open, so the message is hidden until
+    /// its visibility timeout expires.
     Leave,
 }
 
@@ -286,7 +289,8 @@ fn pop_and_print(
         if after == After::Ack { output.sync() } else { Ok(()) }
     };
     let topic = topic(client, queue);
-    // Use the plain queue API if the name is not a topic, because that API works at every cluster feature level.
+    // Use the plain queue API if the name is not a topic, because that API works at every cluster
+    // feature level.
     let may_be_plain = how.side == SubQueue::Live && client.subscription.is_none();
     let acknowledged = if may_be_plain && topic.policy().wait()?.is_none() {
         let message =
@@ -300,8 +304,8 @@ fn pop_and_print(
         let message = topic.pop(how, wait).wait()?;
         let message =
             message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;
-        // If printing fails, give the message back to the queue. If that fails too, closing the session returns the
-        // message.
+        // If printing fails, give the message back to the queue. If that fails too, closing the
+        // session returns the message.
         print(format::message(&message).0, message.id, &message.payload)
             .inspect_err(|_| drop(message.give_back().wait()))?;
         (after == After::Ack).then(|| message.ack())

@@ -5,7 +5,8 @@ use client::topic::{Schedule, Topic};
 use jiff::Timestamp;
 use serde_json::json;
 
-/// Sets a schedule, and prints the time at which it next fires. Warnings go to standard error, or into the JSON output.
+/// Sets a schedule, and prints the time at which it next fires. Warnings go to standard error, or
+/// into the JSON output.
 pub fn set(
     topic: &Topic,
     label: &str,
@@ -13,8 +14,9 @@ pub fn set(
     is_interval: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    // Skip the warnings for an `--every` schedule. `Schedule::warnings` checks an expression that the user wrote for a
-    // missing time unit and for time zone mistakes. With `--every`, the expression is generated and uses no time zone.
+    // Skip the warnings for an `--every` schedule. `Schedule::warnings` checks an expression that
+    // the user wrote for a missing time unit and for time zone mistakes. With `--every`, the
+    // expression is generated and uses no time zone.
     let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
     topic.schedule(label, schedule).wait()?;
     // Ignore a failure to read the next firing time, because the schedule is already set.

@@ -67,7 +67,8 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
     }
 }
 
-/// The settings that the topic has changed from their defaults and a subscription does not share, each with a line of text.
+/// The settings that the topic has changed from their defaults and a subscription does not share,
+/// each with a line of text.
 fn differences(topic: &Policy, subscription: &Policy) -> Vec<(String, String)> {
     let subscription = Policy { paused: topic.paused, ..*subscription };
     let [defaults, topic, own] = [&Policy::DEFAULT, topic, &subscription].map(format::policy);

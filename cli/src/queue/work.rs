@@ -1,7 +1,7 @@
 //! `tercet queue work`: runs a command for each message.
 //!
-//! Each command runs under a supervisor process. The supervisor kills the command before the message can be delivered
-//! again, even if this process is stopped or killed.
+//! Each command runs under a supervisor process. The supervisor kills the command before the
+//! message can be delivered again, even if this process is stopped or killed.
 
 use super::format::{about, id_of, term};
 use super::{Scope, topic};
@@ -27,7 +27,8 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 const REAP_EVERY: Duration = Duration::from_secs(1);
 /// The number of times that a delivery is extended per visibility timeout.
 const EXTENSIONS: u32 = 3;
-/// The supervisor's termination rules: a command whose delivery is lost is killed without a grace period.
+/// The supervisor's termination rules: a command whose delivery is lost is killed without a grace
+/// period.
 const TERMS: Terms = Terms { grace: Duration::ZERO, on_lost: OnLost::Kill, linger: None };
 
 /// Counts the termination signals that the worker has received.
@@ -145,7 +146,8 @@ impl Worker<'_> {
                     self.jobs.push(Job::start(work, message, output)?);
                     (left, refusal) = (left - 1, None);
                 }
-                // If a delivery was refused, the queue is not empty: report that error instead of exiting as idle.
+                // If a delivery was refused, the queue is not empty: report that error instead of
+                // exiting as idle.
                 Ok(None) if is_idle => left = refusal.take().map_or(Ok(0), Err)?,
                 Ok(None) => {}
                 Err(error) if error.is_transient() && !is_idle => note(&error)?,
@@ -155,7 +157,8 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// The time until the jobs must be checked again. It is short for a new job, so that a short command's end is noticed soon.
+    /// The time until the jobs must be checked again. It is short for a new job, so that a short
+    /// command's end is noticed soon.
     fn poll_interval(&self) -> Duration {
         let youngest = self.jobs.last().map_or(POLL_EVERY, |it| Moment::now().since(it.begun) / 8);
         let interval = if self.endings.is_empty() { youngest } else { Duration::ZERO };
@@ -166,14 +169,16 @@ impl Worker<'_> {
         std::thread::sleep(self.poll_interval());
     }
 
-    /// Extends the running jobs, acks or nacks those that have exited, and reports those whose ack or nack is answered.
+    /// Extends the running jobs, acks or nacks those that have exited, and reports those whose ack
+    /// or nack is answered.
     fn advance(&mut self) -> Result<(), Failure> {
         if self.load() > 0 {
             self.busy_at = Instant::now();
         }
         let (must_kill, mut result) = (self.stops.must_kill(self.work.grace), Ok(()));
         for at in (0..self.jobs.len()).rev() {
-            // If the supervisor's state cannot be read, `finish` waits for it and reports the error.
+            // If the supervisor's state cannot be read, `finish` waits for it and reports the
+            // error.
             if self.jobs[at].supervisor.has_ended().unwrap_or(true) {
                 let job = self.jobs.remove(at);
                 result = result.and(self.finish(job));
@@ -202,8 +207,8 @@ impl Worker<'_> {
     fn finish(&mut self, Job { message, supervisor, is_overdue, .. }: Job) -> Result<(), Failure> {
         let status = match supervisor.finish(&self.supervisors())? {
             Some(Report::Ran(Outcome { how, signalled, .. })) => {
-                // Treat a termination signal that the supervisor received as a request to stop this worker. Use `max`, so
-                // that a signal that reached both processes counts once.
+                // Treat a termination signal that the supervisor received as a request to stop this
+                // worker. Use `max`, so that a signal that reached both processes counts once.
                 self.stops.count = self.stops.count().max(usize::from(signalled));
                 match how {
                     Ended::Status(status) => Ok(ExitStatus::from_raw(status << 8)),
@@ -219,7 +224,8 @@ impl Worker<'_> {
         };
         let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
             true => (AckKind::Ack, "acknowledged"),
-            // Ctrl-C also kills the command, so return the message without counting a failed delivery.
+            // Ctrl-C also kills the command, so return the message without counting a failed
+            // delivery.
             false if self.stops.count() > 0 && !is_overdue => (AckKind::GiveBack, "given-back"),
             false => (AckKind::Backoff, "nacked"),
         };
@@ -285,7 +291,8 @@ impl Job {
         })
     }
 
-    /// Extends the message's visibility timeout when that is due, and advances the supervisor's deadline to match.
+    /// Extends the message's visibility timeout when that is due, and advances the supervisor's
+    /// deadline to match.
     fn extend(&mut self, work: &Work, must_kill: bool) {
         let (now, visibility, mut is_lost) = (Moment::now(), work.visibility, false);
         if now >= self.extended_at.after(visibility / EXTENSIONS) {
@@ -302,9 +309,9 @@ impl Job {
         if is_lost || must_kill || self.is_overdue {
             self.supervisor.revoke(Duration::ZERO);
         }
-        // Tell the supervisor by when the command must be killed: before the message can be delivered again. Allow only
-        // 90% of the visibility timeout, because the server's clock may run faster than ours and killing the command
-        // takes time.
+        // Tell the supervisor by when the command must be killed: before the message can be
+        // delivered again. Allow only 90% of the visibility timeout, because the server's clock may
+        // run faster than ours and killing the command takes time.
         let hidden_until = self.extended_at.after(visibility - visibility / 10);
         self.supervisor.hold_until(hidden_until.min(now.after(self.message.session_remaining())));
     }

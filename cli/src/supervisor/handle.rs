@@ -1,4 +1,5 @@
-//! The CLI's handle to a supervisor process. It starts the supervisor, updates its deadline, and reads its report.
+//! The CLI's handle to a supervisor process. It starts the supervisor, updates its deadline, and
+//! reads its report.
 
 use super::process_tree;
 use super::{Moment, Order, Report, Terms};
@@ -20,8 +21,9 @@ pub struct Supervisor {
     process: Child,
     orders: PipeWriter,
     report: PipeReader,
-    /// The supervisor's ends of the two pipes. They stay open in this process, and the supervisor opens them through
-    /// `/proc` instead of inheriting them. That way the command does not inherit them either.
+    /// The supervisor's ends of the two pipes. They stay open in this process, and the supervisor
+    /// opens them through `/proc` instead of inheriting them. That way the command does not inherit
+    /// them either.
     child_ends: (PipeReader, PipeWriter),
     /// The deadline that was sent last.
     sent: Option<Moment>,
@@ -30,18 +32,19 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts the supervisor process. It starts the command only after `hold_until` has sent the first deadline.
+    /// Starts the supervisor process. It starts the command only after `hold_until` has sent the
+    /// first deadline.
     ///
-    /// `prepare` configures the supervisor process, such as its environment and standard input. The command inherits
-    /// these settings.
+    /// `prepare` configures the supervisor process, such as its environment and standard input. The
+    /// command inherits these settings.
     pub fn start(
         terms: Terms,
         command: &[OsString],
         output: &Output,
         prepare: impl FnOnce(&mut Command),
     ) -> io::Result<Supervisor> {
-        // Become a subreaper: if the supervisor is killed, its descendants become children of this process, and
-        // `finish` can kill them.
+        // Become a subreaper: if the supervisor is killed, its descendants become children of this
+        // process, and `finish` can kill them.
         process_tree::adopt()?;
         let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
         let mut process = Command::new("/proc/self/exe");
@@ -97,14 +100,16 @@ impl Supervisor {
         Ok(self.process.try_wait()?.is_some())
     }
 
-    /// Waits for the supervisor to exit, and returns its report. If the supervisor was killed without reporting, kills
-    /// all descendants of this process, except the supervisors in `others` and theirs, and returns `None`.
+    /// Waits for the supervisor to exit, and returns its report. If the supervisor was killed
+    /// without reporting, kills all descendants of this process, except the supervisors in `others`
+    /// and theirs, and returns `None`.
     pub fn finish(self, others: &[u32]) -> Result<Option<Report>, Failure> {
         let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
         drop(child_ends);
-        // Report `NotStarted` if a termination signal (`ENDING`) killed the supervisor. The supervisor installs
-        // handlers for those signals before it starts the command, so they can kill it only before the command runs.
+        // Report `NotStarted` if a termination signal (`ENDING`) killed the supervisor. The
+        // supervisor installs handlers for those signals before it starts the command, so they can
+        // kill it only before the command runs.
         let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
         if report.is_none() {

@@ -1,5 +1,5 @@
-//! Messages between the tool and its supervisor process. Each is encoded as two little-endian `u64`s: a kind and a
-//! value.
+//! Messages between the tool and its supervisor process. Each is encoded as two little-endian
+//! `u64`s: a kind and a value.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -34,11 +34,13 @@ impl Moment {
 /// A message from the `tercet` process to the supervisor process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Order {
-    /// Sets the command's deadline: the time until which its lock or queue message is guaranteed to be held.
+    /// Sets the command's deadline: the time until which its lock or queue message is guaranteed to
+    /// be held.
     Held(Moment),
     /// Send this signal to the command.
     Signal(i32),
-    /// Send this signal to the command and its descendants. A nested tool gets it in place of its own commands.
+    /// Send this signal to the command and its descendants. A nested tool gets it in place of its
+    /// own commands.
     SignalAll(i32),
     /// The user has asked to stop: do not wait for processes that outlive the command.
     StopLingering,
@@ -65,7 +67,8 @@ impl Order {
     }
 }
 
-/// The only message that the supervisor sends: its report on the command, just before the supervisor exits.
+/// The only message that the supervisor sends: its report on the command, just before the
+/// supervisor exits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Report {
     /// The command could not be started. Contains the operating system's error number.
@@ -88,7 +91,8 @@ pub struct Outcome {
     pub leftovers_ended: bool,
     /// A process ran on after it was to be killed, because the supervisor may not signal it.
     pub overran: bool,
-    /// The supervisor itself received a terminating signal, for example because the command ran `kill $PPID`.
+    /// The supervisor itself received a terminating signal, for example because the command ran
+    /// `kill $PPID`.
     pub signalled: bool,
 }
 

@@ -1,22 +1,26 @@
-//! The supervisor: a child process of `tercet lock run` or `tercet queue work` (the tool) that runs the user's command.
-//! The tool starts it as the hidden command `tercet lock supervise`.
+//! The supervisor: a child process of `tercet lock run` or `tercet queue work` (the tool) that runs
+//! the user's command. The tool starts it as the hidden command `tercet lock supervise`.
 //!
-//! `handle` is the tool's interface to the supervisor. `messages` is the protocol between the two processes.
-//! `process_tree` finds and signals the command's descendants. `terms` computes when they are signalled, and
-//! `supervised` does so.
+//! `handle` is the tool's interface to the supervisor. `messages` is the protocol between the two
+//! processes. `process_tree` finds and signals the command's descendants. `terms` computes when
+//! they are signalled, and `supervised` does so.
 //!
 //! # How it works
-//! The tool sends a deadline until which the lock or message is certain to be held, and advances it after each renewal. The supervisor
-//! enforces the deadline by its own clock, even if the tool is stopped, killed or disconnected: every descendant receives SIGTERM one
-//! grace period before the deadline, and SIGKILL at the deadline.
+//! The tool sends a deadline until which the lock or message is certain to be held, and advances it
+//! after each renewal. The supervisor enforces the deadline by its own clock, even if the tool is
+//! stopped, killed or disconnected: every descendant receives SIGTERM one grace period before the
+//! deadline, and SIGKILL at the deadline.
 //!
-//! The command stays in the supervisor's initial process group, so that terminal signals reach it. The supervisor then moves to a session
-//! of its own, out of reach of Ctrl-Z, `kill -STOP %1` and `kill -9 %1`.
+//! The command stays in the supervisor's initial process group, so that terminal signals reach it.
+//! The supervisor then moves to a session of its own, out of reach of Ctrl-Z, `kill -STOP %1` and
+//! `kill -9 %1`.
 //!
 //! # Invariants
-//! - No descendant runs after the last deadline, except for the time that a kill takes. The exception is a process of
-//!   another user, which the supervisor may not signal. It warns of such a process, and waits for it.
-//! - When the supervisor exits, `/proc` shows no process of the command, unless [`Terms::linger`] leaves them running.
+//! - No descendant runs after the last deadline, except for the time that a kill takes. The
+//!   exception is a process of another user, which the supervisor may not signal. It warns of such
+//!   a process, and waits for it.
+//! - When the supervisor exits, `/proc` shows no process of the command, unless [`Terms::linger`]
+//!   leaves them running.
 
 mod handle;
 mod messages;
@@ -52,7 +56,8 @@ const EVENTS_MAX: usize = 64;
 /// The signals that `lock run` forwards to its command.
 pub const FORWARDED: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-/// The job-control signals. The supervisor can receive them until it has left the command's process group.
+/// The job-control signals. The supervisor can receive them until it has left the command's process
+/// group.
 const STOPPING: [i32; 3] = [SIGTSTP, SIGTTIN, SIGTTOU];
 
 enum Event {
@@ -63,7 +68,8 @@ enum Event {
     Wake,
 }
 
-/// The process ID and file descriptors through which the supervisor opens its parent's pipes in `/proc`.
+/// The process ID and file descriptors through which the supervisor opens its parent's pipes in
+/// `/proc`.
 #[derive(Clone, Copy, Debug)]
 pub struct Pipes {
     pub process: u32,
@@ -83,8 +89,9 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
-    // Do not start the command if its deadline has already passed, unless `--on-lost warn` was given. The deadline can
-    // have passed if this supervisor process was suspended during its startup.
+    // Do not start the command if its deadline has already passed, unless `--on-lost warn` was
+    // given. The deadline can have passed if this supervisor process was suspended during its
+    // startup.
     let started = match terms.on_lost != OnLost::Warn && Moment::now() >= until {
         true => Err(Report::NotStarted),
         false => start(command),
@@ -101,16 +108,17 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits for the first deadline, reads any further orders in the pipe, and returns the newest deadline. Returns `None`
-/// if the tool has exited.
+/// Waits for the first deadline, reads any further orders in the pipe, and returns the newest
+/// deadline. Returns `None` if the tool has exited.
 fn newest_deadline(orders: &mut File, events: &SyncSender<Event>) -> Option<Moment> {
     let mut until = None;
     while until.is_none() || ioctl_fionread(&*orders).is_ok_and(|bytes| bytes > 0) {
         match Order::read(orders)? {
             Order::Held(newer) => until = Some(newer),
-            // Pass other orders to the main loop through `events`. The main loop has not started yet, so `send` would
-            // block forever on a full channel. `try_send` drops the order instead. That is acceptable because there are
-            // only a few distinct orders, so a full channel most likely has the same order already.
+            // Pass other orders to the main loop through `events`. The main loop has not started
+            // yet, so `send` would block forever on a full channel. `try_send` drops the order
+            // instead. That is acceptable because there are only a few distinct orders, so a full
+            // channel most likely has the same order already.
             other => drop(events.try_send(Event::Order(other))),
         }
     }
@@ -129,17 +137,18 @@ fn start(command: &[OsString]) -> Result<Pid, Report> {
         let other = if error.kind() == ErrorKind::NotFound { Errno::NOENT } else { Errno::INVAL };
         Report::CannotRun(error.raw_os_error().unwrap_or(other.raw_os_error()))
     })?;
-    // Leave the tool's process group, so that signals to that group cannot stop the supervisor. `setsid` fails only if
-    // this process already leads its own group, so the error is ignored.
+    // Leave the tool's process group, so that signals to that group cannot stop the supervisor.
+    // `setsid` fails only if this process already leads its own group, so the error is ignored.
     let _leads_a_group = setsid();
     Ok(Pid::from_child(&child))
 }
 
-/// Installs signal handlers that wake the main loop, and returns a flag that any termination signal sets.
+/// Installs signal handlers that wake the main loop, and returns a flag that any termination signal
+/// sets.
 ///
-/// The handlers do not forward signals: a terminal signals the command directly, and `lock run` sends the signals that
-/// it receives through the pipe. Signals are caught rather than blocked or ignored, because the command would inherit a
-/// blocked or ignored signal.
+/// The handlers do not forward signals: a terminal signals the command directly, and `lock run`
+/// sends the signals that it receives through the pipe. Signals are caught rather than blocked or
+/// ignored, because the command would inherit a blocked or ignored signal.
 fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> {
     let mut heard = not_ignored(&[&FORWARDED[..], &STOPPING[..]].concat())?;
     let signalled = Arc::new(AtomicBool::new(false));

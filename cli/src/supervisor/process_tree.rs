@@ -1,6 +1,7 @@
 //! Finds, signals and reaps this process's descendants, in any process group or session.
 //!
-//! [`adopt`] makes this process a subreaper, so an orphaned descendant becomes its child and cannot escape.
+//! [`adopt`] makes this process a subreaper, so an orphaned descendant becomes its child and cannot
+//! escape.
 
 use rustix::io::Errno;
 use rustix::process::{
@@ -23,8 +24,8 @@ pub struct Process {
     parent: i32,
 }
 
-/// Returns the descendants of this process, parents first. A process for which `is_skipped` holds is left out with its own
-/// descendants.
+/// Returns the descendants of this process, parents first. A process for which `is_skipped` holds
+/// is left out with its own descendants.
 pub fn descendants(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Process>> {
     let mut children = BTreeMap::<i32, Vec<Process>>::new();
     for (pid, parent) in parents()? {
@@ -43,8 +44,8 @@ pub fn descendants(is_skipped: impl Fn(Process) -> bool) -> io::Result<Vec<Proce
     Ok(found)
 }
 
-/// Like [`descendants`], but does not read all of `/proc` if the kernel lists children. That list can miss a child while
-/// another one exits.
+/// Like [`descendants`], but does not read all of `/proc` if the kernel lists children. That list
+/// can miss a child while another one exits.
 pub fn most_descendants() -> io::Result<Vec<Process>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return descendants(|_| false);
@@ -67,12 +68,14 @@ pub fn most_descendants() -> io::Result<Vec<Process>> {
 }
 
 impl Process {
-    /// Sends a signal, unless the process has exited. Returns false if this process may not signal it.
+    /// Sends a signal, unless the process has exited. Returns false if this process may not signal
+    /// it.
     pub fn signal(self, signal: Signal) -> bool {
         let Some(pid) = Pid::from_raw(self.pid) else { return true };
         let Ok(handle) = pidfd_open(pid, PidfdFlags::empty()) else { return true };
 
-        // Another parent shows that the process ID was reused, unless this process has adopted an orphan.
+        // Another parent shows that the process ID was reused, unless this process has adopted an
+        // orphan.
         let parents = [self.parent, getpid().as_raw_pid()];
         let is_same = parent_of(self.pid).is_some_and(|it| parents.contains(&it));
         !is_same || pidfd_send_signal(handle, signal) != Err(Errno::PERM)
@@ -111,8 +114,8 @@ pub fn reap() -> io::Result<Reaped> {
     }
 }
 
-/// Reaps this process's children other than `spared` that have exited. With `kills`, it first kills them. Returns whether there
-/// was such a child.
+/// Reaps this process's children other than `spared` that have exited. With `kills`, it first kills
+/// them. Returns whether there was such a child.
 pub fn reap_others(spared: &[u32], kills: bool) -> io::Result<bool> {
     let here = getpid().as_raw_pid();
     let mut others = parents()?;
@@ -135,6 +138,7 @@ fn parents() -> io::Result<BTreeMap<i32, i32>> {
 
 fn parent_of(pid: i32) -> Option<i32> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Parse from the last `)`, because the parenthesized command name may itself contain parentheses.
+    // Parse from the last `)`, because the parenthesized command name may itself contain
+    // parentheses.
     stat[stat.rfind(')')? + 1..].split_whitespace().nth(1)?.parse().ok()
 }

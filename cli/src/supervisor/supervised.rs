@@ -12,8 +12,8 @@ use std::time::Duration;
 const KILL_EVERY: Duration = Duration::from_millis(10);
 /// The longest wait between two checks of the deadline.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// The first and the longest pause between two searches for processes that may not be signalled. The pause doubles,
-/// because such a process usually starts early.
+/// The first and the longest pause between two searches for processes that may not be signalled.
+/// The pause doubles, because such a process usually starts early.
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(250);
 const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(8);
 
@@ -26,7 +26,8 @@ pub(super) struct Supervised {
     ending: Option<Moment>,
     /// The exit status and exit time of the command itself. Its descendants may still run.
     ended: Option<(Ended, Moment)>,
-    /// The time of the next search for processes that may not be signalled, and the pause before it.
+    /// The time of the next search for processes that may not be signalled, and the pause before
+    /// it.
     search: (Moment, Duration),
     lost: bool,
     stopped: bool,
@@ -63,8 +64,9 @@ impl Supervised {
                 return Ok(self.outcome(now));
             }
 
-            // Wake at least every `WAIT_MAX` to check the deadline. Time during which the host is suspended counts
-            // towards the deadline but not towards `recv_timeout`, so one long wait could end well after the deadline.
+            // Wake at least every `WAIT_MAX` to check the deadline. Time during which the host is
+            // suspended counts towards the deadline but not towards `recv_timeout`, so one long
+            // wait could end well after the deadline.
             let wait = self.enforce_deadline(now, output)?.min(WAIT_MAX);
             self.search_out_of_reach(now, output)?;
 
@@ -106,7 +108,8 @@ impl Supervised {
                     signal_each(process_tree::descendants(Process::is_supervisor)?, signal);
                 }
             }
-            // A nested tool may outlive the shell that started it, and needs the time for its own graceful stop.
+            // A nested tool may outlive the shell that started it, and needs the time for its own
+            // graceful stop.
             Order::StopLingering => {
                 if !all_descendants()?.into_iter().any(Process::is_supervisor) {
                     self.terms.linger = Some(Duration::ZERO);
@@ -167,8 +170,8 @@ impl Supervised {
 
     /// Begins termination by sending SIGTERM. Later calls do nothing.
     ///
-    /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. A SIGTERM sent just before the SIGKILL
-    /// could let the command's handler exit with a success status.
+    /// If no grace period remains, SIGTERM is skipped and only SIGKILL follows. A SIGTERM sent just
+    /// before the SIGKILL could let the command's handler exit with a success status.
     fn begin_end(&mut self, now: Moment) -> Result<(), Failure> {
         if self.ending.is_some() {
             return Ok(());
@@ -179,7 +182,8 @@ impl Supervised {
         if now < self.terms.kill_at(self.until, now) {
             // A nested tool passes the signal on to its own command.
             signal_each(process_tree::descendants(Process::is_supervisor)?, Signal::TERM);
-            // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the grace period.
+            // Resume processes that Ctrl-Z suspended, so that they can handle SIGTERM within the
+            // grace period.
             signal_each(all_descendants()?, Signal::CONT);
         }
         Ok(())

@@ -10,8 +10,9 @@ pub struct Terms {
     /// The time from SIGTERM to SIGKILL.
     pub grace: Duration,
     pub on_lost: OnLost,
-    /// The time for which descendants may outlive the command before they are terminated. With `None`, they are left
-    /// running if the command exits normally, and terminated at once if a signal kills it.
+    /// The time for which descendants may outlive the command before they are terminated. With
+    /// `None`, they are left running if the command exits normally, and terminated at once if a
+    /// signal kills it.
     pub linger: Option<Duration>,
 }
 

@@ -1,7 +1,8 @@
-//! Computes a frame, which is one report of `tercet top` as JSON, from two samples of the cluster's counters.
+//! Computes a frame, which is one report of `tercet top` as JSON, from two samples of the cluster's
+//! counters.
 //!
-//! A node's counters begin at zero when it starts, so rates come from the difference between two samples of the same
-//! node. A node that restarted between the samples has no rates in that frame.
+//! A node's counters begin at zero when it starts, so rates come from the difference between two
+//! samples of the same node. A node that restarted between the samples has no rates in that frame.
 
 use super::sample::{Listed, SAMPLING_KINDS, Sample, rows};
 use crate::output::name;
@@ -14,8 +15,8 @@ use std::collections::BTreeMap;
 use wire::Request;
 use wire::request::Family;
 
-/// Computes a display frame from two samples. `names` is the maximum length of each list of the busiest locks, queues
-/// and namespaces.
+/// Computes a display frame from two samples. `names` is the maximum length of each list of the
+/// busiest locks, queues and namespaces.
 pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
     let mut kinds = BTreeMap::<&str, Histogram>::new();
@@ -65,7 +66,8 @@ fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
     rows.into_iter().take(count).map(|(_, row)| row).collect()
 }
 
-/// Builds a row for each item of `now`, from that item and the one with the same name in `before`, if any.
+/// Builds a row for each item of `now`, from that item and the one with the same name in `before`,
+/// if any.
 fn compare<T>(
     before: &Listed<T>,
     now: &Listed<T>,
@@ -108,8 +110,9 @@ fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
     (rate, row)
 }
 
-/// Builds a lock's row. Its grant rate and wait time come from the shard leader's recent lock history, as in `tercet
-/// lock top`. So unlike the rates of queues and namespaces, they do not cover the interval between two samples.
+/// Builds a lock's row. Its grant rate and wait time come from the shard leader's recent lock
+/// history, as in `tercet lock top`. So unlike the rates of queues and namespaces, they do not
+/// cover the interval between two samples.
 fn lock_row(lock: &Activity) -> Row {
     let row = json!({
         "lock": name(&lock.name),
@@ -121,8 +124,8 @@ fn lock_row(lock: &Activity) -> Row {
     (lock.rate(), row)
 }
 
-/// Builds a queue's row. A plain queue and its counters are deleted with its last message, so a counter can decrease
-/// between samples. A decrease is shown as a rate of zero.
+/// Builds a queue's row. A plain queue and its counters are deleted with its last message, so a
+/// counter can decrease between samples. A decrease is shown as a rate of zero.
 fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
     let (then, total) = (before.map(|it| it.total.totals).unwrap_or_default(), &now.total);
     let pushed = total.totals.pushed.saturating_sub(then.pushed) as f64 / seconds;
@@ -155,8 +158,8 @@ struct Increase {
 }
 
 impl Increase {
-    /// Computes the increase between two samples. Returns `None` if the node restarted between them, or its version
-    /// does not report requests.
+    /// Computes the increase between two samples. Returns `None` if the node restarted between
+    /// them, or its version does not report requests.
     fn between(before: &Value, now: &Value) -> Option<Increase> {
         let is_older = now["uptime_ms"].as_u64() >= before["uptime_ms"].as_u64();
         if now["pid"] != before["pid"] || !is_older || !now["requests"].is_array() {
@@ -177,7 +180,8 @@ impl Increase {
     }
 }
 
-/// Returns the names of the request kinds to display, which are the kinds that applications send to shards.
+/// Returns the names of the request kinds to display, which are the kinds that applications send to
+/// shards.
 fn shown() -> impl Iterator<Item = &'static str> {
     let kinds =
         (0..wire::peer::PEER_FIRST.0).map(wire::Kind).filter(|it| !SAMPLING_KINDS.contains(it));
@@ -227,7 +231,8 @@ impl Histogram {
         self.buckets.iter().sum()
     }
 
-    /// The upper bound of the bucket that contains the quantile `share`, or `None` if the histogram is empty.
+    /// The upper bound of the bucket that contains the quantile `share`, or `None` if the histogram
+    /// is empty.
     fn below(&self, share: f64) -> Option<u64> {
         let (wanted, mut seen) = ((self.count() as f64 * share).ceil().max(1.0) as u64, 0);
         let bucket = self.buckets.iter().position(|count| {

@@ -1,7 +1,8 @@
 //! `tercet top`: a live view of the cluster.
 //!
-//! Each round takes a [`sample`] of the nodes' counters. Two samples yield a [`frame`], a JSON document. It is rendered as [`text`], either
-//! on the full [`screen`] or as consecutive reports. Only the nodes' client ports are used.
+//! Each round takes a [`sample`] of the nodes' counters. Two samples yield a [`frame`], a JSON
+//! document. It is rendered as [`text`], either on the full [`screen`] or as consecutive reports.
+//! Only the nodes' client ports are used.
 
 mod frame;
 mod sample;

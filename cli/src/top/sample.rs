@@ -1,4 +1,5 @@
-//! Takes the samples for `tercet top`: each node's counters, and the statistics of locks, queues and cache namespaces.
+//! Takes the samples for `tercet top`: each node's counters, and the statistics of locks, queues
+//! and cache namespaces.
 
 use crate::args::Common;
 use crate::lock::history;
@@ -15,19 +16,20 @@ use std::time::Instant;
 use wire::Kind;
 use wire::message::{CacheNamespaces, LockJournal, QueueList};
 
-/// The kinds of request that `top` sends to take a sample. They are omitted from the display, so that `top` does not
-/// show its own traffic.
+/// The kinds of request that `top` sends to take a sample. They are omitted from the display, so
+/// that `top` does not show its own traffic.
 pub const SAMPLING_KINDS: [Kind; 3] = [LockJournal::KIND, QueueList::KIND, CacheNamespaces::KIND];
-/// The maximum number of queues and topic partitions for which a sample fetches statistics. If the cluster has more,
-/// the sample lists none.
+/// The maximum number of queues and topic partitions for which a sample fetches statistics. If the
+/// cluster has more, the sample lists none.
 const QUEUES_MAX: u64 = 10_000;
 
 /// The cluster's status and counters at one point in time.
 pub struct Sample {
     /// The time at which the nodes were asked for their status.
     pub at: Instant,
-    /// The time at which locks, queues and namespaces were listed. Listing follows the status requests, so this is a
-    /// second later than `at` if the request to an unresponsive node had to time out.
+    /// The time at which locks, queues and namespaces were listed. Listing follows the status
+    /// requests, so this is a second later than `at` if the request to an unresponsive node had to
+    /// time out.
     pub listed_at: Instant,
     pub view: View,
     /// The status document of each responding node, by node ID.
@@ -82,8 +84,8 @@ impl Sampler {
     }
 }
 
-/// Runs `ask`, a query to every shard's leader. If a shard has no leader, returns an error without running it, because
-/// the query would stall the display until the request deadline.
+/// Runs `ask`, a query to every shard's leader. If a shard has no leader, returns an error without
+/// running it, because the query would stall the display until the request deadline.
 fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T> {
     if view.groups.iter().skip(1).any(|shard| shard.state() >= State::NoLeader) {
         return Err(String::from("a shard has no leader"));

@@ -1,5 +1,5 @@
-//! Full-screen display. The terminal is restored when the user presses `q`, before a signal terminates the process, and
-//! while the process is suspended.
+//! Full-screen display. The terminal is restored when the user presses `q`, before a signal
+//! terminates the process, and while the process is suspended.
 
 use super::text;
 use crate::output::{Failure, Output};
@@ -31,8 +31,8 @@ pub fn is_available() -> bool {
     io::stdin().is_terminal() && io::stdout().is_terminal() && !is_dumb
 }
 
-/// Displays frames until q is pressed. A separate thread computes them, so that an unresponsive node does not delay key
-/// presses.
+/// Displays frames until q is pressed. A separate thread computes them, so that an unresponsive
+/// node does not delay key presses.
 pub fn show(
     frames: impl Iterator<Item = Value> + Send + 'static,
     output: &Output,

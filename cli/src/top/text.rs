@@ -1,5 +1,5 @@
-//! Renders one screen of `tercet top` as text. Names are in the last column, so a long name shifts no other column, and
-//! a narrow terminal truncates only the name.
+//! Renders one screen of `tercet top` as text. Names are in the last column, so a long name shifts
+//! no other column, and a narrow terminal truncates only the name.
 
 use super::sample::rows;
 use crate::output::Output;
@@ -13,7 +13,8 @@ const YELLOW: u8 = 33;
 /// A column: its heading, its JSON key in a row, and its formatter.
 type Column = (&'static str, &'static str, fn(&Value) -> String);
 
-/// A table's definition: the JSON key of its rows, the text to show when it has no rows, and its columns.
+/// A table's definition: the JSON key of its rows, the text to show when it has no rows, and its
+/// columns.
 type Table = (&'static str, &'static str, &'static [Column]);
 
 const TABLES: [Table; 5] = [
@@ -116,8 +117,8 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
         return vec![format!("{field}: {empty}")];
     }
     let (last, numbers) = columns.split_last().expect("a table has columns");
-    // A minimum width keeps columns from shifting between frames. Tables with many columns have no minimum, so that
-    // they fit in 80 characters.
+    // A minimum width keeps columns from shifting between frames. Tables with many columns have no
+    // minimum, so that they fit in 80 characters.
     let width = if numbers.len() > 5 { 0 } else { 9 };
     let mut lines = vec![String::new(); shown + 1];
     let cells = |&(heading, field, write): &Column| -> Vec<String> {
@@ -166,8 +167,9 @@ fn micros(value: &Value) -> String {
     }
 }
 
-/// Formats the upper bound of a latency histogram bucket. The lowest bucket is shown as "instant", because it counts
-/// requests that a node answered within one event loop iteration, and those are not timed.
+/// Formats the upper bound of a latency histogram bucket. The lowest bucket is shown as "instant",
+/// because it counts requests that a node answered within one event loop iteration, and those are
+/// not timed.
 fn below(value: &Value) -> String {
     match value.as_u64() {
         None => String::from("-"),

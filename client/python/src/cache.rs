@@ -14,7 +14,8 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker, ready};
 
-/// The options of a put: the TTL, whether the key must be absent, and the version that the key must have.
+/// The options of a put: the TTL, whether the key must be absent, and the version that the key must
+/// have.
 pub type PutOptions = (Option<Seconds>, bool, Option<Integer<u64>>);
 
 #[pyclass(frozen, module = "tercet._native")]
@@ -33,13 +34,13 @@ pub struct Watch(Local<Arc<Mutex<Watching>>>);
 
 struct Watching {
     watch: client::cache::Watch,
-    /// A change that Python has not received yet, and the watch's position before that change. It is stored here so
-    /// that an interrupted call does not lose it.
+    /// A change that Python has not received yet, and the watch's position before that change. It
+    /// is stored here so that an interrupted call does not lose it.
     next: Option<(Change, Position)>,
 }
 
-/// The result of a call that has found a change. Converting it to a Python object takes the change out of
-/// `Watching::next`.
+/// The result of a call that has found a change. Converting it to a Python object takes the change
+/// out of `Watching::next`.
 struct Changed(Arc<Mutex<Watching>>);
 
 #[pyclass(frozen, module = "tercet._native")]
@@ -80,8 +81,9 @@ pub fn prepare_delete(
 impl Cache {
     fn get(&self, key: Data<'_>) -> PyResult<Call> {
         let (cache, key) = (self.0.get()?.clone(), key.0.into_owned());
-        // Call `get` inside the future, so that the request is sent on the first poll instead of here. A blocking
-        // caller releases the GIL before it polls, so other Python threads can run during the send.
+        // Call `get` inside the future, so that the request is sent on the first poll instead of
+        // here. A blocking caller releases the GIL before it polls, so other Python threads can run
+        // during the send.
         Ok(Call::new(async move { Ok(cache.get(key).await?.map(|entry| Binary(entry.value))) }))
     }
 
@@ -155,8 +157,8 @@ impl Cache {
         Ok(Listing(Local::new(self.0.get()?.list().prefix(prefix))))
     }
 
-    /// Reads whether no shard evicts a namespace's keys. The result is `None` if [`Cache::forbid_eviction`] would replace no
-    /// setting.
+    /// Reads whether no shard evicts a namespace's keys. The result is `None` if
+    /// [`Cache::forbid_eviction`] would replace no setting.
     fn never_evicts(&self, namespace: Data<'_>) -> PyResult<Call> {
         let (all, name) = (self.0.get()?.namespaces().list_with_on_full(), namespace.0.to_vec());
         Ok(Call::new(async move {
@@ -178,8 +180,8 @@ impl Cache {
         Ok(Call::new(async { Ok(Binary(key.await?)) }))
     }
 
-    /// Reads a key, or obtains the right to fill it. The call's result is a (value, filler) pair, of which at most one
-    /// is present.
+    /// Reads a key, or obtains the right to fill it. The call's result is a (value, filler) pair,
+    /// of which at most one is present.
     fn get_or_fill(&self, key: Data<'_>, wait: Seconds) -> PyResult<Call> {
         let filled = self.0.get()?.get_stale_or_fill(key, wait.0);
         Ok(Call::new(async {
@@ -254,7 +256,8 @@ impl Watch {
         }))
     }
 
-    /// Waits for a change like `next`, but yields `None` if all shards are confirmed to be reachable first.
+    /// Waits for a change like `next`, but yields `None` if all shards are confirmed to be
+    /// reachable first.
     fn confirm(&self) -> PyResult<Call> {
         let watching = Arc::clone(self.0.get()?);
         let mut confirmed = lock(&watching).watch.confirm();
@@ -320,8 +323,8 @@ impl NearCache {
         let (near, key) = (near.clone(), key.0.into_owned());
         let mut call =
             Call::new(async move { Ok(near.get_async(key).await?.map(|it| Binary(it.value))) });
-        // Poll once before returning a `Call`. The read completes immediately if this near cache owns the key, or has
-        // cached that the key does not exist.
+        // Poll once before returning a `Call`. The read completes immediately if this near cache
+        // owns the key, or has cached that the key does not exist.
         call.advance(py, Waker::noop())?.map_or_else(|| call.into_py_any(py), Ok)
     }
 

@@ -20,7 +20,8 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 type Finish = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
 type Steps = Pin<Box<dyn Future<Output = Finish> + Send>>;
 
-/// A call in progress. If the call is abandoned, any lock or message that it obtains is given back to the cluster.
+/// A call in progress. If the call is abandoned, any lock or message that it obtains is given back
+/// to the cluster.
 #[pyclass(generic, module = "tercet._native")]
 pub struct Call {
     /// The mutex is never locked. It only makes the future `Sync`.
@@ -28,8 +29,8 @@ pub struct Call {
     is_kept: bool,
 }
 
-/// A list of tokens that identify the calls that an event loop should poll again. Its file descriptor is readable while
-/// the list is not empty.
+/// A list of tokens that identify the calls that an event loop should poll again. Its file
+/// descriptor is readable while the list is not empty.
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Wakeups(Local<Arc<Channel>>);
 
@@ -87,10 +88,11 @@ impl Call {
             let left = deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
             let steps = self.steps().get_mut()?;
             let finish = py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL)));
-            // Raise a pending `KeyboardInterrupt` before `finish` converts the result to a Python object. The
-            // conversion can consume data: for a cache watch, it removes the change from the watch. An interrupt raised
-            // after that would make Python discard the return value, and the change would be lost. Raised here, it
-            // leaves the change for the next call.
+            // Raise a pending `KeyboardInterrupt` before `finish` converts the result to a Python
+            // object. The conversion can consume data: for a cache watch, it removes the change
+            // from the watch. An interrupt raised after that would make Python discard the return
+            // value, and the change would be lost. Raised here, it leaves the change for the next
+            // call.
             py.check_signals()?;
             match finish {
                 Some(finish) => return finish(py),
@@ -107,14 +109,14 @@ impl Call {
     #[pyo3(signature = (timeout=None))]
     fn wait(&mut self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Py<PyAny>> {
         let result = self.block(py, timeout);
-        // Cancel the call now instead of on drop. A traceback can keep this object alive, and an interrupted call must
-        // not go on to acquire a lock.
+        // Cancel the call now instead of on drop. A traceback can keep this object alive, and an
+        // interrupted call must not go on to acquire a lock.
         self.abandon();
         result
     }
 
-    /// Polls the call once, and returns its result in a tuple if it is complete. Otherwise returns `None`, and `token`
-    /// is added to `wakeups` when the call should be polled again.
+    /// Polls the call once, and returns its result in a tuple if it is complete. Otherwise returns
+    /// `None`, and `token` is added to `wakeups` when the call should be polled again.
     fn poll(
         &mut self,
         py: Python<'_>,
@@ -159,8 +161,8 @@ impl Wakeups {
 
     fn take(&self) -> PyResult<Vec<u64>> {
         let channel = self.0.get()?;
-        // Drain the descriptor before taking the tokens, so that a token added afterwards leaves the descriptor
-        // readable.
+        // Drain the descriptor before taking the tokens, so that a token added afterwards leaves
+        // the descriptor readable.
         let _empty = (&channel.reader).read(&mut [0; 64]);
         Ok(std::mem::take(&mut lock(&channel.tokens)))
     }

@@ -1,4 +1,5 @@
-//! One process's connection to a cluster. The package's other objects are created from this connection.
+//! One process's connection to a cluster. The package's other objects are created from this
+//! connection.
 
 use crate::batch::Batch;
 use crate::cache::{Cache, NearCache};
@@ -92,8 +93,8 @@ impl Connection {
         Ok(Call::new(async { Ok(pushed.await?.to_string()) }))
     }
 
-    /// Returns a handle to a plain queue. It uses the topic API, which treats the queue as a single partition and can
-    /// extend a message's visibility timeout.
+    /// Returns a handle to a plain queue. It uses the topic API, which treats the queue as a single
+    /// partition and can extend a message's visibility timeout.
     fn queue(&self, name: Data<'_>) -> PyResult<Topic> {
         Ok(Topic(Local::new(self.client.get()?.topic(name).without_creating())))
     }

@@ -10,11 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The longest accepted duration, about 136 years. Longer durations are clamped to this, so that sums of durations
-/// cannot overflow.
+/// The longest accepted duration, about 136 years. Longer durations are clamped to this, so that
+/// sums of durations cannot overflow.
 const SECONDS_MAX: f64 = u32::MAX as f64;
 
-/// Maps class names to the exception classes of `tercet.errors`, and error codes to the subclasses of `Refused`.
+/// Maps class names to the exception classes of `tercet.errors`, and error codes to the subclasses
+/// of `Refused`.
 static CLASSES: OnceLock<BTreeMap<String, Py<PyAny>>> = OnceLock::new();
 
 /// A name or value: `bytes`, `bytearray`, or `str` as UTF-8.
@@ -31,8 +32,8 @@ pub struct Integer<T>(pub T);
 /// A wrapper that converts its value to Python `bytes`.
 pub struct Binary<T>(pub T);
 
-/// A name that is converted to a Python `str`. Bytes that are not UTF-8 become surrogates, which [`Data`] converts
-/// back.
+/// A name that is converted to a Python `str`. Bytes that are not UTF-8 become surrogates, which
+/// [`Data`] converts back.
 pub struct Text<T>(pub T);
 
 /// The results of a bulk call. They convert to a list, or raise `BulkError` if any is an error.
@@ -175,7 +176,8 @@ pub fn failure(error: Error) -> PyErr {
     create(class, &error.to_string(), code, version.filter(|version| *version > 0))
 }
 
-/// Like [`failure`], for an operation on a lock guard. A lost session or a closed client is reported as `LockLost`.
+/// Like [`failure`], for an operation on a lock guard. A lost session or a closed client is
+/// reported as `LockLost`.
 pub fn lock_failure(error: Error) -> PyErr {
     match error {
         Error::SessionLost { .. } | Error::Closed { .. } => {
@@ -185,8 +187,8 @@ pub fn lock_failure(error: Error) -> PyErr {
     }
 }
 
-/// Caches the exception classes of `tercet.errors` in `CLASSES`, so that raising an exception later needs no Python
-/// import.
+/// Caches the exception classes of `tercet.errors` in `CLASSES`, so that raising an exception later
+/// needs no Python import.
 pub fn load_classes(py: Python<'_>) -> PyResult<()> {
     let classes = py.import("tercet.errors")?.getattr("_CLASSES")?.extract()?;
     CLASSES.get_or_init(|| classes);

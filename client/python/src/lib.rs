@@ -1,14 +1,17 @@
-//! `tercet._native`: the Rust client as Python objects. The public API is the Python code in `client/python/tercet`, and
-//! `_native.pyi` there has the types of this module.
+//! `tercet._native`: the Rust client as Python objects. The public API is the Python code in
+//! `client/python/tercet`, and `_native.pyi` there has the types of this module.
 //!
-//! A method that needs the cluster returns a [`call::Call`], which the blocking API waits for and the `asyncio` API polls.
+//! A method that needs the cluster returns a [`call::Call`], which the blocking API waits for and
+//! the `asyncio` API polls.
 //!
 //! # Invariants
 //! - No thread of the client takes the GIL, so busy Python code cannot delay heartbeats.
-//! - This module calls no function that is written in Python. Such a function can release the GIL, and must then take
-//!   it again. Before Python 3.14, a daemon thread that does so while the interpreter exits is ended with
-//!   `pthread_exit`. That would unwind this module's Rust frames, which aborts the process.
-//! - Every value of the Rust client is in a [`local::Local`], so a forked child neither uses nor drops it.
+//! - This module calls no function that is written in Python. Such a function can release the GIL,
+//!   and must then take it again. Before Python 3.14, a daemon thread that does so while the
+//!   interpreter exits is ended with `pthread_exit`. That would unwind this module's Rust frames,
+//!   which aborts the process.
+//! - Every value of the Rust client is in a [`local::Local`], so a forked child neither uses nor
+//!   drops it.
 
 mod batch;
 mod cache;

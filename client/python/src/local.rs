@@ -1,13 +1,16 @@
-//! Makes the Python package safe across `fork`: a value wrapped in `Local` belongs to the process that created it.
+//! Makes the Python package safe across `fork`: a value wrapped in `Local` belongs to the process
+//! that created it.
 //!
-//! A forked child shares its parent's sockets, and has copies of mutexes that the parent's I/O thread may have held. If
-//! the child dropped a lock guard or a client, it would release the parent's locks through those sockets, or deadlock
-//! on one of those mutexes. So in a child, `Local` leaks its value instead of dropping it.
+//! A forked child shares its parent's sockets, and has copies of mutexes that the parent's I/O
+//! thread may have held. If the child dropped a lock guard or a client, it would release the
+//! parent's locks through those sockets, or deadlock on one of those mutexes. So in a child,
+//! `Local` leaks its value instead of dropping it.
 
 use crate::convert::error;
 use pyo3::prelude::*;
 
-/// A value that only the process that created it can use or drop. The wrapper is empty after `take` or `clear`.
+/// A value that only the process that created it can use or drop. The wrapper is empty after `take`
+/// or `clear`.
 pub struct Local<T> {
     value: Option<T>,
     process: forkguard::Guard,

@@ -9,8 +9,8 @@ use pyo3::exceptions::PyBaseException;
 use pyo3::prelude::*;
 use std::sync::OnceLock;
 
-/// The options for acquiring a lock: shared mode, the lease, the minimum hold time, the note, and a semaphore's weight
-/// and permits.
+/// The options for acquiring a lock: shared mode, the lease, the minimum hold time, the note, and a
+/// semaphore's weight and permits.
 pub type LockOptions =
     (bool, Option<Seconds>, Seconds, String, Option<(Integer<u32>, Integer<u32>)>);
 
@@ -22,8 +22,8 @@ pub struct Guard {
 }
 
 struct Held {
-    /// A channel that is closed on release, which ends all `until_lost` calls. It is dropped before `guard`, so that a
-    /// release is not reported as a lost lock.
+    /// A channel that is closed on release, which ends all `until_lost` calls. It is dropped before
+    /// `guard`, so that a release is not reported as a lost lock.
     released: OnceLock<(Sender<()>, Receiver<()>)>,
     guard: LockGuard,
 }
@@ -31,7 +31,8 @@ struct Held {
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Transaction(pub Local<client::Transaction>);
 
-/// The reason why a lock was lost. It converts to a Python exception that is returned instead of raised.
+/// The reason why a lock was lost. It converts to a Python exception that is returned instead of
+/// raised.
 struct Loss(Error);
 
 impl<'py> IntoPyObject<'py> for Loss {
@@ -86,7 +87,8 @@ impl Guard {
         Ok(self.held()?.lost().map(Loss))
     }
 
-    /// Waits until the lock is lost. The call's result is the reason, or `None` if the lock is released first.
+    /// Waits until the lock is lost. The call's result is the reason, or `None` if the lock is
+    /// released first.
     fn until_lost(&self) -> PyResult<Call> {
         let Held { released, guard } = self.held.get()?;
         let released = released.get_or_init(|| async_channel::bounded(1)).1.clone();

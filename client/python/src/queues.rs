@@ -1,4 +1,5 @@
-//! Topics, their messages, and the consumer that keeps extending the visibility timeouts of its messages.
+//! Topics, their messages, and the consumer that keeps extending the visibility timeouts of its
+//! messages.
 
 use crate::call::{Call, lock};
 use crate::convert::{Binary, Data, Integer, Results, Seconds, Text, failure};
@@ -26,10 +27,12 @@ pub struct Outgoing(pub client::topic::Outgoing);
 #[pyclass(frozen, module = "tercet._native")]
 pub struct Message {
     pub received: Local<Received>,
-    /// Keeps extending the visibility timeout of a consumer's message, until its delivery is ended or this is dropped.
+    /// Keeps extending the visibility timeout of a consumer's message, until its delivery is ended
+    /// or this is dropped.
     extension: Local<Mutex<Option<Extension>>>,
-    /// True once Python code has read the message. If this is still false on drop, the call that received the message
-    /// was interrupted before the application saw it, so the message is given back to the queue.
+    /// True once Python code has read the message. If this is still false on drop, the call that
+    /// received the message was interrupted before the application saw it, so the message is given
+    /// back to the queue.
     is_read: AtomicBool,
 }
 
@@ -38,7 +41,8 @@ pub struct Consumer(Local<Consuming>);
 
 struct Consuming {
     consumer: client::topic::Consumer,
-    /// A native thread, so that extensions continue while Python code holds the GIL or blocks the event loop.
+    /// A native thread, so that extensions continue while Python code holds the GIL or blocks the
+    /// event loop.
     extender: Extender,
 }
 
@@ -160,7 +164,8 @@ impl Consumer {
         })))
     }
 
-    /// Receives up to `most` messages. It waits through outages, and returns none after a long time without any.
+    /// Receives up to `most` messages. It waits through outages, and returns none after a long time
+    /// without any.
     fn next_batch(&mut self, most: usize) -> PyResult<Call> {
         let Consuming { consumer, extender } = self.0.get_mut()?;
         let (batch, extender) = (consumer.next_batch(most, BATCH_WAIT), extender.clone());
@@ -182,8 +187,8 @@ impl Message {
 
     fn end(&self, how: AckKind) -> PyResult<Call> {
         let received = self.received.get()?;
-        // Stop extending this message's visibility timeout, unless the call is a nack with a delay above
-        // `LEASE_MS_MAX`. The client refuses such a nack, so the message stays in flight.
+        // Stop extending this message's visibility timeout, unless the call is a nack with a delay
+        // above `LEASE_MS_MAX`. The client refuses such a nack, so the message stays in flight.
         let is_refused =
             matches!(how, AckKind::Nack(it) if it > Duration::from_millis(LEASE_MS_MAX.into()));
         if !is_refused {
@@ -215,7 +220,8 @@ impl Message {
         Ok(fields.into_pyobject(py)?.into_any())
     }
 
-    /// The message's id. This counts as reading the message, because it may replace a lost delivery of the same one.
+    /// The message's id. This counts as reading the message, because it may replace a lost delivery
+    /// of the same one.
     #[getter]
     fn id(&self) -> PyResult<String> {
         self.is_read.store(true, Relaxed);

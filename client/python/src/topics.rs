@@ -99,7 +99,8 @@ impl Manager {
         Ok(Manager(Local::new(topic.0.get()?.clone())))
     }
 
-    /// Creates the topic. An existing one is accepted if it has the named settings, and gets them if it has only defaults.
+    /// Creates the topic. An existing one is accepted if it has the named settings, and gets them
+    /// if it has only defaults.
     fn create(&self, settings: &Bound<'_, PyDict>) -> PyResult<Call> {
         let (topic, settings) = (self.0.get()?.clone(), Settings::of(settings)?);
         Ok(Call::new(async move {

@@ -91,8 +91,8 @@ impl Auth {
         })
     }
 
-    /// Replaces the cluster's policy, if its current version is still `policy.version`. Needs feature level 16. The
-    /// change takes up to a second to reach every node.
+    /// Replaces the cluster's policy, if its current version is still `policy.version`. Needs
+    /// feature level 16. The change takes up to a second to reach every node.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the policy is inconsistent, [`Error::Refused`] with the code
@@ -106,8 +106,8 @@ impl Auth {
             let tried = attempt(&self.transport, address, CHANGE, META, kind, answer, request);
             was_unanswered |= matches!(tried, Tried::Unanswered(_));
             match tried {
-                // Retry `LevelTooLow` for a short time, because a new cluster raises its feature level only shortly
-                // after it starts.
+                // Retry `LevelTooLow` for a short time, because a new cluster raises its feature
+                // level only shortly after it starts.
                 Tried::Refused(Error::Refused { code: Code::LevelTooLow, text, .. })
                     if begun.elapsed() < LEVEL_RISES_WITHIN =>
                 {
@@ -149,12 +149,13 @@ impl Auth {
         }
     }
 
-    /// Determines the outcome of a policy write that went unanswered, and whose retry got a version conflict. The
-    /// unanswered attempt may itself have succeeded and changed the version. So this reads the current policy and
-    /// returns:
+    /// Determines the outcome of a policy write that went unanswered, and whose retry got a version
+    /// conflict. The unanswered attempt may itself have succeeded and changed the version. So this
+    /// reads the current policy and returns:
     ///
     /// - `Ok` if its content equals `written`;
-    /// - `conflict` if it differs and is exactly one version newer, which means that another writer won;
+    /// - `conflict` if it differs and is exactly one version newer, which means that another writer
+    ///   won;
     /// - `OutcomeUnknown` in any other case.
     fn resolve_conflict(&self, written: &Policy, conflict: Error) -> Result<(), Error> {
         let unknown = |why| Error::OutcomeUnknown { subject: CHANGE.into(), why };
@@ -182,8 +183,8 @@ impl Auth {
                 Tried::Done((_, body)) => {
                     decode(&body).map_or_else(|why| Tried::NotYet(why.to_string()), Tried::Done)
                 }
-                // Treat an unanswered read as a plain retry. A read changes nothing, so it must not end in
-                // `OutcomeUnknown`.
+                // Treat an unanswered read as a plain retry. A read changes nothing, so it must not
+                // end in `OutcomeUnknown`.
                 Tried::NotYet(why) | Tried::Unanswered(why) => Tried::NotYet(why),
                 Tried::Redirect(leader) => Tried::Redirect(leader),
                 Tried::Denied(error) => Tried::Denied(error),

@@ -5,9 +5,9 @@
 //! is captured at one instant, but different shards at different instants. `tercetd restore`
 //! creates a new cluster from the file, whose format [`wire::backup`] describes.
 //!
-//! A shard is read again if its leader changes or its connection breaks. The backup starts over if a
-//! shard has split before it was read, or the Redis databases were converted meanwhile. The file gets its final
-//! name only after it is complete, synced to disk and verified.
+//! A shard is read again if its leader changes or its connection breaks. The backup starts over if
+//! a shard has split before it was read, or the Redis databases were converted meanwhile. The file
+//! gets its final name only after it is complete, synced to disk and verified.
 
 use super::{Open, Tried, attempt, with_retries};
 use crate::limits::{ADMIN_ANSWER_MAX, BACKOFF_MAX, BACKUP_TRIES_MAX};
@@ -48,7 +48,8 @@ pub enum Failure {
         /// The operating system's error.
         why: io::Error,
     },
-    /// Writing to the output stream failed, or a shard had to be read again and the stream cannot be rewound.
+    /// Writing to the output stream failed, or a shard had to be read again and the stream cannot
+    /// be rewound.
     #[error("cannot stream the backup: {0}")]
     Stream(io::Error),
     /// The file is not a complete, intact backup.
@@ -84,8 +85,8 @@ pub struct Progress {
 }
 
 /// Backs up a cluster to `file`, replacing any existing file. `addresses` lists some of the
-/// cluster's nodes, and `on_progress` receives progress reports. The backup fails if a shard makes no
-/// progress within `timeout`.
+/// cluster's nodes, and `on_progress` receives progress reports. The backup fails if a shard makes
+/// no progress within `timeout`.
 ///
 /// A symbolic link is kept, and its target is replaced. A pipe, a character device or an open
 /// descriptor such as `/dev/stdout` is written in place, as by [`stream`].
@@ -161,8 +162,8 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     }
 }
 
-/// Follows symbolic links, and returns the path to which the finished backup will be renamed. Returns `None` if the
-/// target, such as a pipe, must be written in place.
+/// Follows symbolic links, and returns the path to which the finished backup will be renamed.
+/// Returns `None` if the target, such as a pipe, must be written in place.
 fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
@@ -182,8 +183,8 @@ fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
             ));
         }
         let dir = directory_of(&path).canonicalize()?;
-        // A link in /proc represents an open file descriptor. Write through it in place, because the descriptor's owner
-        // would not see a replacement file.
+        // A link in /proc represents an open file descriptor. Write through it in place, because
+        // the descriptor's owner would not see a replacement file.
         if dir.starts_with("/proc") {
             return Ok(None);
         }
@@ -196,8 +197,8 @@ fn directory_of(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Like [`take`], but passes the bytes to `put` as they arrive. Those bytes cannot be taken back, so the backup fails
-/// if a shard has to be read again, for example after a leader change.
+/// Like [`take`], but passes the bytes to `put` as they arrive. Those bytes cannot be taken back,
+/// so the backup fails if a shard has to be read again, for example after a leader change.
 ///
 /// # Errors
 /// A [`Failure`]. The bytes written are then not a valid backup, which [`verify`] detects.
@@ -291,8 +292,8 @@ struct Backup<'a> {
 enum ReadError {
     /// A transient failure: read the group again.
     Again(String),
-    /// Data has moved between shards since the backup's header was written, so the backup would miss some and must start
-    /// over. The value is the new shard count.
+    /// Data has moved between shards since the backup's header was written, so the backup would
+    /// miss some and must start over. The value is the new shard count.
     Moved(u32),
     Final(Failure),
 }
@@ -304,8 +305,8 @@ impl<E: Into<Failure>> From<E> for ReadError {
 }
 
 impl Backup<'_> {
-    /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns the group to read next:
-    /// `group + 1`, or 0 if the backup must start over.
+    /// Copies a Raft group's snapshot from its leader to the output, with retries. Returns the
+    /// group to read next: `group + 1`, or 0 if the backup must start over.
     fn group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
@@ -344,7 +345,8 @@ impl Backup<'_> {
             match attempt(self.transport, address, subject, group, kind, answer, |out| {
                 begin.encode(out)
             }) {
-                // The request changes no state, so a retry is safe. The node keeps serving the same snapshot.
+                // The request changes no state, so a retry is safe. The node keeps serving the same
+                // snapshot.
                 Tried::Unanswered(why) => Tried::NotYet(why),
                 tried => tried,
             }
@@ -392,12 +394,14 @@ impl Backup<'_> {
         Ok(())
     }
 
-    /// Checks for shard splits since the backup began. Called right after `node` has taken the snapshot of `group`.
+    /// Checks for shard splits since the backup began. Called right after `node` has taken the
+    /// snapshot of `group`.
     ///
-    /// If `group` is the meta shard, the backup's header has not been written yet, so this only updates the shard count
-    /// in `self.head`. If `group` is a data shard that has split, its snapshot lacks the data that moved to the new
-    /// shard, so this returns `ReadError::Moved`. A split after a shard's snapshot is harmless, because the snapshot
-    /// has the data of both halves.
+    /// If `group` is the meta shard, the backup's header has not been written yet, so this only
+    /// updates the shard count in `self.head`. If `group` is a data shard that has split, its
+    /// snapshot lacks the data that moved to the new shard, so this returns `ReadError::Moved`. A
+    /// split after a shard's snapshot is harmless, because the snapshot has the data of both
+    /// halves.
     fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
         let announced = node.follow().map_err(|why| ReadError::Again(why.to_string()))?;
         let Some((initial_shards, now)) = announced.and_then(|it| Some((it.birth, it.layout()?)))
@@ -433,7 +437,8 @@ impl Backup<'_> {
         }
     }
 
-    /// Checks that no conversion of the Redis databases has moved keys into or out of a shard before its snapshot.
+    /// Checks that no conversion of the Redis databases has moved keys into or out of a shard
+    /// before its snapshot.
     fn check_epoch(&self, node: &mut Open, group: u32) -> Result<(), ReadError> {
         let Some(shard) = group.checked_sub(1) else { return Ok(()) };
         let ask = |out: &mut Vec<u8>| CacheUsage { databases: 0 }.encode(out);
@@ -512,7 +517,8 @@ impl Sink for Stream<'_> {
     }
 }
 
-/// A file that has a temporary name until it is complete. Dropping this value before then deletes the file.
+/// A file that has a temporary name until it is complete. Dropping this value before then deletes
+/// the file.
 struct Partial {
     last: PathBuf,
     new: PathBuf,
@@ -570,7 +576,8 @@ impl Sink for Partial {
         self.file().write_all(bytes).map_err(|why| self.failed(why))?;
         self.unsynced += bytes.len();
         bytes.clear();
-        // Sync every `SYNC_BYTES`, because one large sync at the end would stall a node whose WAL is on the same disk.
+        // Sync every `SYNC_BYTES`, because one large sync at the end would stall a node whose WAL
+        // is on the same disk.
         if self.unsynced >= SYNC_BYTES {
             self.unsynced = 0;
             self.file().sync_data().map_err(|why| self.failed(why))?;

@@ -19,7 +19,8 @@ use wire::message::{
 pub enum Planned<'a> {
     /// A split to this number of shards.
     Split(u32),
-    /// Giving replicas to this node, which was just added. The cost has only a refusal, once the node is found too small.
+    /// Giving replicas to this node, which was just added. The cost has only a refusal, once the
+    /// node is found too small.
     Join(u32),
     /// The removal of these nodes.
     Remove(&'a [u32]),

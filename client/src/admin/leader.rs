@@ -34,8 +34,8 @@ pub(super) fn open(
 }
 
 impl Open {
-    /// Tells the node that this client supports shard splits, and returns the shard layout. Returns `None` if the
-    /// node's release does not support splits.
+    /// Tells the node that this client supports shard splits, and returns the shard layout. Returns
+    /// `None` if the node's release does not support splits.
     pub fn follow(&mut self) -> Result<Option<ShardLayout>, ConnectionError> {
         let request = |out: &mut Vec<u8>| LayoutFollow { reserved: 0 }.encode(out);
         let (kind, body) = self.channel.ask(LayoutFollow::KIND, CONNECT_MAX, request)?;
@@ -71,8 +71,8 @@ pub(super) enum Tried<T> {
     NotYet(String),
     /// The request may have been applied.
     Unanswered(String),
-    /// The node refused the credential. This is retried briefly, because a newly created token may not have reached the
-    /// node yet.
+    /// The node refused the credential. This is retried briefly, because a newly created token may
+    /// not have reached the node yet.
     Denied(Error),
     Refused(Error),
 }
@@ -107,8 +107,8 @@ pub(super) fn with_retries<T>(
             {
                 error.to_string()
             }
-            // Report an unknown outcome instead of the denial, because an earlier, unanswered attempt may have been
-            // applied.
+            // Report an unknown outcome instead of the denial, because an earlier, unanswered
+            // attempt may have been applied.
             Tried::Denied(error) | Tried::Refused(error)
                 if unanswered && error.code().is_some_and(is_denial) =>
             {
@@ -142,8 +142,8 @@ pub(super) fn with_retries<T>(
     }
 }
 
-/// Sends a request of `kind` to the engine that runs `group` on a node, and expects a reply of kind `answer`. Returns
-/// the connection and the reply's body.
+/// Sends a request of `kind` to the engine that runs `group` on a node, and expects a reply of kind
+/// `answer`. Returns the connection and the reply's body.
 pub(super) fn attempt(
     transport: &Transport,
     address: &str,
@@ -157,8 +157,9 @@ pub(super) fn attempt(
         let engine = engine_of_group(group, node.welcome.engines);
         if engine == 0 { Ok(node) } else { open(transport, address, engine) }
     });
-    // Before a backup request, tell the node that this client supports shard splits. Otherwise the node refuses to
-    // snapshot a shard that has split, because an older client would leave the new shard out of the backup.
+    // Before a backup request, tell the node that this client supports shard splits. Otherwise the
+    // node refuses to snapshot a shard that has split, because an older client would leave the new
+    // shard out of the backup.
     let opened = opened.and_then(|mut node| match kind {
         BackupBegin::KIND => node.follow().map(|_| node),
         _ => Ok(node),
@@ -193,11 +194,11 @@ pub(super) fn attempt(
         Some(Code::Busy | Code::NotReady | Code::Stopping | Code::DeadlineExceeded) => {
             Tried::NotYet(text)
         }
-        // The request may have been applied: a deposed leader returns `Unavailable` even for calls that it had already
-        // begun.
+        // The request may have been applied: a deposed leader returns `Unavailable` even for calls
+        // that it had already begun.
         Some(Code::Unavailable | Code::OutcomeUnknown) => Tried::Unanswered(text),
-        // Do not retry any other code. That includes unknown codes from a newer server, which are reported as
-        // `UnknownKind`.
+        // Do not retry any other code. That includes unknown codes from a newer server, which are
+        // reported as `UnknownKind`.
         code => Tried::Refused(Error::Refused {
             code: code.unwrap_or(Code::UnknownKind),
             subject: String::from(subject),

@@ -1,5 +1,6 @@
 //! Cluster administration: adding and removing nodes, changing settings, splitting shards,
-//! transferring leadership and reading the topology. These functions block, and each opens its own connections.
+//! transferring leadership and reading the topology. These functions block, and each opens its own
+//! connections.
 //!
 //! All operations are idempotent. A request whose reply was lost is sent again, and an interrupted
 //! program can simply start over.
@@ -54,8 +55,9 @@ use wire::{Code, Header, Kind};
 pub struct NodeIdentity {
     /// The node's id.
     pub node: u32,
-    /// The node's incarnation: an ID that distinguishes its data directory from any earlier one. It is `None` if the
-    /// node already belongs to a cluster; in that case, read it from the node's [status](probe()).
+    /// The node's incarnation: an ID that distinguishes its data directory from any earlier one. It
+    /// is `None` if the node already belongs to a cluster; in that case, read it from the node's
+    /// [status](probe()).
     pub incarnation: Option<[u8; 16]>,
     /// The number of engines in the node.
     pub engines: u32,
@@ -72,8 +74,8 @@ pub struct Topology {
     pub cluster: [u8; 16],
     /// The current number of shards, including those that an unfinished split has added.
     pub shards: u32,
-    /// The nodes, sorted by id. If the cluster has a single node and its advertised address is unreachable, the node is
-    /// listed with the address at which it answered.
+    /// The nodes, sorted by id. If the cluster has a single node and its advertised address is
+    /// unreachable, the node is listed with the address at which it answered.
     pub nodes: Vec<Node>,
     /// The placement of each shard, in shard order.
     pub placement: Vec<Placement>,
@@ -97,7 +99,8 @@ pub struct NewNode<'a> {
 pub enum JoinMode {
     /// The node's id must be new.
     New,
-    /// The node may replace an existing member that has the same id and has lost its data directory.
+    /// The node may replace an existing member that has the same id and has lost its data
+    /// directory.
     InPlace,
 }
 
@@ -143,8 +146,9 @@ impl Transport {
         }
     }
 
-    /// Returns the nodes with the addresses that they advertise. Unlike `topology`, it does not replace the unreachable
-    /// address of a single-node cluster with the address at which the node answered.
+    /// Returns the nodes with the addresses that they advertise. Unlike `topology`, it does not
+    /// replace the unreachable address of a single-node cluster with the address at which the node
+    /// answered.
     ///
     /// # Errors
     /// [`Error::Connect`] if no node answers.
@@ -226,8 +230,8 @@ impl Transport {
                 Ok((kind, body)) => unexpected("hello", kind, &body),
                 Err(why) => why,
             };
-        // The peer handshake failed, so connect as a client. A node that has joined a cluster accepts peer handshakes
-        // only from that cluster, but identifies itself to any client.
+        // The peer handshake failed, so connect as a client. A node that has joined a cluster
+        // accepts peer handshakes only from that cluster, but identifies itself to any client.
         match open(self, address, 0) {
             Ok(Open { welcome: Welcome { node, cluster, engines, .. }, .. }) => {
                 Ok(NodeIdentity { node, incarnation: None, engines, cluster: Some(cluster) })
@@ -254,8 +258,8 @@ impl Transport {
         }
     }
 
-    /// Reads the cluster map from the node at `address`. In a one-node cluster, `address` replaces the advertised
-    /// address if the node is not reachable there.
+    /// Reads the cluster map from the node at `address`. In a one-node cluster, `address` replaces
+    /// the advertised address if the node is not reachable there.
     fn reachable_map(&self, address: &str) -> Result<ClusterMap, ConnectionError> {
         let mut dialled = open(self, address, 0)?;
         let (mut map, Welcome { node, cluster, .. }) = (dialled.map()?, dialled.welcome);
@@ -269,10 +273,11 @@ impl Transport {
         Ok(map)
     }
 
-    /// Fetches the cluster map from all `addresses` concurrently with `ask`, and returns one result per address.
+    /// Fetches the cluster map from all `addresses` concurrently with `ask`, and returns one result
+    /// per address.
     ///
-    /// If all requests fail and at least one node refused the credential, retries for up to `CREDENTIAL_GRACE`, because
-    /// a newly created token may not have reached the nodes yet.
+    /// If all requests fail and at least one node refused the credential, retries for up to
+    /// `CREDENTIAL_GRACE`, because a newly created token may not have reached the nodes yet.
     fn ask_maps(
         &self,
         addresses: &[String],

@@ -16,9 +16,9 @@ pub fn identify(address: &str) -> Result<NodeIdentity, Error> {
     Transport::plain().identify(address)
 }
 
-/// Asks all `nodes` concurrently to contact `address`, and to report which node answers there. The results are in the
-/// order of `nodes`, with [`Error::Connect`] for a node that does not answer or whose release does not support the
-/// request.
+/// Asks all `nodes` concurrently to contact `address`, and to report which node answers there. The
+/// results are in the order of `nodes`, with [`Error::Connect`] for a node that does not answer or
+/// whose release does not support the request.
 pub fn reach(nodes: &[Node], address: &str) -> Vec<Result<Reachability, Error>> {
     Transport::plain().reach(nodes, address)
 }
@@ -68,8 +68,8 @@ pub fn node_forget(addresses: &[String], node: u32) -> Result<(), Error> {
     Transport::plain().node_forget(addresses, node)
 }
 
-/// Reads the settings, the progress of a split, the nodes' profiles and the intended placement. It asks all `addresses`
-/// concurrently, and returns the newest answer.
+/// Reads the settings, the progress of a split, the nodes' profiles and the intended placement. It
+/// asks all `addresses` concurrently, and returns the newest answer.
 ///
 /// # Errors
 /// [`Error::Refused`] from a release without cluster settings, or [`Error::Deadline`] after 20 s.
@@ -77,7 +77,8 @@ pub fn cluster_state(addresses: &[String]) -> Result<State, Error> {
     Transport::plain().cluster_state(addresses)
 }
 
-/// Changes cluster settings atomically. Requires feature level 17. The shards apply the new settings asynchronously.
+/// Changes cluster settings atomically. Requires feature level 17. The shards apply the new
+/// settings asynchronously.
 ///
 /// # Errors
 /// See [`node_add`]. A refusal has the reason, and changes nothing.
@@ -85,11 +86,11 @@ pub fn cluster_configure(addresses: &[String], changes: &[Change]) -> Result<(),
     Transport::plain().cluster_configure(addresses, changes)
 }
 
-/// Begins to split the cluster into `shards` shards. `shards` must be the current count times a power of two. Needs
-/// feature level 17. Follow the progress with [`cluster_state`].
+/// Begins to split the cluster into `shards` shards. `shards` must be the current count times a
+/// power of two. Needs feature level 17. Follow the progress with [`cluster_state`].
 ///
-/// The cluster begins the split even if clients of a release that does not support splits are connected. Check for such
-/// clients in the nodes' status first.
+/// The cluster begins the split even if clients of a release that does not support splits are
+/// connected. Check for such clients in the nodes' status first.
 ///
 /// # Errors
 /// See [`node_add`]. A refusal has the reason, and changes nothing.

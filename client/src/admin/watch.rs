@@ -15,7 +15,8 @@ use wire::WireError;
 use wire::message::TopologyPush;
 use wire::topology::{Node, Placement, read_nodes, read_placement};
 
-/// The maximum number of notifications that a node may send to this watch without an acknowledgement.
+/// The maximum number of notifications that a node may send to this watch without an
+/// acknowledgement.
 const CREDIT: u32 = 32;
 
 /// A change in the cluster's topology, as known to the reporting node.
@@ -55,7 +56,8 @@ pub enum Change {
 /// ```
 pub struct Watch {
     addresses: Vec<String>,
-    /// The transport to connect through. If set, it overrides the transport of a connection string in `addresses`.
+    /// The transport to connect through. If set, it overrides the transport of a connection string
+    /// in `addresses`.
     transport: Option<Transport>,
     /// The topology subscription, or `None` until the first call of `next`.
     feed: Option<Subscription>,
@@ -133,8 +135,8 @@ impl Watch {
         Ok(())
     }
 
-    /// Applies a notification and appends the differences to `changes`. A non-empty node list is complete, so nodes
-    /// that it omits have left.
+    /// Applies a notification and appends the differences to `changes`. A non-empty node list is
+    /// complete, so nodes that it omits have left.
     fn learn(&mut self, nodes: Vec<Node>, placement: Vec<Placement>, changes: &mut Vec<Change>) {
         if !nodes.is_empty() {
             let reported: BTreeMap<u32, Node> = nodes.into_iter().map(|n| (n.id, n)).collect();

@@ -18,14 +18,16 @@ use wire::{Call, name};
 
 /// The maximum number of single-key calls that one operation has in flight.
 const CALLS_IN_FLIGHT: usize = 1_024;
-/// The maximum number of multi-key reads that one operation has in flight. Each reply may have 1 MiB.
+/// The maximum number of multi-key reads that one operation has in flight. Each reply may have
+/// 1 MiB.
 const FETCHES_IN_FLIGHT: usize = 32;
 
 impl Cache {
-    /// Reads any number of keys, in any shards. Returns what [`Cache::get`] would return for each key, in order.
+    /// Reads any number of keys, in any shards. Returns what [`Cache::get`] would return for each
+    /// key, in order.
     ///
-    /// Each read is linearizable, but together they are no snapshot: for that, use [`Cache::read`]. From feature level 18
-    /// on, up to 256 keys of a shard share a request.
+    /// Each read is linearizable, but together they are no snapshot: for that, use [`Cache::read`].
+    /// From feature level 18 on, up to 256 keys of a shard share a request.
     ///
     /// ```no_run
     /// # let cache = client::Client::connect(["127.0.0.1:7400"])?.cache();
@@ -35,8 +37,8 @@ impl Cache {
     /// # Ok::<(), client::Error>(())
     /// ```
     ///
-    /// The client's deadline applies to each request. Once a request has timed out, the remaining keys of its shard
-    /// fail with [`Error::Deadline`].
+    /// The client's deadline applies to each request. Once a request has timed out, the remaining
+    /// keys of its shard fail with [`Error::Deadline`].
     pub fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -46,11 +48,13 @@ impl Cache {
         Operation::new(async move { Ok(keys.read(pipeline, layout).await) }).begun()
     }
 
-    /// Writes any number of keys, in any shards, each as by [`Cache::put`] with this [TTL](super::Put::ttl). Returns
-    /// each write's new version or error, in order. If the operation as a whole fails, nothing was sent.
+    /// Writes any number of keys, in any shards, each as by [`Cache::put`] with this
+    /// [TTL](super::Put::ttl). Returns each write's new version or error, in order. If the
+    /// operation as a whole fails, nothing was sent.
     ///
-    /// The writes are independent, so check every result. For atomic writes, use [`Batch`](crate::Batch). Each write is
-    /// applied at most once, and a repeated key is written only when its earlier write has ended.
+    /// The writes are independent, so check every result. For atomic writes, use
+    /// [`Batch`](crate::Batch). Each write is applied at most once, and a repeated key is written
+    /// only when its earlier write has ended.
     ///
     /// ```no_run
     /// # let cache = client::Client::connect(["127.0.0.1:7400"])?.cache();
@@ -59,7 +63,8 @@ impl Cache {
     /// # Ok::<(), client::Error>(())
     /// ```
     ///
-    /// Timeouts are handled as in [`Cache::get_many`]. If the operation is dropped, some writes may still be applied.
+    /// Timeouts are handled as in [`Cache::get_many`]. If the operation is dropped, some writes may
+    /// still be applied.
     pub fn put_many(
         &self,
         entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
@@ -79,7 +84,8 @@ impl Cache {
     }
 }
 
-/// The keys of a `get_many`, concatenated. A key is identified by its position in the caller's list.
+/// The keys of a `get_many`, concatenated. A key is identified by its position in the caller's
+/// list.
 struct Keys {
     bytes: Vec<u8>,
     ranges: Vec<Range<usize>>,
@@ -102,8 +108,9 @@ impl Keys {
 
     /// Reads the keys in groups that share a shard.
     ///
-    /// The keys of a group that fails are read one by one, so that each gets its own result. That covers a key that the
-    /// caller may not read, a shard that has split, and a cluster that is too old for multi-key reads.
+    /// The keys of a group that fails are read one by one, so that each gets its own result. That
+    /// covers a key that the caller may not read, a shard that has split, and a cluster that is too
+    /// old for multi-key reads.
     async fn read(
         &self,
         mut pipeline: Pipeline,
@@ -126,7 +133,8 @@ impl Keys {
             for (group, reply) in std::mem::take(&mut groups).into_iter().zip(replies) {
                 match reply {
                     Ok(entries) if (1..=group.len()).contains(&entries.len()) => {
-                        // A reply ends at 1 MiB. Ask for the rest in groups of the size that did fit.
+                        // A reply ends at 1 MiB. Ask for the rest in groups of the size that did
+                        // fit.
                         groups.extend(group[entries.len()..].chunks(entries.len()));
                         group.iter().zip(entries).for_each(|(at, entry)| results[*at] = Ok(entry));
                     }

@@ -1,24 +1,27 @@
-//! Stampede protection: one caller, the *filler*, computes a missing value while the others wait for it.
+//! Stampede protection: one caller, the *filler*, computes a missing value while the others wait
+//! for it.
 //!
 //! # How it works
 //!
-//! Each key has a fill lock. A caller that misses requests it exclusively, and the caller that gets it computes the
-//! value. Only one more caller may queue for exclusive access, as a standby.
+//! Each key has a fill lock. A caller that misses requests it exclusively, and the caller that gets
+//! it computes the value. Only one more caller may queue for exclusive access, as a standby.
 //!
-//! All other callers wait for the lock in shared mode. They are admitted together once the value is written, and read
-//! it. If the filler writes no value, the standby computes it. If the standby writes none either, all the others compute
-//! it at once, and one of them gets the lock to store it. They do so sooner if the filler's value could not be stored: the
-//! filler then leaves a short-lived *marker*, which makes the standby stand aside.
+//! All other callers wait for the lock in shared mode. They are admitted together once the value is
+//! written, and read it. If the filler writes no value, the standby computes it. If the standby
+//! writes none either, all the others compute it at once, and one of them gets the lock to store
+//! it. They do so sooner if the filler's value could not be stored: the filler then leaves a
+//! short-lived *marker*, which makes the standby stand aside.
 //!
-//! The value is written under the lock, so a filler that has lost the lock writes nothing. Any other write to the key
-//! ends the filler's grant ([`wire::cache::fill`]).
+//! The value is written under the lock, so a filler that has lost the lock writes nothing. Any
+//! other write to the key ends the filler's grant ([`wire::cache::fill`]).
 //!
-//! A filler may also write a *note* under the same lock. A note is a separate cache entry that has the same `{tag}` as
-//! the key. Callers read it only if the key is missing. An empty note records that no value exists (a negative result).
-//! Any other note is a stale copy: the version as a u64, followed by the value.
+//! A filler may also write a *note* under the same lock. A note is a separate cache entry that has
+//! the same `{tag}` as the key. Callers read it only if the key is missing. An empty note records
+//! that no value exists (a negative result). Any other note is a stale copy: the version as a u64,
+//! followed by the value.
 //!
-//! The names of the lock, the note and the marker start with `fill/`. A principal without permission for `fill/` uses names under
-//! its own prefix instead; see `permitted`.
+//! The names of the lock, the note and the marker start with `fill/`. A principal without
+//! permission for `fill/` uses names under its own prefix instead; see `permitted`.
 
 use super::{Cache, Entry, checked_ttl_ms, invalid};
 use crate::locks::{Lock, LockGuard};
@@ -39,8 +42,8 @@ use wire::{Code, name};
 /// The maximum duration of one wait for the fill lock.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(WAIT_MS_MAX as u64);
 
-/// The time for which callers that compute a value at once try to get its lock. Those that were admitted with them still
-/// have to release it.
+/// The time for which callers that compute a value at once try to get its lock. Those that were
+/// admitted with them still have to release it.
 const LAST_WAIT: Duration = Duration::from_millis(100);
 /// The lifetime of the marker that says that a value could not be stored.
 const MARKER_TTL: Duration = Duration::from_secs(2);
@@ -64,9 +67,9 @@ pub enum Filled {
 /// The duty to compute a missing key's value. Dropping it passes the duty to the next waiting
 /// caller.
 ///
-/// The fill is *cancelled* if anybody writes or deletes the key meanwhile. Of several fills that run
-/// at once because earlier ones failed, all but one are cancelled too. A cancelled fill succeeds
-/// without storing anything.
+/// The fill is *cancelled* if anybody writes or deletes the key meanwhile. Of several fills that
+/// run at once because earlier ones failed, all but one are cancelled too. A cancelled fill
+/// succeeds without storing anything.
 #[must_use = "other callers wait for this key: put its value, or drop the filler"]
 pub struct Filler {
     fill: Box<Fill>,
@@ -156,15 +159,17 @@ impl Filler {
 
         if let Some(ttl) = self.stale_ttl {
             let stale = [&u64_bytes(version)[..], value].concat();
-            // Ignore a failure to store the stale copy, because the value itself is written. Without the copy,
-            // later callers just wait for the next filler, as they do if the copy is evicted.
+            // Ignore a failure to store the stale copy, because the value itself is written.
+            // Without the copy, later callers just wait for the next filler, as they do if the copy
+            // is evicted.
             let _unkept = cache.put(note, stale).ttl(ttl).under(guard).await;
         }
         Ok(version)
     }
 }
 
-/// Reads a key. If it is missing, obtains the duty to fill it, waiting at most `wait` for another filler.
+/// Reads a key. If it is missing, obtains the duty to fill it, waiting at most `wait` for another
+/// filler.
 pub(crate) fn get_or_fill(
     cache: Cache,
     handle: Arc<Handle>,
@@ -244,7 +249,8 @@ impl Fill {
         })
     }
 
-    /// Reads the key. If it is missing, reads the filler's note instead, which has a stale value or a negative result.
+    /// Reads the key. If it is missing, reads the filler's note instead, which has a stale value or
+    /// a negative result.
     async fn read(&self) -> Result<Option<Filled>, Error> {
         if let Some(entry) = self.cache.get(&self.key).await? {
             return Ok(Some(Filled::Line(entry)));
@@ -265,8 +271,8 @@ impl Fill {
         matches!(self.cache.get(&self.marker).await, Ok(Some(_)))
     }
 
-    /// Interprets the result of a filler's write. Returns `None` if the fill was cancelled. If the write was refused for
-    /// another reason, leaves the marker.
+    /// Interprets the result of a filler's write. Returns `None` if the fill was cancelled. If the
+    /// write was refused for another reason, leaves the marker.
     async fn settle(
         &self,
         guard: &LockGuard,
@@ -308,11 +314,12 @@ pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
     })
 }
 
-/// Chooses the names of a key's fill lock and of its note (the cache entry for a stale copy or a negative result),
-/// according to the caller's permissions.
+/// Chooses the names of a key's fill lock and of its note (the cache entry for a stale copy or a
+/// negative result), according to the caller's permissions.
 ///
-/// `shared` has the two default names, which start with `fill/`. They are returned if the caller may use them.
-/// Otherwise they are moved under the shortest prefix of `key` on which the caller has all `FILL` permissions.
+/// `shared` has the two default names, which start with `fill/`. They are returned if the caller
+/// may use them. Otherwise they are moved under the shortest prefix of `key` on which the caller
+/// has all `FILL` permissions.
 fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
     if grants.allow(&[Verb::LockUse], &shared[0])
         && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &shared[1])
@@ -320,8 +327,9 @@ fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u
         return Ok(shared);
     }
     let mut prefix = grants.prefixes(FILL).into_iter().find(|it| key.starts_with(it));
-    // A caller that may not fill can still use a filler's note (a stale value or a negative result). If it cannot read
-    // the default note, look for the note under a prefix that it may read.
+    // A caller that may not fill can still use a filler's note (a stale value or a negative
+    // result). If it cannot read the default note, look for the note under a prefix that it may
+    // read.
     if prefix.is_none() && !grants.allow(&[Verb::CacheRead], &shared[1]) {
         prefix = grants.prefixes(&[Verb::CacheRead]).into_iter().find(|it| key.starts_with(it));
     }
@@ -346,18 +354,19 @@ async fn read_note(cache: &Cache, note: &[u8]) -> Result<Option<Filled>, Error> 
     }))
 }
 
-/// Returns the key of a fill's marker: the name of its lock, with `fill/!` for the `fill/` that follows the first
-/// `prefix_bytes`. No note has such a name.
+/// Returns the key of a fill's marker: the name of its lock, with `fill/!` for the `fill/` that
+/// follows the first `prefix_bytes`. No note has such a name.
 fn marker_of(lock: &[u8], prefix_bytes: usize) -> Vec<u8> {
     let (start, rest) = lock.split_at(prefix_bytes + "fill/".len());
     [start, b"!", rest].concat()
 }
 
-/// Returns the name of a key's note: a separate cache entry that stores a negative result or a stale copy of the key's
-/// value.
+/// Returns the name of a key's note: a separate cache entry that stores a negative result or a
+/// stale copy of the key's value.
 ///
-/// The fill lock's name cannot always serve, because the keys `a` and `{a}` both have the lock `fill/{a}`, and would
-/// read each other's stale copy. So the note of a key with a tag has a second slash: `fill//{a}`.
+/// The fill lock's name cannot always serve, because the keys `a` and `{a}` both have the lock
+/// `fill/{a}`, and would read each other's stale copy. So the note of a key with a tag has a second
+/// slash: `fill//{a}`.
 fn note_of(key: &[u8]) -> Option<Vec<u8>> {
     let has_tag = name::tag(key).len() < key.len();
     let note = if has_tag { [b"fill//", key].concat() } else { lock_of(key)? };

@@ -178,8 +178,8 @@ impl Cache {
     /// # }
     /// ```
     ///
-    /// If that caller fails or drops its filler, the next one takes over. After a second failure, or
-    /// a value that cannot be stored, all waiting callers get a filler at once. A waiting caller
+    /// If that caller fails or drops its filler, the next one takes over. After a second failure,
+    /// or a value that cannot be stored, all waiting callers get a filler at once. A waiting caller
     /// fails with the code `LockTimeout` if the key is not filled in time, or with `LockHeld` if
     /// `wait` is zero.
     pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
@@ -194,12 +194,12 @@ impl Cache {
         fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::TakesStale)
     }
 
-    /// Adapts a generated key, such as that of a memoized function, to this client's permissions. The first case that
-    /// applies gives the result:
+    /// Adapts a generated key, such as that of a memoized function, to this client's permissions.
+    /// The first case that applies gives the result:
     ///
     /// 1. If the client may read and write `key`, the result is `key`.
-    /// 2. If there is exactly one prefix on which the client has `lock:use`, `cache:read` and `cache:write`, the result
-    ///    is `PREFIX.tercet/KEY`.
+    /// 2. If there is exactly one prefix on which the client has `lock:use`, `cache:read` and
+    ///    `cache:write`, the result is `PREFIX.tercet/KEY`.
     /// 3. If the client may read `key`, the result is `key`.
     /// 4. Otherwise the call fails with the code `NotAllowed`.
     pub fn own_key(&self, key: impl AsRef<[u8]>) -> Operation<Vec<u8>> {
@@ -292,8 +292,8 @@ impl Cache {
         Watch::resume(&self.handle, prefix.as_ref(), position)
     }
 
-    /// Prepares a write of a key. The write returns the new version. It is not sent until you wait for it, await it or
-    /// call `send`.
+    /// Prepares a write of a key. The write returns the new version. It is not sent until you wait
+    /// for it, await it or call `send`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Put {
         Put {
             handle: NonBlockingDrop::new(Arc::clone(&self.handle)),
@@ -306,8 +306,8 @@ impl Cache {
         }
     }
 
-    /// Prepares a deletion of a key. The deletion returns the deleted version, or `None` if the key did not exist. It
-    /// is not sent until you wait for it, await it or call `send`.
+    /// Prepares a deletion of a key. The deletion returns the deleted version, or `None` if the key
+    /// did not exist. It is not sent until you wait for it, await it or call `send`.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Delete {
         let key = Buffer::copy_of(key.as_ref());
         let handle = NonBlockingDrop::new(Arc::clone(&self.handle));
@@ -376,21 +376,24 @@ impl Put {
         self
     }
 
-    /// Writes only if the key does not exist. Otherwise the write fails with the code `VersionMismatch`.
+    /// Writes only if the key does not exist. Otherwise the write fails with the code
+    /// `VersionMismatch`.
     pub fn if_absent(mut self) -> Put {
         self.expect = Expect::Absent;
         self
     }
 
-    /// Writes only if the key has this version (compare-and-set). Fails with the code `VersionMismatch` if the key has
-    /// another version, and with `KeyUnknown` if the key is missing.
+    /// Writes only if the key has this version (compare-and-set). Fails with the code
+    /// `VersionMismatch` if the key has another version, and with `KeyUnknown` if the key is
+    /// missing.
     pub fn if_version(mut self, version: u64) -> Put {
         self.expect = Expect::Version(version);
         self
     }
 
-    /// Writes only if `guard` still holds its lock exclusively when the cluster applies the write. Otherwise the write
-    /// fails with the code `GuardStale` or `Taken`. The lock and the key must have the same `{tag}`.
+    /// Writes only if `guard` still holds its lock exclusively when the cluster applies the write.
+    /// Otherwise the write fails with the code `GuardStale` or `Taken`. The lock and the key must
+    /// have the same `{tag}`.
     pub fn under(self, guard: &LockGuard) -> Put {
         self.under_fence(guard.name(), guard.fence())
     }
@@ -457,8 +460,8 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// Deletes only if the key has this version. Fails with the code `VersionMismatch` if the key has another version.
-    /// A missing key gives the result `None`.
+    /// Deletes only if the key has this version. Fails with the code `VersionMismatch` if the key
+    /// has another version. A missing key gives the result `None`.
     pub fn if_version(mut self, version: u64) -> Delete {
         self.expect = Expect::Version(version);
         self

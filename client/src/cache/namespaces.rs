@@ -43,10 +43,11 @@ pub struct Namespace {
     /// The namespace's policy, as reported by the first shard that has a policy for it.
     pub policy: Policy,
     /// The number of shards with a different policy or none. If it is not 0, an update is
-    /// incomplete; set the policy again. [`Namespaces::list_with_on_full`] does not count the shards that will give a
-    /// Redis database the same policy at its first write.
+    /// incomplete; set the policy again. [`Namespaces::list_with_on_full`] does not count the
+    /// shards that will give a Redis database the same policy at its first write.
     pub shards_apart: u32,
-    /// The number of bytes that the namespace's entries use of its own memory budget, summed over all shards.
+    /// The number of bytes that the namespace's entries use of its own memory budget, summed over
+    /// all shards.
     pub bytes: u64,
     /// The number of cache hits, as counted by the current shard leaders.
     pub hits: u64,
@@ -59,12 +60,14 @@ impl Namespaces {
         Namespaces { handle }
     }
 
-    /// Sets a namespace's policy. Passing [`Policy::DEFAULT`] removes the policy. The policy's TTL is a default for
-    /// later writes. From feature level 14 on, existing keys also count towards the policy's memory budget
-    /// (`bytes_max`). This call does not change the namespace's [`OnFull`] setting.
+    /// Sets a namespace's policy. Passing [`Policy::DEFAULT`] removes the policy. The policy's TTL
+    /// is a default for later writes. From feature level 14 on, existing keys also count towards
+    /// the policy's memory budget (`bytes_max`). This call does not change the namespace's
+    /// [`OnFull`] setting.
     ///
-    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code `BudgetUnfit` if the
-    /// shards cannot provide the budget, and with `StateFull` if 128 other namespaces have a policy.
+    /// Shards are updated one at a time, so repeat the call after a failure. Fails with the code
+    /// `BudgetUnfit` if the shards cannot provide the budget, and with `StateFull` if 128 other
+    /// namespaces have a policy.
     pub fn set(&self, namespace: impl AsRef<[u8]>, policy: Policy) -> Operation<()> {
         self.configure(namespace.as_ref(), policy, None)
     }
@@ -72,8 +75,9 @@ impl Namespaces {
     /// Like [`Namespaces::set`], but also sets the behaviour when the budget is full. Needs feature
     /// level 14.
     ///
-    /// With [`OnFull::Refuse`], the namespace's keys are never evicted, and a write that would exceed the budget fails
-    /// with the code `StateFull`. From feature level 20 on, the budget may be 0: the namespace can then take most of the cache.
+    /// With [`OnFull::Refuse`], the namespace's keys are never evicted, and a write that would
+    /// exceed the budget fails with the code `StateFull`. From feature level 20 on, the budget may
+    /// be 0: the namespace can then take most of the cache.
     ///
     /// ```no_run
     /// use client::namespaces::{OnFull, Policy};
@@ -105,7 +109,8 @@ impl Namespaces {
                 let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
-            // Read the shard count again after each reply, because the shard may have split before it answered.
+            // Read the shard count again after each reply, because the shard may have split before
+            // it answered.
             for shard in (0..).take_while(|shard| *shard < handle.shards()) {
                 let op = match on_full {
                     Some(on_full) => Op::new(policy.request_with(on_full, Call::NONE, &name)),
@@ -128,15 +133,17 @@ impl Namespaces {
         })
     }
 
-    /// Like `list`, but includes each namespace's behaviour when its budget is full. If the shards disagree, the result
-    /// is [`OnFull::Refuse`], and the shards without that setting count towards `shards_apart`.
+    /// Like `list`, but includes each namespace's behaviour when its budget is full. If the shards
+    /// disagree, the result is [`OnFull::Refuse`], and the shards without that setting count
+    /// towards `shards_apart`.
     pub fn list_with_on_full(&self) -> Operation<Vec<(Namespace, OnFull)>> {
         let handle = Arc::clone(&self.handle);
         Operation::new(async move {
             let all = list(Arc::clone(&handle), Op::new(CacheNamespaces { reserved: 0 })).await?;
             let never = match list(handle, Op::new(CacheNeverEvicting { reserved: 0 })).await {
-                // If a node is too old to know `CacheNeverEvicting`, the cluster is below feature level 14. No
-                // namespace can have `OnFull::Refuse` below that level, so the list is empty.
+                // If a node is too old to know `CacheNeverEvicting`, the cluster is below feature
+                // level 14. No namespace can have `OnFull::Refuse` below that level, so the list is
+                // empty.
                 Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
                 never => never?,
             };
@@ -202,7 +209,8 @@ impl Listed {
     /// Returns a namespace that never evicts. `never` is the sum of the shards that say so.
     fn into_never_evicting(self, never: &Listed) -> Namespace {
         let mut shards_apart = self.shards_apart().max(never.shards_apart());
-        // A shard has no policy for a Redis database before its first write, which then sets this one.
+        // A shard has no policy for a Redis database before its first write, which then sets this
+        // one.
         if redis::is_database(&self.namespace.name) && self.namespace.policy == Policy::DEFAULT {
             shards_apart -= self.shards_without;
         }

@@ -14,21 +14,24 @@ pub struct Position {
     pub(crate) cluster: u64,
     /// The number of the first watched shard.
     pub(crate) first: u32,
-    /// For each watched shard, the lowest change number not yet returned. Never 0, which would mean "from now on".
+    /// For each watched shard, the lowest change number not yet returned. Never 0, which would mean
+    /// "from now on".
     pub(crate) cursors: Vec<u64>,
 }
 
 impl Position {
-    /// Returns the hash range of the shard that each cursor belongs to. `initial_shards` is the cluster's shard count
-    /// at bootstrap. `hash` is the hash of the watched prefix if that has a `{tag}`, in which case only one shard is
-    /// watched. Returns `None` if the position is inconsistent with these arguments.
+    /// Returns the hash range of the shard that each cursor belongs to. `initial_shards` is the
+    /// cluster's shard count at bootstrap. `hash` is the hash of the watched prefix if that has a
+    /// `{tag}`, in which case only one shard is watched. Returns `None` if the position is
+    /// inconsistent with these arguments.
     pub(crate) fn ranges(&self, initial_shards: u32, hash: Option<u64>) -> Option<Vec<Range>> {
         let count = u32::try_from(self.cursors.len()).ok()?;
         let Some(hash) = hash else {
             let layout = Layout::with_count(initial_shards, count).filter(|_| self.first == 0)?;
             return Some((0..count).map(|shard| layout.range(shard)).collect());
         };
-        // Use the range that the shard had when it was created. The watch catches up with any later splits from there.
+        // Use the range that the shard had when it was created. The watch catches up with any later
+        // splits from there.
         let range =
             Layout::with_count(initial_shards, initial_shards.max(self.first.checked_add(1)?))?
                 .range(self.first);
@@ -39,8 +42,8 @@ impl Position {
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}:{}:", self.cluster, self.first)?;
-        // End every cursor with `_`, so that truncation is detected. Truncated text lacks either the final `_` or a
-        // shard's whole cursor.
+        // End every cursor with `_`, so that truncation is detected. Truncated text lacks either
+        // the final `_` or a shard's whole cursor.
         self.cursors.iter().try_for_each(|cursor| write!(f, "{cursor}_"))
     }
 }

@@ -44,8 +44,9 @@ impl fmt::Display for MesiState {
 impl Cache {
     /// Like [`Cache::show`], and also returns the key's state in the near caches that have it.
     ///
-    /// An owner is asked whether it has modified the key, which does not recall it. The state is `None` if the owner does
-    /// not answer within 0.4 s. An owner of release 0.4 never does, and below feature level 24 none is asked.
+    /// An owner is asked whether it has modified the key, which does not recall it. The state is
+    /// `None` if the owner does not answer within 0.4 s. An owner of release 0.4 never does, and
+    /// below feature level 24 none is asked.
     pub fn show_state(&self, key: impl AsRef<[u8]>) -> Operation<(CacheState, Option<MesiState>)> {
         let cache = self.clone();
         let key = key.as_ref().to_vec();

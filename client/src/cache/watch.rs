@@ -23,8 +23,9 @@ use wire::layout::{Layout, Range};
 use wire::message::CacheWatch;
 use wire::text::Readable;
 
-/// The duration of one long poll. It is short because an idle watch's cursor advances only when a poll is answered. If
-/// the cursor fell far behind, a new leader might not have the change history back to it.
+/// The duration of one long poll. It is short because an idle watch's cursor advances only when a
+/// poll is answered. If the cursor fell far behind, a new leader might not have the change history
+/// back to it.
 const WATCH_WAIT: Duration = Duration::from_secs(2);
 
 const OTHER_SHARDS: &str =
@@ -39,8 +40,8 @@ pub struct Change {
     pub became: ChangeKind,
     /// The change's number, which increases within a shard. For a write, it is the new version.
     pub number: u64,
-    /// The written value. It is empty if the key has changed again since, in which case a later `Change` reports the
-    /// newer change.
+    /// The written value. It is empty if the key has changed again since, in which case a later
+    /// `Change` reports the newer change.
     pub value: Bytes,
 }
 
@@ -70,7 +71,8 @@ pub struct Watch {
 type Changes = (u64, Vec<Change>);
 
 struct Watched {
-    /// The range of names that `cursor` covers. The shard may have split since the cursor was obtained.
+    /// The range of names that `cursor` covers. The shard may have split since the cursor was
+    /// obtained.
     range: Range,
     /// Changes that were received but not yet returned.
     buffered: VecDeque<Change>,
@@ -108,12 +110,13 @@ impl Watch {
         Watch { handle, prefix, cluster, shards, next_index: 0, has_ended: false }
     }
 
-    /// Like [`Watch::start`], but for a saved position. The position may name shards that this client does not know
-    /// yet, because the client that saved it had seen more splits.
+    /// Like [`Watch::start`], but for a saved position. The position may name shards that this
+    /// client does not know yet, because the client that saved it had seen more splits.
     ///
-    /// To learn of those shards, this polls the shard that is next to split in the known layout. If that shard has
-    /// split, it sends the new layout before its reply. This repeats until the layout includes all of the position's
-    /// shards, and fails with `Error::Invalid` if the layout stops growing first.
+    /// To learn of those shards, this polls the shard that is next to split in the known layout. If
+    /// that shard has split, it sends the new layout before its reply. This repeats until the
+    /// layout includes all of the position's shards, and fails with `Error::Invalid` if the layout
+    /// stops growing first.
     fn start_resumed(self, subject: String) -> Operation<Watch> {
         let last = self.shards.iter().map(|it| it.range.shard).max().unwrap_or(0);
         if last < self.handle.shards() {
@@ -132,7 +135,8 @@ impl Watch {
         })
     }
 
-    /// Polls each shard once from its cursor, so that the watch is established or refused before it is returned.
+    /// Polls each shard once from its cursor, so that the watch is established or refused before it
+    /// is returned.
     fn start(mut self) -> Operation<Watch> {
         for it in &mut self.shards {
             it.in_flight = Some(request_changes(
@@ -153,10 +157,11 @@ impl Watch {
         })
     }
 
-    /// Returns the position after the last change that the watch returned. The position can advance even while no
-    /// watched key changes.
+    /// Returns the position after the last change that the watch returned. The position can advance
+    /// even while no watched key changes.
     pub fn position(&self) -> Position {
-        // If this watch has not processed a split yet, both resulting shards continue from the parent's cursor.
+        // If this watch has not processed a split yet, both resulting shards continue from the
+        // parent's cursor.
         let layout = self.handle.layout();
         let by_shard: BTreeMap<u32, &Watched> =
             self.shards.iter().map(|it| (it.range.shard, it)).collect();
@@ -172,8 +177,8 @@ impl Watch {
         Position { cluster: self.cluster, first, cursors }
     }
 
-    /// Returns a future for the next change. The future keeps waiting during an outage, and dropping it loses no
-    /// change.
+    /// Returns a future for the next change. The future keeps waiting during an outage, and
+    /// dropping it loses no change.
     ///
     /// # Errors
     /// The code `ChangesForgotten` if changes were missed. Any other error comes from a request to
@@ -199,8 +204,8 @@ impl Watch {
 
     /// Blocks until the next change, or returns `None` if none arrives within `timeout`.
     ///
-    /// Before it returns `None`, it calls [`Watch::confirm`]. During an outage it therefore returns an error instead,
-    /// up to one call deadline after `timeout`.
+    /// Before it returns `None`, it calls [`Watch::confirm`]. During an outage it therefore returns
+    /// an error instead, up to one call deadline after `timeout`.
     ///
     /// # Errors
     /// See [`Watch::changed_or_error`].
@@ -233,8 +238,8 @@ impl Watch {
         }
         Operation::new(async move {
             for probe in probes {
-                // Ignore a refusal, such as one after a split, because it shows that the shard is reachable. The long
-                // poll handles the refusal's cause.
+                // Ignore a refusal, such as one after a split, because it shows that the shard is
+                // reachable. The long poll handles the refusal's cause.
                 if let Some(outage) = probe.await.err().filter(Error::is_transient) {
                     return Err(outage);
                 }
@@ -245,7 +250,8 @@ impl Watch {
 
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Change, Error>> {
         let mut polled = 0;
-        // A split adds a shard, which must be polled too. That shifts the indexes, so the round restarts.
+        // A split adds a shard, which must be polled too. That shifts the indexes, so the round
+        // restarts.
         while polled < self.shards.len() {
             let (at, count) = (self.next_index, self.shards.len());
             let next = self.poll_shard(at, context);
@@ -272,10 +278,12 @@ impl Watch {
         }
     }
 
-    /// Polls for the next reply from the shard at index `at`. Returns true if the reply's changes were buffered.
+    /// Polls for the next reply from the shard at index `at`. Returns true if the reply's changes
+    /// were buffered.
     ///
-    /// Returns false if the shard has split. The reply is then discarded, because it may lack the changes to keys that
-    /// moved. Each half of the shard that can contain the prefix is watched from the old cursor.
+    /// Returns false if the shard has split. The reply is then discarded, because it may lack the
+    /// changes to keys that moved. Each half of the shard that can contain the prefix is watched
+    /// from the old cursor.
     fn poll_reply(
         &mut self,
         at: usize,
@@ -312,7 +320,8 @@ impl Watched {
 impl Iterator for Watch {
     type Item = Result<Change, Error>;
 
-    /// Blocks until the next change, even during an outage. Returns `None` after an error that ended the watch.
+    /// Blocks until the next change, even during an outage. Returns `None` after an error that
+    /// ended the watch.
     fn next(&mut self) -> Option<Result<Change, Error>> {
         if self.has_ended { None } else { wait_timeout(&mut self.changed(), Duration::MAX) }
     }

@@ -128,11 +128,11 @@ impl Batch {
         self.and(Ok(message.ack_op()))
     }
 
-    /// Applies the batch only if `guard` still holds its lock exclusively. Otherwise the batch fails with the code
-    /// `GuardStale`.
+    /// Applies the batch only if `guard` still holds its lock exclusively. Otherwise the batch
+    /// fails with the code `GuardStale`.
     ///
-    /// The condition is attached to one of the batch's writes. So the batch must contain at least one put, deletion or
-    /// queue write that has no `under` condition of its own.
+    /// The condition is attached to one of the batch's writes. So the batch must contain at least
+    /// one put, deletion or queue write that has no `under` condition of its own.
     pub fn under(mut self, guard: &LockGuard) -> Batch {
         self.guard = Some(guard.guard());
         self
@@ -146,8 +146,9 @@ impl Batch {
         self
     }
 
-    /// Sends the batch without waiting for the result. A batch with a message for a topic may first need other calls to
-    /// route that message. Such a batch makes progress only while you wait for the result or await it.
+    /// Sends the batch without waiting for the result. A batch with a message for a topic may first
+    /// need other calls to route that message. Such a batch makes progress only while you wait for
+    /// the result or await it.
     pub fn send(self) -> Pending<()> {
         match self.invalid {
             Some(invalid) => Pending::failed(invalid),
@@ -156,9 +157,9 @@ impl Batch {
         }
     }
 
-    /// Sends a batch that includes messages for topics. If a message is refused with `TopicChanged` or `TopicBehind`,
-    /// updates its routing or repairs the topic, and sends the batch again. That is safe because a refused batch
-    /// applies nothing.
+    /// Sends a batch that includes messages for topics. If a message is refused with `TopicChanged`
+    /// or `TopicBehind`, updates its routing or repairs the topic, and sends the batch again. That
+    /// is safe because a refused batch applies nothing.
     async fn route(mut self) -> Result<(), Error> {
         for write in &mut self.writes {
             if let Write::ToTopic(routed) = write {
@@ -184,7 +185,8 @@ impl Batch {
                 Write::Ready(op) => op,
                 Write::ToTopic(routed) => &routed.op(),
             };
-            // All writes have the same hash tag, so the first write's name determines the batch's shard.
+            // All writes have the same hash tag, so the first write's name determines the batch's
+            // shard.
             name.get_or_insert_with(|| op.name().to_vec());
             // The batch is atomic, so guarding one write guards them all.
             match guard.take_if(|_| GUARDABLE.contains(&op.facts().kind())) {

@@ -9,8 +9,8 @@ use std::time::Duration;
 use wire::message::ClientList;
 use wire::queues::{Connection, Holding, Row};
 
-/// A client's connection to one engine, with what its session holds in the shards that this engine leads. It names up to
-/// 16 locks and queues, among those that the caller may see.
+/// A client's connection to one engine, with what its session holds in the shards that this engine
+/// leads. It names up to 16 locks and queues, among those that the caller may see.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Connected {
@@ -29,8 +29,9 @@ pub struct Connected {
 }
 
 impl Client {
-    /// Lists the connections of the engine that leads `shard`, if that is the first shard which it leads. So a call for each
-    /// shard lists each leading engine once. It stops after about `most` connections, and needs `cluster:read`.
+    /// Lists the connections of the engine that leads `shard`, if that is the first shard which it
+    /// leads. So a call for each shard lists each leading engine once. It stops after about `most`
+    /// connections, and needs `cluster:read`.
     pub fn connected(&self, shard: u32, most: usize) -> Operation<Vec<Connected>> {
         let handle = Arc::clone(&self.handle);
         Operation::new(async move {

@@ -1,8 +1,8 @@
-//! The gateway API, with which a front end such as the HTTP server makes calls for users who do not run this library.
-//! Needs feature level 15.
+//! The gateway API, with which a front end such as the HTTP server makes calls for users who do not
+//! run this library. Needs feature level 15.
 //!
-//! [`core::gateway`](crate::core::gateway) decides which requests to send, and this module sends them. On a cluster
-//! below level 15, use [`proxy`](crate::proxy) instead.
+//! [`core::gateway`](crate::core::gateway) decides which requests to send, and this module sends
+//! them. On a cluster below level 15, use [`proxy`](crate::proxy) instead.
 
 use super::Batch;
 pub use super::ops::{Fetched, Snapshot};
@@ -28,15 +28,16 @@ use wire::message::{
 };
 use wire::{Call, Code};
 
-/// A client handle with which a gateway makes calls on behalf of its callers' sessions and leases. Created by
-/// [`Client::delegate`].
+/// A client handle with which a gateway makes calls on behalf of its callers' sessions and leases.
+/// Created by [`Client::delegate`].
 #[derive(Clone)]
 pub struct Delegate {
     pub(super) handle: Arc<Handle>,
 }
 
 impl Client {
-    /// Makes this client a gateway. It must not acquire locks or receive messages for itself afterwards.
+    /// Makes this client a gateway. It must not acquire locks or receive messages for itself
+    /// afterwards.
     pub fn delegate(&self) -> Delegate {
         self.handle.shared().with(|inner, now| inner.core.use_wait_sessions(now));
         Delegate { handle: Arc::clone(&self.handle) }
@@ -59,8 +60,8 @@ impl Delegate {
         self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms: millis(ttl) }))
     }
 
-    /// Renews a session in all shards. If the session has ended in any shard, closes it in all of them and fails with
-    /// `OwnerUnknown`.
+    /// Renews a session in all shards. If the session has ended in any shard, closes it in all of
+    /// them and fails with `OwnerUnknown`.
     pub fn renew(&self, owner: SessionId) -> Operation<()> {
         let (renewed, delegate) =
             (self.in_all_shards(&Op::new(OwnerRenew { call: Call::NONE, owner })), self.clone());
@@ -87,8 +88,8 @@ impl Delegate {
 
     /// Acquires a lock. The request's note is prefixed with this host's name and process id.
     ///
-    /// Dropping the future ends the wait. If the lock is granted anyway, it is released, unless `order` has an
-    /// idempotency key.
+    /// Dropping the future ends the wait. If the lock is granted anyway, it is released, unless
+    /// `order` has an idempotency key.
     pub async fn acquire(
         &self,
         order: LockOrder,
@@ -97,7 +98,8 @@ impl Delegate {
         self.acquire_for(&self.handle.shared().whoami, order, acquire).await
     }
 
-    /// Like [`Delegate::acquire`], but prefixes the grant's note with `holder` instead of this client's identity.
+    /// Like [`Delegate::acquire`], but prefixes the grant's note with `holder` instead of this
+    /// client's identity.
     pub async fn acquire_for(
         &self,
         holder: &str,
@@ -134,9 +136,11 @@ impl Delegate {
         }
     }
 
-    /// Cancels the acquire with this owner, idempotency key and transaction. Needs feature level 19.
+    /// Cancels the acquire with this owner, idempotency key and transaction. Needs feature
+    /// level 19.
     ///
-    /// If the acquire has already succeeded, the lock stays held and the result is its fencing token.
+    /// If the acquire has already succeeded, the lock stays held and the result is its fencing
+    /// token.
     pub fn cancel(
         &self,
         owner: SessionId,
@@ -164,15 +168,15 @@ impl Delegate {
         self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
-    /// Checks that `session` holds the lock `name` with fencing token `fence`. Otherwise fails with the same error as a
-    /// release would.
+    /// Checks that `session` holds the lock `name` with fencing token `fence`. Otherwise fails with
+    /// the same error as a release would.
     pub fn holds(&self, session: SessionId, (name, fence): (&[u8], u64)) -> Pending<()> {
         let check = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
         self.handle.call(Op::new(check), Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
-    /// Lists one page of an owner's grants in a shard. Returns the grants and the next page's cursor, which is 0 if
-    /// this is the last page.
+    /// Lists one page of an owner's grants in a shard. Returns the grants and the next page's
+    /// cursor, which is 0 if this is the last page.
     pub fn locks(&self, owner: SessionId, shard: u32, cursor: u64) -> Pending<(Vec<Listed>, u64)> {
         paging::ask_resumed(
             Arc::clone(&self.handle),
@@ -188,20 +192,21 @@ impl Delegate {
         )
     }
 
-    /// Returns a topic handle that receives messages on behalf of `owner`, an existing session or lease.
+    /// Returns a topic handle that receives messages on behalf of `owner`, an existing session or
+    /// lease.
     pub fn topic(&self, owner: SessionId, name: &[u8]) -> Topic {
         Topic::new(self.handle.on_behalf(Behalf::Owner(owner)), name)
     }
 
-    /// Returns a topic handle for a caller that has no session. The messages that it receives are held by `lease`, an
-    /// owner that the shard creates on demand and keeps while it holds messages. The deliveries therefore remain valid
-    /// after this client stops.
+    /// Returns a topic handle for a caller that has no session. The messages that it receives are
+    /// held by `lease`, an owner that the shard creates on demand and keeps while it holds
+    /// messages. The deliveries therefore remain valid after this client stops.
     pub fn leased_topic(&self, lease: SessionId, name: &[u8]) -> Topic {
         Topic::new(self.handle.on_behalf(Behalf::Lease(lease)), name)
     }
 
-    /// Returns a cache handle for a single write. The write is applied only once, however many gateways send it with
-    /// this idempotency key.
+    /// Returns a cache handle for a single write. The write is applied only once, however many
+    /// gateways send it with this idempotency key.
     pub fn cache_once(&self, key: Fingerprint) -> Cache {
         Cache::new(self.handle.on_behalf(Behalf::Once(key)))
     }
@@ -211,8 +216,8 @@ impl Delegate {
         Batch::new(self.handle.on_behalf(Behalf::Once(key)))
     }
 
-    /// Sends a request to all shards at once. If several fail, `OwnerUnknown` is returned in preference to other
-    /// errors.
+    /// Sends a request to all shards at once. If several fail, `OwnerUnknown` is returned in
+    /// preference to other errors.
     fn in_all_shards(&self, op: &Op) -> Operation<()> {
         let outcomes = paging::in_all_shards(&self.handle, op.clone());
         Operation::new(async move {
@@ -230,7 +235,8 @@ fn has_ended(error: &Error) -> bool {
     error.code() == Some(Code::OwnerUnknown)
 }
 
-/// Returns an error's code. A quota of locks or waiters counts as a held lock, so that an acquire goes on to its wait.
+/// Returns an error's code. A quota of locks or waiters counts as a held lock, so that an acquire
+/// goes on to its wait.
 fn code_for_wait(error: &Error) -> Option<Code> {
     match error {
         Error::Deadline { last, .. }

@@ -1,6 +1,7 @@
 //! The entry point: [`Client`] connects to a cluster and creates the handles of all services.
 //!
-//! The submodules contain the features that span services: atomic batches, and calls on behalf of others.
+//! The submodules contain the features that span services: atomic batches, and calls on behalf of
+//! others.
 
 mod batch;
 mod connected;
@@ -137,7 +138,8 @@ impl Client {
         multi::all(self.transaction(), locks.into_iter().collect(), wait)
     }
 
-    /// Acquires any one of `locks`. If none is free, waits up to `wait` for the first that becomes free.
+    /// Acquires any one of `locks`. If none is free, waits up to `wait` for the first that becomes
+    /// free.
     pub fn acquire_any(
         &self,
         locks: impl IntoIterator<Item = Lock>,
@@ -242,7 +244,8 @@ impl Client {
     pub fn close_async(self) -> impl Future<Output = ()> + Send + 'static {
         let shared = self.handle.shared();
         let closed = closing::close(shared, self.handle.buffers(), shared.config.deadline);
-        // Keep the handle until the shutdown completes, because dropping the last handle would cut it short.
+        // Keep the handle until the shutdown completes, because dropping the last handle would cut
+        // it short.
         let handle = self.handle;
         let closed = Promise::of(async move {
             closed.get().await;
@@ -257,9 +260,9 @@ impl Client {
         self.handle.close_within(limit);
     }
 
-    /// Sends a final heartbeat and stops the client without closing its session. The session keeps everything that it
-    /// holds until its TTL expires. Use this in a process that exits between acquire and release; see
-    /// [`Config::resume`].
+    /// Sends a final heartbeat and stops the client without closing its session. The session keeps
+    /// everything that it holds until its TTL expires. Use this in a process that exits between
+    /// acquire and release; see [`Config::resume`].
     pub fn detach(self) {
         self.handle.detach();
     }

@@ -1,4 +1,5 @@
-//! Lists of cache operations, for a front end that combines the commands of many callers. Needs feature level 18.
+//! Lists of cache operations, for a front end that combines the commands of many callers. Needs
+//! feature level 18.
 
 use super::gateway::Delegate;
 use crate::runtime::call::{Op, Outcome, OwnedReply};
@@ -22,7 +23,8 @@ use wire::{Call, Request};
 pub struct Snapshot {
     /// The shard's watermark when the entries were read. Every later change has a higher number.
     pub mark: u64,
-    /// The entries of the requested keys, in order. Trailing keys that did not fit into the reply are omitted.
+    /// The entries of the requested keys, in order. Trailing keys that did not fit into the reply
+    /// are omitted.
     pub entries: Vec<Fetched>,
 }
 
@@ -31,7 +33,8 @@ pub struct Snapshot {
 pub struct Fetched {
     /// The version; 0 = there is no entry.
     pub version: u64,
-    /// The remaining TTL in milliseconds: 0 if there is no entry, [`ops::NO_EXPIRY`] if it has no TTL.
+    /// The remaining TTL in milliseconds: 0 if there is no entry, [`ops::NO_EXPIRY`] if it has no
+    /// TTL.
     pub left_ms: u64,
     /// The value.
     pub value: Bytes,
@@ -43,8 +46,8 @@ impl Delegate {
         self.handle.layout()
     }
 
-    /// Sends a cache request whose reply has rows or a value. Returns the reply's cursor or version, and those bytes. `shard`
-    /// is the target of a request that has no name.
+    /// Sends a cache request whose reply has rows or a value. Returns the reply's cursor or
+    /// version, and those bytes. `shard` is the target of a request that has no name.
     pub fn request(&self, shard: Option<u32>, request: CacheRequest<'_>) -> Pending<(u64, Bytes)> {
         let (op, subject) = (Op::new(Request::Cache(request)), Request::Cache(request));
         let invalid = |what: &str| {
@@ -64,8 +67,8 @@ impl Delegate {
         self.outcomes(Op::new(CacheApply { call: Call::NONE, name, ops }))
     }
 
-    /// Like [`Delegate::apply`], in an epoch of the Redis databases, and with encoded [conditions](ops::IfValue). Needs
-    /// feature level 22.
+    /// Like [`Delegate::apply`], in an epoch of the Redis databases, and with encoded
+    /// [conditions](ops::IfValue). Needs feature level 22.
     pub fn apply_in(
         &self,
         epoch: Epoch,
@@ -83,8 +86,8 @@ impl Delegate {
         }))
     }
 
-    /// Reads several keys of one shard at the same moment. `key` is the first key. `more` contains the others, each
-    /// encoded by [`cache::put_key`].
+    /// Reads several keys of one shard at the same moment. `key` is the first key. `more` contains
+    /// the others, each encoded by [`cache::put_key`].
     pub fn fetch(&self, key: &[u8], more: &[u8]) -> Pending<Snapshot> {
         self.snapshot(Op::new(CacheFetch { key, more }))
     }
@@ -115,8 +118,9 @@ impl Delegate {
         })
     }
 
-    /// Returns whether a key may have changed between `from` and `to`, two positions in its shard's change history
-    /// ([`Snapshot::mark`]). Returns true if the retained history does not reach back to `from`.
+    /// Returns whether a key may have changed between `from` and `to`, two positions in its shard's
+    /// change history ([`Snapshot::mark`]). Returns true if the retained history does not reach
+    /// back to `from`.
     ///
     /// # Errors
     /// The error of a read.
@@ -132,8 +136,9 @@ impl Delegate {
                     read => read?,
                 };
             let found = cache::read_changes(&changes.1).map_err(|_| unreadable("watch keys"))?;
-            // Also return true if the returned cursor (`changes.0`) did not advance. This shard's history then ends
-            // before `to`, so `to` must be a position in another shard, and a change cannot be ruled out.
+            // Also return true if the returned cursor (`changes.0`) did not advance. This shard's
+            // history then ends before `to`, so `to` must be a position in another shard, and a
+            // change cannot be ruled out.
             if found.iter().any(|change| change.key == key) || changes.0 <= cursor {
                 return Ok(true);
             }

@@ -1,8 +1,10 @@
-//! Proxied sessions: sessions that a gateway, such as the HTTP server, uses on behalf of an application that does not
-//! run this library. That application is the session's *owner*, and may use a different gateway for each call.
+//! Proxied sessions: sessions that a gateway, such as the HTTP server, uses on behalf of an
+//! application that does not run this library. That application is the session's *owner*, and may
+//! use a different gateway for each call.
 //!
-//! The owner asks any gateway to open the session and to renew it within its TTL, so the session survives the failure
-//! of a gateway. `core/protocol/proxied.rs` describes how gateways avoid reusing each other's sequence numbers.
+//! The owner asks any gateway to open the session and to renew it within its TTL, so the session
+//! survives the failure of a gateway. `core/protocol/proxied.rs` describes how gateways avoid
+//! reusing each other's sequence numbers.
 
 use crate::core::{Numbering, SessionId};
 use crate::locks::Owner;
@@ -29,7 +31,8 @@ pub struct Gateway {
     node: u32,
 }
 
-/// A proxied session. Its owner must renew it; this client does not keep it alive. Created by [`Gateway::session`].
+/// A proxied session. Its owner must renew it; this client does not keep it alive. Created by
+/// [`Gateway::session`].
 #[derive(Clone)]
 pub struct ProxiedSession {
     handle: Arc<Handle>,
@@ -39,8 +42,8 @@ pub struct ProxiedSession {
 }
 
 impl Client {
-    /// Makes this client a gateway. Gateways may make calls in each other's sessions. Each gateway needs a distinct
-    /// `node` id.
+    /// Makes this client a gateway. Gateways may make calls in each other's sessions. Each gateway
+    /// needs a distinct `node` id.
     pub fn gateway(&self, node: u32) -> Gateway {
         self.handle.shared().with(|inner, now| inner.read_wall_clock(now, node));
         Gateway { handle: Arc::clone(&self.handle), node }
@@ -59,15 +62,15 @@ impl Gateway {
 }
 
 impl ProxiedSession {
-    /// Makes the calls that open, renew and close the session go only to the shard that owns `name`, instead of to all
-    /// shards.
+    /// Makes the calls that open, renew and close the session go only to the shard that owns
+    /// `name`, instead of to all shards.
     #[must_use]
     pub fn only_for(self, name: &[u8]) -> ProxiedSession {
         ProxiedSession { only_for: Some(name.to_vec()), ..self }
     }
 
-    /// Opens the session, or renews it if it is already open. The session lasts for at least `ttl` from now. `ttl` must
-    /// be between 1 s and 10 min.
+    /// Opens the session, or renews it if it is already open. The session lasts for at least `ttl`
+    /// from now. `ttl` must be between 1 s and 10 min.
     ///
     /// The id of a recently ended session is refused with the code `SessionUnknown`.
     pub fn open(&self, ttl: Duration) -> Operation<()> {
@@ -82,11 +85,11 @@ impl ProxiedSession {
         self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms }))
     }
 
-    /// Renews the session for at least its TTL from now. If the session has ended in any shard, this call closes it in
-    /// all shards and fails with [`Error::SessionLost`].
+    /// Renews the session for at least its TTL from now. If the session has ended in any shard,
+    /// this call closes it in all shards and fails with [`Error::SessionLost`].
     pub fn renew(&self) -> Operation<()> {
-        // First check that the session is alive, with a call that has no effect. `SessionOpen` alone would recreate a
-        // session that ended so long ago that the shard has forgotten it.
+        // First check that the session is alive, with a call that has no effect. `SessionOpen`
+        // alone would recreate a session that ended so long ago that the shard has forgotten it.
         let (liveness, session) =
             (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
         Operation::new(async move {
@@ -114,8 +117,9 @@ impl ProxiedSession {
 
     /// Like `lock`, but within a transaction. Transaction numbers start at 1.
     ///
-    /// `begun_ms` is the transaction's start time. In a deadlock, the transaction with the highest `begun_ms` is
-    /// refused. A `begun_ms` of 0 declares that the transaction holds at most one lock.
+    /// `begun_ms` is the transaction's start time. In a deadlock, the transaction with the highest
+    /// `begun_ms` is refused. A `begun_ms` of 0 declares that the transaction holds at most one
+    /// lock.
     pub fn lock_in(&self, name: impl AsRef<[u8]>, transaction: u64, begun_ms: u64) -> Lock {
         let owner = Some(Owner { transaction, begun_ms });
         Lock::new(Arc::clone(&self.handle), name.as_ref().to_vec(), owner)
@@ -146,7 +150,8 @@ impl ProxiedSession {
         Cache::new(Arc::clone(&self.handle))
     }
 
-    /// Sends a request to all of the session's shards at once. A lost session is reported before any other failure.
+    /// Sends a request to all of the session's shards at once. A lost session is reported before
+    /// any other failure.
     fn in_all_shards(&self, op: &Op) -> Operation<()> {
         if let Some(name) = &self.only_for {
             let call = self.handle.call_for(op.clone(), name, Duration::ZERO, |_, it| it.map(drop));

@@ -1,5 +1,5 @@
-//! Hidden aliases for the type and method names that released versions of the core export. They keep existing
-//! applications compiling. New code does not use them.
+//! Hidden aliases for the type and method names that released versions of the core export. They
+//! keep existing applications compiling. New code does not use them.
 
 use super::{
     CachedEntries, CallId, ConnectionError, Core, Moment, Numbering, SessionId, SessionKey,

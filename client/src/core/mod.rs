@@ -12,10 +12,11 @@
 //! calls, and [`Core::next_to_send`] for a connection with bytes in [`Core::bytes_of`]. `on_frame`
 //! itself returns the call that a frame completes, so that the reply is not copied.
 //!
-//! A request is a [`ShardRequest`]. The core keeps it and encodes it again for each attempt, without knowing where its
-//! bytes are stored. Several sessions can share a core and its connections. A session's *window* in a shard assigns
-//! sequence numbers to its calls, and limits how many are open. A connection's *credit* limits its unanswered requests.
-//! Several gateways (clients that make calls for others, such as HTTP callers) can share a session.
+//! A request is a [`ShardRequest`]. The core keeps it and encodes it again for each attempt,
+//! without knowing where its bytes are stored. Several sessions can share a core and its
+//! connections. A session's *window* in a shard assigns sequence numbers to its calls, and limits
+//! how many are open. A connection's *credit* limits its unanswered requests. Several gateways
+//! (clients that make calls for others, such as HTTP callers) can share a session.
 //!
 //! | module | contents |
 //! |---|---|
@@ -32,10 +33,10 @@
 //! # Invariants
 //! - A call that changes state keeps its (session, sequence) pair across all attempts.
 //! - A call finishes exactly once, which frees its slot in the window.
-//! - A call that may obtain a lock or a message is tracked until it is answered, even if its caller has abandoned it.
-//!   The core releases whatever an abandoned call obtains.
-//! - A call that releases a lock or a message is tracked until it is answered or the session ends. It has reserved
-//!   capacity in the window and in a connection's credit.
+//! - A call that may obtain a lock or a message is tracked until it is answered, even if its caller
+//!   has abandoned it. The core releases whatever an abandoned call obtains.
+//! - A call that releases a lock or a message is tracked until it is answered or the session ends.
+//!   It has reserved capacity in the window and in a connection's credit.
 //! - Equal inputs give equal outputs. Randomness comes from a seed, and no hash table is used.
 //!
 //! # Left to the driver
@@ -147,7 +148,8 @@ pub struct Settings {
     pub seed: [u8; 16],
 }
 
-/// The id and the next sequence number of a session that another process opened, and that this core resumes.
+/// The id and the next sequence number of a session that another process opened, and that this core
+/// resumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Resume {
     /// The session's id.
@@ -210,23 +212,25 @@ pub struct Core<A> {
     layout: Layout,
     /// The shard count at the cluster's bootstrap, once a node has reported it.
     bootstrap_shards: Option<u32>,
-    /// Maps an address to the node id and engine count from the latest `Welcome` received there. This count overrides
-    /// the one in the cluster map, which may be outdated.
+    /// Maps an address to the node id and engine count from the latest `Welcome` received there.
+    /// This count overrides the one in the cluster map, which may be outdated.
     engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
-    /// In a one-node cluster, the node's id and the address at which it answered. This address replaces the advertised
-    /// one, which may be unreachable through a port mapping or from another network.
+    /// In a one-node cluster, the node's id and the address at which it answered. This address
+    /// replaces the advertised one, which may be unreachable through a port mapping or from another
+    /// network.
     lone_node: Option<(u32, Arc<str>)>,
     /// The cached connection to each shard's leader, indexed by shard.
     routes: Vec<Option<LinkId>>,
     fetch: Fetch,
     zone: Option<Zone>,
-    /// The startup check that all seed addresses belong to one cluster. It runs before the first topology fetch.
+    /// The startup check that all seed addresses belong to one cluster. It runs before the first
+    /// topology fetch.
     seeds: Option<SeedCheck>,
     links: Slab<Link>,
     by_key: BTreeMap<LinkKey, LinkId>,
     backoffs: BTreeMap<Arc<str>, Backoff>,
-    /// The core's own sessions, followed by the proxied sessions, which a gateway uses on behalf of its callers.
-    /// Indexed by `SessionKey`.
+    /// The core's own sessions, followed by the proxied sessions, which a gateway uses on behalf of
+    /// its callers. Indexed by `SessionKey`.
     sessions: Vec<Session>,
     proxied: ProxiedSessions,
     waits: WaitSessions,
@@ -238,7 +242,8 @@ pub struct Core<A> {
     out: Out<A>,
     /// The time at which `tick` must next run. Call timers are tracked separately.
     due_at: Moment,
-    /// The start time and deadline for fetching the first cluster map. `None` once the core has stopped waiting for it.
+    /// The start time and deadline for fetching the first cluster map. `None` once the core has
+    /// stopped waiting for it.
     unready: Option<(Moment, Moment)>,
     call_bytes: usize,
     /// The number of calls accepted so far.
@@ -328,8 +333,9 @@ impl<A: ShardRequest> Core<A> {
         self.sessions[session.0 as usize].id
     }
 
-    /// Returns the time until which a session is guaranteed to be alive both in `shard` and in every shard that has
-    /// since split off from it. Returns `None` if the session never used `shard`.
+    /// Returns the time until which a session is guaranteed to be alive both in `shard` and in
+    /// every shard that has since split off from it. Returns `None` if the session never used
+    /// `shard`.
     pub fn until(&self, session: SessionKey, shard: u32) -> Option<Moment> {
         let of = &self.sessions[session.0 as usize];
         let in_shard = of.in_shard(shard)?;
@@ -431,8 +437,8 @@ impl<A: ShardRequest> Core<A> {
         self.out.finished.pop_front()
     }
 
-    /// Returns the next connection that has new output. The connection is not returned again until more output is
-    /// written to it.
+    /// Returns the next connection that has new output. The connection is not returned again until
+    /// more output is written to it.
     pub fn next_to_send(&mut self) -> Option<LinkId> {
         while let Some(id) = self.out.dirty.pop() {
             if let Some(link) = self.links.get_mut(id.0) {
@@ -462,8 +468,8 @@ pub(crate) fn hello(engine: u32, name: &str) -> Hello<'_> {
         client: [0; 16],
         engine,
         version_min: wire::header::VERSION,
-        // Offer the newest protocol version. With an older one, a node would report a refused credential as
-        // `bad-message`.
+        // Offer the newest protocol version. With an older one, a node would report a refused
+        // credential as `bad-message`.
         version_max: wire::header::PROTOCOL_MAX,
         name: name.as_bytes(),
         credentials: &[],

@@ -1,8 +1,9 @@
 //! The periodic check of long-held locks, by which a guard learns of a revocation without a watch.
 //!
-//! A heartbeat confirms that a session is alive, but not that it still holds its locks. So a background [`Task`] asks
-//! each guard's shard whether the grant still exists. It does so in rounds, [`ROUNDS_PER_TTL`] times per session TTL. A
-//! new guard is left out of the first round after its creation, so a lock that is held briefly costs no request.
+//! A heartbeat confirms that a session is alive, but not that it still holds its locks. So a
+//! background [`Task`] asks each guard's shard whether the grant still exists. It does so in
+//! rounds, [`ROUNDS_PER_TTL`] times per session TTL. A new guard is left out of the first round
+//! after its creation, so a lock that is held briefly costs no request.
 
 use super::watch::{Held, LockEvent};
 use crate::core::Outcome;
@@ -19,7 +20,8 @@ const ROUNDS_PER_TTL: u32 = 3;
 /// The maximum number of lock revocation checks in flight.
 const CHECKS_MAX: usize = 64;
 
-/// The guards created since the last round of revocation checks. Adding a guard does not take the client's mutex.
+/// The guards created since the last round of revocation checks. Adding a guard does not take the
+/// client's mutex.
 #[derive(Clone, Default)]
 struct NewGuards(Arc<Mutex<Vec<Weak<Held>>>>);
 
@@ -30,14 +32,16 @@ struct Checks {
     waiting: Vec<Weak<Held>>,
     /// The lock guards that still need a revocation check in the current round.
     due: VecDeque<Weak<Held>>,
-    /// The lock guards whose revocation check is in flight, keyed by the token of the checking call.
+    /// The lock guards whose revocation check is in flight, keyed by the token of the checking
+    /// call.
     in_flight: BTreeMap<u64, Weak<Held>>,
     last_token: u64,
     interval: Duration,
     round_at: Option<Moment>,
 }
 
-/// Registers a new guard for the periodic revocation checks. The client's first guard starts the background task.
+/// Registers a new guard for the periodic revocation checks. The client's first guard starts the
+/// background task.
 pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
     if handle.is_proxied() {
         return;

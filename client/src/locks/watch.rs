@@ -1,10 +1,11 @@
 //! Notifications for guards: that other requests are waiting for the lock, or that it is lost.
 //!
-//! For each of these two events, a guard has at most one long poll open at its shard's leader. All callers that wait
-//! for the event share that poll, so dropping a wait and starting another sends no new request. The polls run as a
-//! background [`Task`].
+//! For each of these two events, a guard has at most one long poll open at its shard's leader. All
+//! callers that wait for the event share that poll, so dropping a wait and starting another sends
+//! no new request. The polls run as a background [`Task`].
 //!
-//! The expiry of the session or the lease is detected by the client's clock, even if no node answers.
+//! The expiry of the session or the lease is detected by the client's clock, even if no node
+//! answers.
 
 use crate::core::{Failure, Outcome as CoreOutcome, Reply};
 use crate::limits::{NOTICE_REST, NOTICE_WAIT, NOTICES_MAX};
@@ -54,7 +55,8 @@ pub(super) struct Held {
     loss: OnceLock<Error>,
     /// True while the guard exists.
     guarded: AtomicBool,
-    /// The number that identifies this grant in a `WatchKey`. It is assigned when the grant is first watched.
+    /// The number that identifies this grant in a `WatchKey`. It is assigned when the grant is
+    /// first watched.
     number: OnceLock<u64>,
 }
 
@@ -128,7 +130,8 @@ impl Held {
         Pending::detached(Arc::clone(handle.shared()), slot, finish)
     }
 
-    /// Records that the lock guard was dropped. From then on, a poll is repeated only if a caller waits for its result.
+    /// Records that the lock guard was dropped. From then on, a poll is repeated only if a caller
+    /// waits for its result.
     pub fn on_guard_dropped(&self) {
         self.guarded.store(false, Ordering::Relaxed);
     }
@@ -144,7 +147,8 @@ pub(super) enum LockEvent {
 }
 
 impl LockEvent {
-    /// Returns the number of waiters that a lock must have for the shard to answer a poll for this event.
+    /// Returns the number of waiters that a lock must have for the shard to answer a poll for this
+    /// event.
     fn waiters_min(self) -> u32 {
         match self {
             LockEvent::Loss => u32::MAX,
@@ -172,8 +176,9 @@ struct Watch {
 }
 
 impl Watch {
-    /// Returns true if a poll that ended without an event should be repeated. That is the case while a caller still
-    /// waits. A watch for the loss of a lock also continues while the lock's guard exists.
+    /// Returns true if a poll that ended without an event should be repeated. That is the case
+    /// while a caller still waits. A watch for the loss of a lock also continues while the lock's
+    /// guard exists.
     fn is_wanted(&mut self, event: LockEvent, cx: &Context<'_>) -> bool {
         self.slots.retain(|slot| cx.is_awaited(*slot));
         let guarded = event == LockEvent::Loss && self.held.guarded.load(Ordering::Relaxed);
@@ -212,8 +217,8 @@ impl Notices {
         self.poll(key, cx);
     }
 
-    /// Polls the shard's leader, unless the grant is already lost. The poll has a timeout, because the connection may
-    /// be dead.
+    /// Polls the shard's leader, unless the grant is already lost. The poll has a timeout, because
+    /// the connection may be dead.
     fn poll(&mut self, key: WatchKey, cx: &mut Context<'_>) {
         let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
         if let Some(error) = held.lost(cx.now) {
@@ -241,7 +246,8 @@ impl Notices {
 impl Task for Notices {
     fn on_outcome(&mut self, token: u64, op: &Op, outcome: CoreOutcome<'_>, cx: &mut Context<'_>) {
         let key = key_of(token);
-        // Ignore the outcome if the watch has already ended, because the grant expired by the client's clock.
+        // Ignore the outcome if the watch has already ended, because the grant expired by the
+        // client's clock.
         let Some(watch) = self.watches.get_mut(&key) else { return };
         match outcome {
             CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
@@ -249,8 +255,8 @@ impl Task for Notices {
                 let answer = Answer::without_grant(given);
                 self.end(key, &Ok(answer), cx);
             }
-            // The poll ended without an event, or timed out. If the lease has expired, `poll` reports the loss instead
-            // of polling again.
+            // The poll ended without an event, or timed out. If the lease has expired, `poll`
+            // reports the loss instead of polling again.
             CoreOutcome::Done { .. } | CoreOutcome::Failed(Failure::Deadline { .. }) => {
                 if watch.is_wanted(key.1, cx) {
                     self.poll(key, cx);
@@ -261,9 +267,10 @@ impl Task for Notices {
             CoreOutcome::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
                 if !watch.held.note_loss(&error) && key.1 == LockEvent::Loss {
-                    // This refusal does not mean that the lock is lost, so poll again later. Use a long delay if the
-                    // cluster is too old to support watches. Even then the watch is useful, because it detects the
-                    // expiry of the session or the lease by the client's clock.
+                    // This refusal does not mean that the lock is lost, so poll again later. Use a
+                    // long delay if the cluster is too old to support watches. Even then the watch
+                    // is useful, because it detects the expiry of the session or the lease by the
+                    // client's clock.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
                     let delay = if older { NOTICE_WAIT } else { NOTICE_REST };
                     return self.delay(cx.now, key, delay);

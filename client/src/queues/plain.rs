@@ -41,9 +41,9 @@ impl Queue {
         self
     }
 
-    /// Makes this handle's pushes, acks and nacks conditional on `guard` still holding its lock exclusively. The
-    /// cluster checks this when it applies them, and refuses them with the code `GuardStale` otherwise. The lock and
-    /// the queue must have the same `{tag}`.
+    /// Makes this handle's pushes, acks and nacks conditional on `guard` still holding its lock
+    /// exclusively. The cluster checks this when it applies them, and refuses them with the code
+    /// `GuardStale` otherwise. The lock and the queue must have the same `{tag}`.
     #[must_use]
     pub fn under(mut self, guard: &LockGuard) -> Queue {
         self.guard = Some(guard.guard());

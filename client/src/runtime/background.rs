@@ -1,13 +1,15 @@
 //! Background futures, which run without a thread of their own.
 //!
-//! A future that is passed to [`spawn`] is polled by the thread that wakes it, usually after a reply or a timer. If it
-//! is woken while it is being polled, the polling thread polls it again, so a waker never waits.
+//! A future that is passed to [`spawn`] is polled by the thread that wakes it, usually after a
+//! reply or a timer. If it is woken while it is being polled, the polling thread polls it again, so
+//! a waker never waits.
 //!
 //! # Invariants
 //! - A background future does not block.
-//! - The lock, queue and cache code holds none of its mutexes while it spawns a future, wakes one or makes a call. Each
-//!   of these actions may poll a background future on the current thread, which would deadlock if that future needed
-//!   the same mutex. Making a call is included because it can complete other calls, which wakes their futures.
+//! - The lock, queue and cache code holds none of its mutexes while it spawns a future, wakes one
+//!   or makes a call. Each of these actions may poll a background future on the current thread,
+//!   which would deadlock if that future needed the same mutex. Making a call is included because
+//!   it can complete other calls, which wakes their futures.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -26,7 +28,8 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     Arc::new(Job { future: Mutex::new(Some(Box::pin(future))), wakes: AtomicUsize::new(0) }).wake();
 }
 
-/// Returns whether the current thread may block. It may not while it polls or drops one of the library's futures.
+/// Returns whether the current thread may block. It may not while it polls or drops one of the
+/// library's futures.
 pub(crate) fn may_block() -> bool {
     MAY_BLOCK.get()
 }
@@ -36,7 +39,8 @@ pub(crate) struct NonBlocking {
     outer: bool,
 }
 
-/// A wrapper that drops its value inside a [`NonBlocking`] scope, so that the value's destructor knows not to block.
+/// A wrapper that drops its value inside a [`NonBlocking`] scope, so that the value's destructor
+/// knows not to block.
 pub(crate) struct NonBlockingDrop<T>(Option<T>);
 
 /// A result that is set once, and that any number of futures can wait for.
@@ -44,8 +48,8 @@ pub(crate) struct Promise<T>(Mutex<(Option<T>, Vec<Waker>)>);
 
 struct Job {
     future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
-    /// The number of wake-ups that no completed poll has handled yet. The thread that raises the count from 0 polls the
-    /// future.
+    /// The number of wake-ups that no completed poll has handled yet. The thread that raises the
+    /// count from 0 polls the future.
     wakes: AtomicUsize,
 }
 
@@ -95,8 +99,8 @@ impl<T: Clone> Promise<T> {
         Arc::new(Promise(Mutex::new((None, Vec::new()))))
     }
 
-    /// Runs `future` in the background, and returns a promise of its output. The future completes even if the promise
-    /// is never awaited.
+    /// Runs `future` in the background, and returns a promise of its output. The future completes
+    /// even if the promise is never awaited.
     pub fn of(future: impl Future<Output = T> + Send + 'static) -> Arc<Promise<T>>
     where
         T: Send + 'static,

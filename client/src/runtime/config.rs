@@ -35,7 +35,8 @@ pub struct Config {
     pub(crate) outlasts_outages: bool,
     pub(crate) resume: Option<[u8; 16]>,
     pub(crate) transport: Transport,
-    /// The error from parsing the connection string or reading its files. It is reported when the client connects.
+    /// The error from parsing the connection string or reading its files. It is reported when the
+    /// client connects.
     problem: Option<Error>,
 }
 
@@ -43,8 +44,8 @@ impl Config {
     /// Returns the default settings for a cluster. `addresses` lists some of its nodes.
     ///
     /// Each item is `host:port`, a bare host for port 7400, or a list of these separated by commas
-    /// or white space. A single item may also be a [`ConnectionString`]: `tercets://...` or `@FILE`.
-    /// Its files are read now, and an error in it is reported on connecting.
+    /// or white space. A single item may also be a [`ConnectionString`]: `tercets://...` or
+    /// `@FILE`. Its files are read now, and an error in it is reported on connecting.
     pub fn new<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Config {
         match ConnectionString::parse(&joined(addresses)) {
             Ok(servers) => Config::from(&servers),
@@ -106,9 +107,9 @@ impl Config {
         self
     }
 
-    /// Keeps the session, with its messages and temporary subscriptions, through a pause or an outage of the cluster that
-    /// is longer than the TTL, for up to 10 minutes. By default the client gives a session up once no heartbeat was
-    /// confirmed for a TTL.
+    /// Keeps the session, with its messages and temporary subscriptions, through a pause or an
+    /// outage of the cluster that is longer than the TTL, for up to 10 minutes. By default the
+    /// client gives a session up once no heartbeat was confirmed for a TTL.
     ///
     /// This ends with the client's first request for a lock, so take locks through another client.
     #[must_use]
@@ -140,32 +141,34 @@ impl Config {
         self
     }
 
-    /// Sets the number of connections that the client opens to each engine that it uses. The default is 1. Calls are
-    /// pipelined, so one connection carries thousands of concurrent calls.
+    /// Sets the number of connections that the client opens to each engine that it uses. The
+    /// default is 1. Calls are pipelined, so one connection carries thousands of concurrent calls.
     #[must_use]
     pub fn connections_per_engine(mut self, connections: u32) -> Config {
         self.connections = connections;
         self
     }
 
-    /// Sets the number of I/O threads, from 1 (the default) to 16. It overrides `io-threads` in the connection string.
+    /// Sets the number of I/O threads, from 1 (the default) to 16. It overrides `io-threads` in the
+    /// connection string.
     ///
-    /// The client's connections are divided among the threads. More threads help only if one is saturated and the host
-    /// has idle CPUs. [`Config::start_driven`] refuses more than 1.
+    /// The client's connections are divided among the threads. More threads help only if one is
+    /// saturated and the host has idle CPUs. [`Config::start_driven`] refuses more than 1.
     #[must_use]
     pub fn io_threads(mut self, threads: u32) -> Config {
         self.io_threads = threads;
         self
     }
 
-    /// Continues a session that another process left open with [`Client::detach`](crate::Client::detach), instead of
-    /// opening a new one.
+    /// Continues a session that another process left open with
+    /// [`Client::detach`](crate::Client::detach), instead of opening a new one.
     ///
-    /// The session is never reopened: if it has ended, calls fail with [`Error::SessionLost`]. Only one process at a
-    /// time may use a session.
+    /// The session is never reopened: if it has ended, calls fail with [`Error::SessionLost`]. Only
+    /// one process at a time may use a session.
     ///
-    /// The new client renews the session in a shard only after it has written to that shard, so locks that the earlier
-    /// process acquired can still expire. To keep a lock across a restart, use [`Lock::resume`](crate::Lock::resume).
+    /// The new client renews the session in a shard only after it has written to that shard, so
+    /// locks that the earlier process acquired can still expire. To keep a lock across a restart,
+    /// use [`Lock::resume`](crate::Lock::resume).
     #[must_use]
     pub fn resume(mut self, session: [u8; 16]) -> Config {
         self.resume = Some(session);
@@ -209,8 +212,8 @@ impl Config {
 }
 
 impl From<&ConnectionString> for Config {
-    /// Creates a configuration with default settings. If `servers` names an unusable file, the error is reported when
-    /// the client connects.
+    /// Creates a configuration with default settings. If `servers` names an unusable file, the
+    /// error is reported when the client connects.
     fn from(servers: &ConnectionString) -> Config {
         Config::of(servers.addresses().to_vec(), servers.transport())
             .io_threads(servers.io_threads())

@@ -31,9 +31,9 @@ const HIDDEN: &str = "***";
 /// | `cert`, `key` | the PEM files of a client certificate |
 /// | `io-threads` | the [number of I/O threads](crate::Config::io_threads). It needs no TLS: `host1,host2?io-threads=4` |
 ///
-/// With TLS, `@FILE` and the parameters' files are read again for each new connection, so CAs and credentials can be
-/// replaced while the client runs. A reload never changes the client's addresses or turns TLS off.
-/// [`Transport::file_error`] reports a file that has become unusable.
+/// With TLS, `@FILE` and the parameters' files are read again for each new connection, so CAs and
+/// credentials can be replaced while the client runs. A reload never changes the client's addresses
+/// or turns TLS off. [`Transport::file_error`] reports a file that has become unusable.
 ///
 /// In `@FILE`, relative paths start at that file's directory. Values may be
 /// percent-encoded. `Display`, `Debug` and errors never show the token.
@@ -59,9 +59,9 @@ pub struct ConnectionString {
     origin: Origin,
 }
 
-/// The path of the `@FILE` from which a connection string is reloaded. Methods such as `with_token` clear it, so that a
-/// reload does not undo their change to the CAs or credentials. All `Origin` values compare equal, so the path does not
-/// affect the equality of connection strings.
+/// The path of the `@FILE` from which a connection string is reloaded. Methods such as `with_token`
+/// clear it, so that a reload does not undo their change to the CAs or credentials. All `Origin`
+/// values compare equal, so the path does not affect the equality of connection strings.
 #[derive(Clone, Default)]
 struct Origin(Option<PathBuf>);
 
@@ -74,8 +74,8 @@ impl PartialEq for Origin {
 impl Eq for Origin {}
 
 impl ConnectionString {
-    /// Parses a list of addresses, a `tercets://` URL or `@FILE`. It reads the file of `@FILE`, but not the files that
-    /// parameters such as `ca-file` name.
+    /// Parses a list of addresses, a `tercets://` URL or `@FILE`. It reads the file of `@FILE`, but
+    /// not the files that parameters such as `ca-file` name.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the text is malformed or `@FILE` cannot be read.
@@ -91,7 +91,8 @@ impl ConnectionString {
         parsed.map_err(invalid)
     }
 
-    /// Returns a TLS connection string that trusts the CAs with these fingerprints, and has no credential.
+    /// Returns a TLS connection string that trusts the CAs with these fingerprints, and has no
+    /// credential.
     pub fn pinned<A: Into<String>>(
         addresses: impl IntoIterator<Item = A>,
         fingerprints: impl IntoIterator<Item = [u8; 32]>,
@@ -111,12 +112,14 @@ impl ConnectionString {
         self.is_tls
     }
 
-    /// Returns the token, if the connection string contains it directly rather than naming a token file.
+    /// Returns the token, if the connection string contains it directly rather than naming a token
+    /// file.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// Returns the fingerprints of the trusted CAs. The list is empty if the connection string uses `ca-file`.
+    /// Returns the fingerprints of the trusted CAs. The list is empty if the connection string uses
+    /// `ca-file`.
     pub fn fingerprints(&self) -> &[[u8; 32]] {
         &self.fingerprints
     }
@@ -167,7 +170,8 @@ impl ConnectionString {
         self.format(self.token.as_deref().map(encoded).as_deref())
     }
 
-    /// Reads the files that the parameters name, and returns the transport for connecting to any node of the cluster.
+    /// Reads the files that the parameters name, and returns the transport for connecting to any
+    /// node of the cluster.
     ///
     /// # Errors
     /// [`Error::Invalid`] if a file is unreadable or malformed, or if the string asks for TLS and
@@ -209,8 +213,9 @@ impl ConnectionString {
 
     /// Checks that a running client may take its CAs and credentials from `new`.
     fn check_successor(&self, new: &ConnectionString) -> Result<(), &'static str> {
-        // Refuse to drop TLS or the credential, because that could increase the client's rights. The client would
-        // become anonymous, and a node on which security is optional gives anonymous clients every right.
+        // Refuse to drop TLS or the credential, because that could increase the client's rights.
+        // The client would become anonymous, and a node on which security is optional gives
+        // anonymous clients every right.
         if !new.is_tls || (self.has_credential() && !new.has_credential()) {
             return Err("no longer has TLS or a credential, which a running client never drops");
         }
@@ -380,8 +385,8 @@ impl fmt::Debug for ConnectionString {
     }
 }
 
-/// Joins items with commas. If the application split a `tercets://` URL at its commas, as it would an address list,
-/// this restores the URL.
+/// Joins items with commas. If the application split a `tercets://` URL at its commas, as it would
+/// an address list, this restores the URL.
 pub(super) fn joined<A: Into<String>>(items: impl IntoIterator<Item = A>) -> String {
     items.into_iter().map(Into::into).collect::<Vec<String>>().join(",")
 }
@@ -390,8 +395,8 @@ pub(super) fn invalid(what: String) -> Error {
     Error::Invalid { subject: String::from("connect"), what }
 }
 
-/// Reads a token from a file that contains either the bare token or the connection string printed by `tercet auth token
-/// create`.
+/// Reads a token from a file that contains either the bare token or the connection string printed
+/// by `tercet auth token create`.
 fn read_token(path: &Path) -> Result<String, String> {
     let text = read_text(path)?;
     let token = match unwrapped(&text) {
@@ -411,8 +416,8 @@ fn strip_scheme(text: &str) -> Option<&str> {
     scheme.eq_ignore_ascii_case(SCHEME).then_some(rest)
 }
 
-/// Returns whether the text seems to contain a Tercet token or a JWT. A misplaced token would parse as a host name or a
-/// path, and could then leak to a DNS server or into an error message.
+/// Returns whether the text seems to contain a Tercet token or a JWT. A misplaced token would parse
+/// as a host name or a path, and could then leak to a DNS server or into an error message.
 fn has_token(text: &str) -> bool {
     let is_part = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
     let is_random = |word: &str| word.contains(|c: char| c.is_ascii_uppercase());
@@ -435,7 +440,8 @@ fn parse_token(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses the addresses after the scheme. Errors never quote an address, because it may be a misplaced token.
+/// Parses the addresses after the scheme. Errors never quote an address, because it may be a
+/// misplaced token.
 fn parse_hosts(hosts: &str) -> Result<Vec<String>, String> {
     let parse = |(number, item): (u32, &str)| {
         let parsed = address(item, PORT).ok().filter(|_| !has_token(item));
@@ -460,7 +466,8 @@ fn parse_io_threads(text: &str) -> Result<u32, String> {
     })
 }
 
-/// Parses 64 hexadecimal digits. Colons are ignored, because `openssl x509 -fingerprint` prints them.
+/// Parses 64 hexadecimal digits. Colons are ignored, because `openssl x509 -fingerprint` prints
+/// them.
 fn parse_fingerprint(text: &str) -> Result<[u8; 32], String> {
     let digits: Vec<u8> = text.bytes().filter(|digit| *digit != b':').collect();
     let bytes: Option<Vec<u8>> = digits.chunks(2).map(hex_byte).collect();

@@ -16,22 +16,25 @@ use std::time::Duration;
 
 /// The I/O of a client that has no thread of its own. Created by [`Config::start_driven`].
 ///
-/// The application's event loop calls [`Driver::turn`] once at the start. It calls `turn` again when the driver's file
-/// descriptor becomes readable, when the waker passed to `turn` is woken, and when the duration returned by `turn` has
-/// passed. The descriptor may be watched edge-triggered.
+/// The application's event loop calls [`Driver::turn`] once at the start. It calls `turn` again
+/// when the driver's file descriptor becomes readable, when the waker passed to `turn` is woken,
+/// and when the duration returned by `turn` has passed. The descriptor may be watched
+/// edge-triggered.
 ///
-/// A call on the client only queues its request and wakes the waker. So all calls made between two turns share one
-/// write per connection, and their replies arrive without a second thread being woken.
+/// A call on the client only queues its request and wakes the waker. So all calls made between two
+/// turns share one write per connection, and their replies arrive without a second thread being
+/// woken.
 ///
 /// The loop's thread must not block on this client: use `.await` and
-/// [`Client::close_async`](crate::Client::close_async). Other threads may block on it. Dropping the driver stops the
-/// client without closing its session.
+/// [`Client::close_async`](crate::Client::close_async). Other threads may block on it. Dropping the
+/// driver stops the client without closing its session.
 pub struct Driver {
     shared: Arc<Shared>,
 }
 
 impl Driver {
-    /// Creates a client and its driver. The returned slot signals when the client has learned the cluster's topology.
+    /// Creates a client and its driver. The returned slot signals when the client has learned the
+    /// cluster's topology.
     pub(crate) fn launch(config: Config) -> Result<(Driver, Arc<Handle>, SlotId), Error> {
         if config.io_threads > 1 {
             let what = "a driven client has no I/O threads. Remove io-threads, or set it to 1";

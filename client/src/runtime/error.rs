@@ -55,7 +55,8 @@ pub enum Error {
     /// The call's session has ended, and the call was not applied. All locks and messages that the
     /// session held are lost. The next call opens a new session automatically.
     ///
-    /// A lock's guard also reports the end of its own lease in this way. Only that lock is lost then.
+    /// A lock's guard also reports the end of its own lease in this way. Only that lock is lost
+    /// then.
     #[error("{subject}: {}", describe_loss(why))]
     SessionLost {
         /// The operation, and the name of the lock, queue or key that it addressed.
@@ -249,7 +250,8 @@ impl Error {
     }
 }
 
-/// Returns the error text of a node's refusal. If that text is empty, returns the standard advice for the error code.
+/// Returns the error text of a node's refusal. If that text is empty, returns the standard advice
+/// for the error code.
 pub(crate) fn text_of(refusal: &Refusal<'_>) -> String {
     NodeError::of(&(*refusal).into()).to_string()
 }

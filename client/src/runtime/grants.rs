@@ -1,8 +1,9 @@
-//! Looks up the client's own permissions, to choose names for the locks and queues that the library creates itself.
-//! Examples are the lock that guards a cache fill, and a reply queue.
+//! Looks up the client's own permissions, to choose names for the locks and queues that the library
+//! creates itself. Examples are the lock that guards a cache fill, and a reply queue.
 //!
-//! The library uses a shared namespace, like `fill/…`, if the client has access to it. Otherwise it uses
-//! `PREFIX.tercet/fill/…`, where `PREFIX` is a prefix on which the client has the necessary permissions.
+//! The library uses a shared namespace, like `fill/…`, if the client has access to it. Otherwise it
+//! uses `PREFIX.tercet/fill/…`, where `PREFIX` is a prefix on which the client has the necessary
+//! permissions.
 
 use super::background::{Promise, spawn};
 use super::call::{Op, Outcome, OwnedReply};
@@ -29,9 +30,9 @@ pub(crate) struct Grants {
 
 type Lookup = Arc<Promise<Result<Arc<Grants>, Error>>>;
 
-/// The cached lookups of the client's permissions. Maps a shard to the latest lookup at its leader, with the time at
-/// which that lookup expires. Each shard has its own lookup, so that a call to one shard does not fail because another
-/// shard is unavailable.
+/// The cached lookups of the client's permissions. Maps a shard to the latest lookup at its leader,
+/// with the time at which that lookup expires. Each shard has its own lookup, so that a call to one
+/// shard does not fail because another shard is unavailable.
 #[derive(Default)]
 struct Lookups(BTreeMap<u32, (Moment, Lookup)>);
 
@@ -67,8 +68,8 @@ impl Grants {
         verbs.iter().all(|verb| self.rights.allows(*verb, name))
     }
 
-    /// Returns the shortest prefixes on which all of `verbs` are allowed. For example, `a/b/` is left out if `a/`
-    /// qualifies.
+    /// Returns the shortest prefixes on which all of `verbs` are allowed. For example, `a/b/` is
+    /// left out if `a/` qualifies.
     pub fn prefixes(&self, verbs: &[Verb]) -> Vec<&[u8]> {
         let mut widest: Vec<&[u8]> = Vec::new();
         for prefix in &self.prefixes {
@@ -79,8 +80,9 @@ impl Grants {
         widest
     }
 
-    /// Returns `PREFIX.tercet/NAME`, where `PREFIX` is the prefix on which all of `verbs` are allowed. Fails unless
-    /// exactly one prefix qualifies, because a choice among several might pick one that other tenants share.
+    /// Returns `PREFIX.tercet/NAME`, where `PREFIX` is the prefix on which all of `verbs` are
+    /// allowed. Fails unless exactly one prefix qualifies, because a choice among several might
+    /// pick one that other tenants share.
     pub fn private_name(
         &self,
         verbs: &[Verb],
@@ -107,16 +109,17 @@ impl Grants {
     }
 
     fn read(outcome: Outcome) -> Result<Arc<Grants>, Error> {
-        // `UnknownKind` means that the node's release predates authentication, so treat the client as anonymous. This
-        // can happen even on a TLS connection, if a proxy in front of the node terminates TLS.
+        // `UnknownKind` means that the node's release predates authentication, so treat the client
+        // as anonymous. This can happen even on a TLS connection, if a proxy in front of the node
+        // terminates TLS.
         if matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
             return Ok(Grants::anonymous());
         }
         let OwnedReply::Value { version: principal, value } = outcome?.reply else {
             unreachable!("the core has checked the answer's kind")
         };
-        // A policy from a later release may fail to decode. Treat the client as anonymous then: it uses shared
-        // namespaces such as `fill/`, and the nodes still allow or deny each request.
+        // A policy from a later release may fail to decode. Treat the client as anonymous then: it
+        // uses shared namespaces such as `fill/`, and the nodes still allow or deny each request.
         let Ok(policy) = Policy::decode(&value) else { return Ok(Grants::anonymous()) };
         let permissions = policy.roles.iter().flat_map(|role| &role.permissions);
         let prefixes = permissions.map(|it| it.prefix.clone()).collect();

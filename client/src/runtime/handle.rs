@@ -1,9 +1,9 @@
-//! `Handle`, the reference to a client that locks, queues and caches hold. Its methods that make calls are in
-//! `submit.rs`.
+//! `Handle`, the reference to a client that locks, queues and caches hold. Its methods that make
+//! calls are in `submit.rs`.
 //!
-//! A `Handle` pairs the client's shared state with the session in which to make calls. Only objects that the
-//! application holds, such as guards and queues, refer to the `Handle`. Dropping the last of those objects stops the
-//! client.
+//! A `Handle` pairs the client's shared state with the session in which to make calls. Only objects
+//! that the application holds, such as guards and queues, refer to the `Handle`. Dropping the last
+//! of those objects stops the client.
 
 use super::background::may_block;
 use super::clock::Moment;
@@ -20,13 +20,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// A reference to the client. Every library object that the application holds contains one, and dropping the last one
-/// stops the client.
+/// A reference to the client. Every library object that the application holds contains one, and
+/// dropping the last one stops the client.
 pub(crate) struct Handle {
     shared: Arc<Shared>,
     /// The session in which this handle makes calls.
     pub(super) session: SessionKey,
-    /// The client's main handle, if a gateway derived this handle from it. The reference keeps the client running.
+    /// The client's main handle, if a gateway derived this handle from it. The reference keeps the
+    /// client running.
     host: Option<Arc<Handle>>,
     /// The owner or idempotency key on whose behalf this handle makes calls. Set only in a gateway.
     pub(super) behalf: Option<Behalf>,
@@ -34,9 +35,9 @@ pub(crate) struct Handle {
     buffers: Mutex<Vec<Weak<dyn WriteBuffer>>>,
     /// State that services keep per handle, one value per type.
     extensions: Mutex<Vec<Box<dyn Any + Send>>>,
-    /// True once a lock acquire has fallen back to the legacy lock request, because the cluster's feature level was too
-    /// low for the current one. The first acquire waits for the level to rise before it falls back. This flag lets
-    /// later acquires skip that wait.
+    /// True once a lock acquire has fallen back to the legacy lock request, because the cluster's
+    /// feature level was too low for the current one. The first acquire waits for the level to rise
+    /// before it falls back. This flag lets later acquires skip that wait.
     pub has_fallen_back: AtomicBool,
     /// The number of this handle's lock guards.
     pub guards: AtomicUsize,
@@ -74,7 +75,8 @@ impl Handle {
         })
     }
 
-    /// Returns a handle that makes calls in a proxied session: one that a gateway's caller opens and renews.
+    /// Returns a handle that makes calls in a proxied session: one that a gateway's caller opens
+    /// and renews.
     pub fn for_proxied_session(self: &Arc<Handle>, session: SessionKey) -> Arc<Handle> {
         Handle::new(Arc::clone(&self.shared), session, Some(Arc::clone(self)), None)
     }
@@ -84,14 +86,15 @@ impl Handle {
         Handle::new(Arc::clone(&self.shared), self.session, Some(Arc::clone(self)), Some(behalf))
     }
 
-    /// Returns the session or lease that owns this handle's deliveries, if the handle is a gateway's.
+    /// Returns the session or lease that owns this handle's deliveries, if the handle is a
+    /// gateway's.
     pub fn owner(&self) -> Option<SessionId> {
         let (Behalf::Owner(owner) | Behalf::Lease(owner)) = self.behalf? else { return None };
         Some(owner)
     }
 
-    /// Returns whether the session is proxied, which means that it belongs to a gateway's caller. The client does not
-    /// replace a proxied session when it ends.
+    /// Returns whether the session is proxied, which means that it belongs to a gateway's caller.
+    /// The client does not replace a proxied session when it ends.
     pub fn is_proxied(&self) -> bool {
         self.host.is_some() && self.behalf.is_none()
     }
@@ -122,7 +125,8 @@ impl Handle {
         buffers.push(buffer);
     }
 
-    /// Returns the write buffers that were registered with `flush_on_close` and have not been dropped.
+    /// Returns the write buffers that were registered with `flush_on_close` and have not been
+    /// dropped.
     pub fn buffers(&self) -> Vec<Arc<dyn WriteBuffer>> {
         let buffers = self.buffers.lock().unwrap_or_else(PoisonError::into_inner);
         buffers.iter().filter_map(Weak::upgrade).collect()

@@ -1,7 +1,8 @@
 //! An [`Operation`] whose result several callers share.
 //!
-//! An operation advances only while it is polled, and the caller that began it may never poll again. So each waiting
-//! caller polls the shared operation, and all of them are woken when it can make progress.
+//! An operation advances only while it is polled, and the caller that began it may never poll
+//! again. So each waiting caller polls the shared operation, and all of them are woken when it can
+//! make progress.
 
 use super::error::Error;
 use super::operation::Operation;

@@ -1,5 +1,5 @@
-//! Requests that must reach every shard even if shards split meanwhile: paged listings, and calls that all shards must
-//! apply.
+//! Requests that must reach every shard even if shards split meanwhile: paged listings, and calls
+//! that all shards must apply.
 
 use super::call::{Op, Outcome};
 use super::error::Error;
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use wire::layout::{Layout, Range};
 
-/// A position from which a listing can be resumed, for callers that cannot keep the listing object between pages. A
-/// resumed listing may repeat items of earlier pages.
+/// A position from which a listing can be resumed, for callers that cannot keep the listing object
+/// between pages. A resumed listing may repeat items of earlier pages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cursor {
     /// The number of the shard that has the next page.
@@ -23,11 +23,12 @@ pub struct Cursor {
     pub place: u64,
 }
 
-/// The progress of a paged listing across shards. An item that exists throughout the listing appears once, even if
-/// leaders change or shards split.
+/// The progress of a paged listing across shards. An item that exists throughout the listing
+/// appears once, even if leaders change or shards split.
 ///
-/// Shards are read in ascending order, and the shard count is checked again after each one. A split moves names only to
-/// a new shard with a higher number, which the listing has yet to read, so no name is missed.
+/// Shards are read in ascending order, and the shard count is checked again after each one. A split
+/// moves names only to a new shard with a higher number, which the listing has yet to read, so no
+/// name is missed.
 #[derive(Clone)]
 pub(crate) struct Pages {
     pub handle: Arc<Handle>,
@@ -39,16 +40,19 @@ pub(crate) struct Pages {
     pub anchor: Option<u64>,
     /// The shard and the cursor of the next page, or `None` before the first page.
     at: Option<(u32, u64)>,
-    /// True if the listing was resumed from a `Cursor`, so another process may have read the earlier shards.
+    /// True if the listing was resumed from a `Cursor`, so another process may have read the
+    /// earlier shards.
     is_resumed: bool,
     /// The shard layout at the time when the listing of the current shard began.
     begun_in: Layout,
-    /// The name ranges that have been listed completely. Shards that later split off from them are skipped.
+    /// The name ranges that have been listed completely. Shards that later split off from them are
+    /// skipped.
     covered: Vec<Range>,
     /// The hashes of the items already returned from the shard that is being listed.
     seen: HashSet<u64>,
-    /// The hashes of the items already returned from shards that split while they were being listed. Some of those
-    /// items have moved to child shards, and this set keeps them from being returned twice.
+    /// The hashes of the items already returned from shards that split while they were being
+    /// listed. Some of those items have moved to child shards, and this set keeps them from being
+    /// returned twice.
     inherited: HashSet<u64>,
     hash: RandomState,
 }
@@ -88,15 +92,16 @@ impl Pages {
         Cursor { shard, place }
     }
 
-    /// Resumes the listing at a cursor. A cursor from another listing gives an arbitrary position. If the cursor names
-    /// a shard that this client does not know yet, the listing starts over, so that no item is missed.
+    /// Resumes the listing at a cursor. A cursor from another listing gives an arbitrary position.
+    /// If the cursor names a shard that this client does not know yet, the listing starts over, so
+    /// that no item is missed.
     pub fn seek(&mut self, Cursor { shard, place }: Cursor) {
         self.at = (shard < self.handle.shards()).then_some((shard, place));
         self.is_resumed = true;
     }
 
-    /// True if this is a resumed listing of all shards. Its pages must be requested with [`ask_resumed`], which detects
-    /// splits that this client has missed.
+    /// True if this is a resumed listing of all shards. Its pages must be requested with
+    /// [`ask_resumed`], which detects splits that this client has missed.
     pub fn needs_layout_check(&self) -> bool {
         self.is_resumed && self.only(self.handle.layout()).is_none()
     }
@@ -107,8 +112,8 @@ impl Pages {
         !self.inherited.contains(&hash) && self.seen.insert(hash)
     }
 
-    /// Advances past a page of `shard`. `cursor` is the position of the shard's next page, or 0 after its last page.
-    /// Returns whether more pages follow.
+    /// Advances past a page of `shard`. `cursor` is the position of the shard's next page, or 0
+    /// after its last page. Returns whether more pages follow.
     pub fn advance(&mut self, shard: u32, cursor: u64) -> bool {
         let layout = self.handle.layout();
         let (range, only) = (layout.range(shard), self.only(layout));
@@ -132,7 +137,8 @@ impl Pages {
     }
 }
 
-/// If `prefix` contains a complete `{tag}`, returns the hash shared by all names that start with `prefix`.
+/// If `prefix` contains a complete `{tag}`, returns the hash shared by all names that start with
+/// `prefix`.
 pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
     (wire::name::tag(prefix).len() < prefix.len()).then(|| wire::name::hash(prefix))
 }
@@ -144,9 +150,10 @@ pub(crate) fn hash_of_prefix(prefix: &[u8]) -> Option<u64> {
 /// 2. Another client lists shard 0, and hands out a cursor into shard 1.
 /// 3. This client knows only shards 0 and 1, so it would end the listing after shard 1.
 ///
-/// Shards split in a fixed order. So before it reads its last known shard, this client queries the shard that is next
-/// to split in its own layout, shard 0 in the example. If that shard has already split, its node sends the new layout
-/// ahead of the reply, and the listing goes on to the new shard.
+/// Shards split in a fixed order. So before it reads its last known shard, this client queries the
+/// shard that is next to split in its own layout, shard 0 in the example. If that shard has already
+/// split, its node sends the new layout ahead of the reply, and the listing goes on to the new
+/// shard.
 pub(crate) fn ask_resumed<T: Send + 'static>(
     handle: Arc<Handle>,
     op: Op,
@@ -164,8 +171,9 @@ pub(crate) fn ask_resumed<T: Send + 'static>(
     Pending::of_steps(steps.begun())
 }
 
-/// Makes a call in all shards at once, and returns the outcomes. The call is also made in every shard that is created
-/// meanwhile, because the new shard may have split off before its parent applied the call.
+/// Makes a call in all shards at once, and returns the outcomes. The call is also made in every
+/// shard that is created meanwhile, because the new shard may have split off before its parent
+/// applied the call.
 pub(crate) fn in_all_shards(
     handle: &Arc<Handle>,
     op: Op,
@@ -189,7 +197,8 @@ pub(crate) fn in_all_shards(
     }
 }
 
-/// Iterates over all items of a listing. `page` blocks for one page, and returns its items and the rest of the listing.
+/// Iterates over all items of a listing. `page` blocks for one page, and returns its items and the
+/// rest of the listing.
 pub(crate) fn each<L, T>(
     list: L,
     page: impl Fn(L) -> Result<(Vec<T>, Option<L>), Error>,

@@ -43,8 +43,8 @@ enum Stage<T> {
         slot: SlotId,
         finish: Finish<T>,
     },
-    /// A wait for a lock notification, or one of the library's internal calls. It does not keep the client alive, and
-    /// ends when the client stops.
+    /// A wait for a lock notification, or one of the library's internal calls. It does not keep the
+    /// client alive, and ends when the client stops.
     Detached {
         shared: Arc<Shared>,
         slot: SlotId,
@@ -80,8 +80,9 @@ impl<T> Pending<T> {
         self.with_call(|_, _, call| call)
     }
 
-    /// Asks the shard to stop waiting for a lock or a message on this call's behalf. The call still gets a reply, which
-    /// grants the lock or message if that became available before the cancellation arrived.
+    /// Asks the shard to stop waiting for a lock or a message on this call's behalf. The call still
+    /// gets a reply, which grants the lock or message if that became available before the
+    /// cancellation arrived.
     pub(crate) fn cancel_wait(&self) {
         self.with_call(|inner, now, call| inner.core.cancel(now, call));
     }

@@ -21,8 +21,8 @@ pub(crate) struct Pipeline {
     handle: Arc<Handle>,
     layout: Layout,
     begun: Moment,
-    /// The shards in which a call has timed out, each with that call's error. They get no further calls, because each
-    /// window of calls would wait for another deadline.
+    /// The shards in which a call has timed out, each with that call's error. They get no further
+    /// calls, because each window of calls would wait for another deadline.
     unavailable: BTreeMap<u32, Error>,
 }
 
@@ -39,8 +39,8 @@ impl Pipeline {
         Pipeline { handle, layout, begun, unavailable: BTreeMap::new() }
     }
 
-    /// Makes a call for each of `ops`, at most `window` at a time, and returns their results in order. Writes to one
-    /// name run one after another, because a retry could reorder them.
+    /// Makes a call for each of `ops`, at most `window` at a time, and returns their results in
+    /// order. Writes to one name run one after another, because a retry could reorder them.
     pub async fn run<T>(
         &mut self,
         ops: Vec<Op>,
@@ -89,7 +89,8 @@ pub(crate) fn is_timeout(error: &Error) -> bool {
     matches!(error, Error::Deadline { .. } | Error::OutcomeUnknown { .. })
 }
 
-/// Returns the error for an item that a bulk operation did not send, because an earlier one timed out with `cause`.
+/// Returns the error for an item that a bulk operation did not send, because an earlier one timed
+/// out with `cause`.
 pub(crate) fn not_sent(subject: String, begun: Moment, cause: &Error) -> Error {
     let last = format!("an earlier request of the same operation failed ({cause})");
     Error::Deadline { subject, waited: Moment::now().since(begun), last }

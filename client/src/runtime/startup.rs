@@ -29,8 +29,8 @@ pub(super) fn no_poller(error: std::io::Error) -> Error {
     Error::Machine { what: format!("could not create a poller: {error}") }
 }
 
-/// Creates a client's state and first handle, without starting an I/O thread. The slot is completed once the topology
-/// is known.
+/// Creates a client's state and first handle, without starting an I/O thread. The slot is completed
+/// once the topology is known.
 pub(super) fn assemble(
     config: Config,
     poller: Poller,
@@ -54,8 +54,9 @@ fn whoami() -> String {
 }
 
 fn settings(config: &Config, seed: [u8; 16]) -> Settings {
-    // A resumed session must not reuse a call sequence number, or the cluster would take a new call for a retry. Start
-    // at the Unix time in microseconds, which exceeds every number that the previous process used.
+    // A resumed session must not reuse a call sequence number, or the cluster would take a new call
+    // for a retry. Start at the Unix time in microseconds, which exceeds every number that the
+    // previous process used.
     let resume = config.resume.map(|session| {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let sequence = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);

@@ -1,5 +1,5 @@
-//! The methods through which the services submit requests to the client's state. Each returns a `Pending`, except those
-//! whose outcome nobody waits for.
+//! The methods through which the services submit requests to the client's state. Each returns a
+//! `Pending`, except those whose outcome nobody waits for.
 
 use super::call::{Answer, CallRequest, Op, Outcome, Recipient, SlotId};
 use super::error::Error;
@@ -28,7 +28,8 @@ impl Handle {
         })
     }
 
-    /// Like [`Handle::call`], but `finish` may start a follow-up call instead of returning the result.
+    /// Like [`Handle::call`], but `finish` may start a follow-up call instead of returning the
+    /// result.
     pub fn call_then<T>(
         self: &Arc<Handle>,
         op: Op,
@@ -51,8 +52,8 @@ impl Handle {
         })
     }
 
-    /// Like [`Handle::call_shard`], but calls the shard that owns `name`. The request itself need not contain that
-    /// name.
+    /// Like [`Handle::call_shard`], but calls the shard that owns `name`. The request itself need
+    /// not contain that name.
     pub fn call_for<T>(
         self: &Arc<Handle>,
         op: Op,
@@ -70,8 +71,8 @@ impl Handle {
         self.shared().submit(NewCall::release(request, self.session, bound));
     }
 
-    /// Like [`Handle::send_release`], but first cancels the waiting `call`. The release is sent once that call has
-    /// ended.
+    /// Like [`Handle::send_release`], but first cancels the waiting `call`. The release is sent
+    /// once that call has ended.
     pub fn send_release_after(&self, call: CallId, op: Op, bound: SessionId) {
         let release = NewCall::release(op.into(), self.session, bound);
         self.shared().with(|inner, now| inner.give_back_after(now, call, release));
@@ -106,8 +107,8 @@ impl Handle {
 }
 
 impl Shared {
-    /// Makes an internal call to a shard, which does not keep the client alive. `wait` is the request's own wait time,
-    /// which is added to the deadline.
+    /// Makes an internal call to a shard, which does not keep the client alive. `wait` is the
+    /// request's own wait time, which is added to the deadline.
     pub fn ask_shard<T>(
         self: &Arc<Shared>,
         op: Op,
@@ -122,8 +123,8 @@ impl Shared {
         Pending::detached(Arc::clone(self), slot, finish)
     }
 
-    /// Like [`Shared::ask_shard`], but routes by the request's name and makes the call in `BUFFER_SESSION`, the session
-    /// reserved for near caches' writes.
+    /// Like [`Shared::ask_shard`], but routes by the request's name and makes the call in
+    /// `BUFFER_SESSION`, the session reserved for near caches' writes.
     pub fn call_for_buffer<T>(
         self: &Arc<Shared>,
         op: Op,
@@ -157,8 +158,8 @@ fn check_fully(op: &Op) -> Result<(), Error> {
     }
     let payload = op.value_bytes();
     match op.facts().kind() {
-        // Do not check the size of a queue send. Its value includes metadata, so a valid message of the maximum size
-        // would exceed `VALUE_BYTES_MAX`. `Topic` validates its messages itself.
+        // Do not check the size of a queue send. Its value includes metadata, so a valid message of
+        // the maximum size would exceed `VALUE_BYTES_MAX`. `Topic` validates its messages itself.
         QueueSend::KIND | QueueSendKeyed::KIND => Ok(()),
         CacheApply::KIND | CacheExecute::KIND | CacheHold::KIND if payload <= APPLY_BYTES_MAX => {
             Ok(())

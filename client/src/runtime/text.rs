@@ -44,8 +44,8 @@ fn exact_duration(span: Duration) -> String {
         ("us", 1_000),
         ("ns", 1),
     ];
-    // Do not print `u32::MAX` seconds as an exact value. The Python package clamps all longer durations to it,
-    // including infinity.
+    // Do not print `u32::MAX` seconds as an exact value. The Python package clamps all longer
+    // durations to it, including infinity.
     if span == Duration::from_secs(u32::MAX.into()) {
         return String::from("more than 136 years");
     }

@@ -170,7 +170,8 @@ fn a_cluster_that_is_too_old_for_backups_is_reported_at_once() {
 #[test]
 fn two_backups_to_one_file_at_once_are_never_mixed() {
     let (fake, temp) = (three_nodes(), Temp::new());
-    // Delay the first backup's first read, so that the second backup runs while the first is unfinished.
+    // Delay the first backup's first read, so that the second backup runs while the first is
+    // unfinished.
     let mut left = 1;
     fake.rule(move |seen| {
         if seen.kind == BackupRead::KIND && left > 0 {

@@ -1,4 +1,5 @@
-//! Tests of `get_many` and `put_many` under faults. The fake has no multi-key reads, like a cluster below feature level 18.
+//! Tests of `get_many` and `put_many` under faults. The fake has no multi-key reads, like a cluster
+//! below feature level 18.
 
 use super::fake::{Act, Fake, refuse};
 use super::{config, connect, ms};

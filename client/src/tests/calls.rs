@@ -120,8 +120,8 @@ fn a_refused_write_was_certainly_not_applied() {
     fake.rule(|s| if s.kind == CacheGet::KIND { Act::Swallow } else { Act::Serve });
     let error = client.cache().get("k").wait().unwrap_err();
     assert!(matches!(error, Error::Deadline { .. }), "{error}");
-    // A put that is refused with `Unavailable` must report an unknown outcome. A deposed leader returns that code even
-    // for calls that it had already begun, and those may still be applied.
+    // A put that is refused with `Unavailable` must report an unknown outcome. A deposed leader
+    // returns that code even for calls that it had already begun, and those may still be applied.
     fake.rule(|s| if s.kind == CachePut::KIND { refuse(Code::Unavailable) } else { Act::Serve });
     let error = client.cache().put("k", "v").wait().unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
@@ -137,7 +137,8 @@ fn a_connection_error_names_every_address() {
 
 #[test]
 fn the_window_is_bounded_and_moves_on() {
-    // The number of puts that can be in flight: the session's window, less the slots reserved for releases.
+    // The number of puts that can be in flight: the session's window, less the slots reserved for
+    // releases.
     let room = WINDOW_REPLIES_MAX - SLOTS_RESERVED;
     let fake = Fake::new(1, 1);
     let client = connect(&fake);
@@ -202,8 +203,9 @@ fn a_waiting_pop_does_not_hold_the_window_back() {
     }
     assert!(fake.seen(CachePut::KIND).last().unwrap().answered_below > 256);
     client.queue("q").push("x").wait().unwrap();
-    // Force a reconnect, so that the pop is resent. The client retired the pop's sequence number so that the session's
-    // window of sequence numbers could advance for the puts. The resent pop must therefore have a new number.
+    // Force a reconnect, so that the pop is resent. The client retired the pop's sequence number so
+    // that the session's window of sequence numbers could advance for the puts. The resent pop must
+    // therefore have a new number.
     fake.once(CacheGet::KIND, Act::Close);
     client.cache().get("k").wait().unwrap();
     assert_eq!(pop.wait().unwrap().unwrap().payload, "x");
@@ -259,8 +261,8 @@ fn a_silent_connection_is_given_up() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(wait::STALL_MAX).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
-    // Make the node fall silent: ignore the next put and all later frames, until the put is retried. The client retries
-    // it only after giving up the connection.
+    // Make the node fall silent: ignore the next put and all later frames, until the put is
+    // retried. The client retries it only after giving up the connection.
     let calls = Arc::new(AtomicU32::new(0));
     let hush = Arc::clone(&calls);
     fake.rule(move |s| match s.kind {

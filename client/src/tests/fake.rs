@@ -1,5 +1,5 @@
-//! A fake cluster that speaks the wire protocol over TCP. All nodes share one state, so any leader sees every write. A
-//! test's rule can inject a fault for each frame.
+//! A fake cluster that speaks the wire protocol over TCP. All nodes share one state, so any leader
+//! sees every write. A test's rule can inject a fault for each frame.
 
 #[path = "fake/auth.rs"]
 mod auth;
@@ -159,7 +159,8 @@ impl Fake {
         });
     }
 
-    /// Stops a node: it closes its connections and accepts no more, and `successor` leads its shards.
+    /// Stops a node: it closes its connections and accepts no more, and `successor` leads its
+    /// shards.
     pub fn stop(&self, node: u32, successor: u32) {
         self.stopped.lock().unwrap().insert(node);
         let mut memory = self.memory.lock().unwrap();
@@ -215,7 +216,8 @@ impl Fake {
         };
         self.memory.lock().unwrap().seen.push(seen);
         match act {
-            // This hello only authenticates the peer-protocol frame that follows it, and gets no welcome.
+            // This hello only authenticates the peer-protocol frame that follows it, and gets no
+            // welcome.
             Act::Serve
                 if header.kind == Hello::KIND && Hello::decode(body).unwrap().name == b"reach" =>
             {
@@ -369,8 +371,8 @@ impl Memory {
                 Value { version: *version, value }.encode(&mut out);
                 return (Value::KIND, out);
             }
-            // The fake supports only plain queues, so it answers like a cluster whose feature level is too low for
-            // topics. The same goes for multi-key reads.
+            // The fake supports only plain queues, so it answers like a cluster whose feature level
+            // is too low for topics. The same goes for multi-key reads.
             QueueShow::KIND | CacheFetch::KIND => return refusal(Code::LevelTooLow, 0, 0),
             _ => {}
         }

@@ -12,12 +12,13 @@ use std::time::Duration;
 use wire::Code;
 use wire::message::{CacheFill, CacheLookup, SessionClose};
 
-/// Checks that `end`, which disposes of the client, does not block: it must return while the session is still being
-/// closed. The client must stop afterwards.
+/// Checks that `end`, which disposes of the client, does not block: it must return while the
+/// session is still being closed. The client must stop afterwards.
 fn returns_before_the_client_stops(end: impl Fn(Client)) {
     let fake = Fake::new(1, 1);
     fake.rule(|seen| if seen.kind == SessionClose::KIND { Act::Swallow } else { Act::Serve });
-    // Retry, because on a busy host the shutdown may time out before this thread reads the client's phase.
+    // Retry, because on a busy host the shutdown may time out before this thread reads the client's
+    // phase.
     wait::until("it returns first", || {
         let client = connect(&fake);
         client.cache().put("k", "v").wait().unwrap();
@@ -30,7 +31,8 @@ fn returns_before_the_client_stops(end: impl Fn(Client)) {
     });
 }
 
-/// Starts `call` and drops `client`, so that the returned future holds the last handle to the client.
+/// Starts `call` and drops `client`, so that the returned future holds the last handle to the
+/// client.
 fn last<F: Future>(client: Client, call: impl FnOnce(&Cache) -> F) -> F {
     call(&client.cache())
 }

@@ -8,9 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use wire::message::{LockConvert, LockRelease, QueueAck, QueueNack};
 
-/// Returns three things: a client that can send no further write, its guard of lock "a", and its pending upgrade of
-/// lock "b". A session may use only a limited window of sequence numbers after its oldest unanswered call. The upgrade
-/// is never answered, and later calls have filled the window.
+/// Returns three things: a client that can send no further write, its guard of lock "a", and its
+/// pending upgrade of lock "b". A session may use only a limited window of sequence numbers after
+/// its oldest unanswered call. The upgrade is never answered, and later calls have filled the
+/// window.
 fn with_a_full_window(fake: &Fake) -> (Client, crate::LockGuard, crate::Pending<crate::LockGuard>) {
     let client = connect_with_deadline(fake, DEADLINE);
     let guard = client.lock("a").acquire().wait().unwrap();

@@ -1,4 +1,5 @@
-//! Tests of the runtime's I/O: which thread reads a reply, and how full sockets and host names are handled.
+//! Tests of the runtime's I/O: which thread reads a reply, and how full sockets and host names are
+//! handled.
 
 use super::fake::{Act, Fake};
 use super::{config, connect, connect_with_deadline, ms};
@@ -48,8 +49,8 @@ fn a_blocked_caller_reads_the_replies_of_others() {
     let fake = Fake::new(1, 1);
     let cache = connect(&fake).cache();
     delay(&fake, ms(50), ms(100));
-    // Retry, because the caller cannot take over the sockets if the I/O thread happens to be reading when the wait
-    // begins.
+    // Retry, because the caller cannot take over the sockets if the I/O thread happens to be
+    // reading when the wait begins.
     wait::until("the caller reads", || {
         let mut get = cache.get("k");
         let woken_by = poll_once(&mut get);

@@ -1,4 +1,5 @@
-//! Tests of how long a lock guard stays valid under a lease, and in a session that another process opened.
+//! Tests of how long a lock guard stays valid under a lease, and in a session that another process
+//! opened.
 
 use super::fake::locks::party;
 use super::fake::{Act, Fake};
@@ -14,8 +15,9 @@ fn a_stalled_client_does_not_trust_an_expired_lease() {
     let fake = Fake::new(1, 1);
     let client = config(&fake).session_ttl(Duration::from_secs(30)).connect().unwrap();
     client.cache().put("k", "v").wait().unwrap();
-    // Delay the replies to the put and the acquire, so that both arrive while the test stalls the client by holding its
-    // mutex. The client may retry the acquire, so `granted` records the time of the latest attempt.
+    // Delay the replies to the put and the acquire, so that both arrive while the test stalls the
+    // client by holding its mutex. The client may retry the acquire, so `granted` records the time
+    // of the latest attempt.
     let granted = Arc::new(Mutex::new(None));
     let at = Arc::clone(&granted);
     fake.rule(move |seen| match seen.kind {

@@ -40,8 +40,8 @@ fn a_list_has_each_lock_once_also_when_leaders_change() {
         let (page, before) = (list.page().wait().unwrap(), seen.len());
         seen.extend(page.locks.into_iter().map(|lock| lock.name));
         rest = page.rest;
-        // Simulate a leader change, which restarts the listing of the current shard. Do so only after a page with new
-        // locks, so that the listing still makes progress.
+        // Simulate a leader change, which restarts the listing of the current shard. Do so only
+        // after a page with new locks, so that the listing still makes progress.
         if seen.len() > before && seen.len().is_multiple_of(2) {
             fake.memory.lock().unwrap().looks.tenure += 1;
         }

@@ -35,7 +35,8 @@ fn connect(fake: &Fake) -> Client {
     config(fake).connect().unwrap()
 }
 
-/// Connects a client whose calls have a short deadline. Connecting has the same deadline, and so may fail.
+/// Connects a client whose calls have a short deadline. Connecting has the same deadline, and so
+/// may fail.
 fn connect_with_deadline(fake: &Fake, deadline: Duration) -> Client {
     wait::until_ok("a client connects", || config(fake).deadline(deadline).connect())
 }

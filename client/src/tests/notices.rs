@@ -32,7 +32,8 @@ fn repeated_waits_of_a_guard_share_one_poll() {
     let guard = client.lock("l").acquire().wait().unwrap();
     let mut context = Context::from_waker(Waker::noop());
     for _ in 0..1_000 {
-        // Poll each future once and drop it, like a `select!` loop in which another branch always completes first.
+        // Poll each future once and drop it, like a `select!` loop in which another branch always
+        // completes first.
         assert!(matches!(pin!(guard.until_lost()).poll(&mut context), Poll::Pending));
         assert!(matches!(pin!(guard.until_contended()).poll(&mut context), Poll::Pending));
     }

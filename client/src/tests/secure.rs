@@ -46,7 +46,8 @@ impl Secured {
         Secured { fake, secret, remotes }
     }
 
-    /// Returns a connection string that lists only the first node, so that the client must discover the others.
+    /// Returns a connection string that lists only the first node, so that the client must discover
+    /// the others.
     fn servers(&self) -> ConnectionString {
         let pins = self.secret.secret.fingerprints().into_iter().map(|it| it.0);
         ConnectionString::pinned([&self.fake.addresses()[0]], pins)

@@ -11,8 +11,8 @@
 //! }
 //! ```
 //!
-//! This crate re-exports all of [`client`], whose documentation states the guarantees and limits. [`wire`] has the protocol's
-//! types, some of which appear in the client's API.
+//! This crate re-exports all of [`client`], whose documentation states the guarantees and limits.
+//! [`wire`] has the protocol's types, some of which appear in the client's API.
 
 #![forbid(unsafe_code)]
 

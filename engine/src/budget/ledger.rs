@@ -1,20 +1,24 @@
 //! The meta leader's view of the shards' limits, from which it moves budget between them.
 //!
-//! The limits are stored only in the shards, which keep serving on them without the meta shard. A [`Ledger`] lasts for one
-//! term of the meta shard's leader, and is filled by the shards' [reports](Report).
+//! The limits are stored only in the shards, which keep serving on them without the meta shard. A
+//! [`Ledger`] lasts for one term of the meta shard's leader, and is filled by the shards'
+//! [reports](Report).
 //!
 //! # Safety
 //!
-//! No increase takes a sum of limits past its [`Bound`], although any message may be lost, late or repeated:
+//! No increase takes a sum of limits past its [`Bound`], although any message may be lost, late or
+//! repeated:
 //!
-//! 1. A shard accepts a [`Grant`] only at the version on which it is based, and then raises its version. So one grant per
-//!    shard is open at a time, and a report with a higher version closes it.
-//! 2. While a grant is open, the shard counts with the higher of its old and new limit. So a lender's decrease is committed
-//!    before the borrower's increase is sent.
-//! 3. A deposed leader's grant may still be in transit. So a leader increases nothing until every shard has accepted a
-//!    grant of its term, after which the shard ignores earlier terms.
+//! 1. A shard accepts a [`Grant`] only at the version on which it is based, and then raises its
+//!    version. So one grant per shard is open at a time, and a report with a higher version closes
+//!    it.
+//! 2. While a grant is open, the shard counts with the higher of its old and new limit. So a
+//!    lender's decrease is committed before the borrower's increase is sent.
+//! 3. A deposed leader's grant may still be in transit. So a leader increases nothing until every
+//!    shard has accepted a grant of its term, after which the shard ignores earlier terms.
 //!
-//! A split, a moved replica or a smaller node can still leave a sum above its bound. Decreases then remove the excess.
+//! A split, a moved replica or a smaller node can still leave a sum above its bound. Decreases then
+//! remove the excess.
 
 pub use super::plan::Bound;
 use super::plan::next_limits;
@@ -50,7 +54,8 @@ impl Ledger {
         }
     }
 
-    /// Records a shard's report. Returns its open grant, which may have been lost and should be sent again.
+    /// Records a shard's report. Returns its open grant, which may have been lost and should be
+    /// sent again.
     pub fn on_report(&mut self, shard: u32, report: Report) -> Option<Grant> {
         let account = self.accounts.entry(shard).or_insert(Account { report, open: None });
         if report.version >= account.report.version {
@@ -60,8 +65,8 @@ impl Ledger {
         account.open
     }
 
-    /// Returns the grants to send now, each with its shard. There are none until every shard of `layout` has reported
-    /// with its current range and with the `settings` of this version.
+    /// Returns the grants to send now, each with its shard. There are none until every shard of
+    /// `layout` has reported with its current range and with the `settings` of this version.
     pub fn plan(
         &mut self,
         layout: Layout,

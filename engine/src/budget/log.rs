@@ -1,9 +1,11 @@
 //! The memory in which an engine's leaders keep log entries for lagging followers.
 //!
-//! A majority commits without its slowest follower. Under overload it can outrun that follower, and then outrun each
-//! snapshot too. A restarted node lags in all of its shards at once, so the rules apply to the whole engine:
+//! A majority commits without its slowest follower. Under overload it can outrun that follower, and
+//! then outrun each snapshot too. A restarted node lags in all of its shards at once, so the rules
+//! apply to the whole engine:
 //!
-//! - A log may take the memory that the others leave. Once none is left, the logs above an equal share are trimmed.
+//! - A log may take the memory that the others leave. Once none is left, the logs above an equal
+//!   share are trimmed.
 //! - An engine with a large state keeps *long* logs, because its snapshots take long to send.
 //! - As long logs fill up, large writes slow down.
 
@@ -29,7 +31,8 @@ pub struct LogBudget {
 }
 
 impl LogBudget {
-    /// The budget of an engine that has `bytes` for logs, `state` bytes of state, and logs of the given sizes.
+    /// The budget of an engine that has `bytes` for logs, `state` bytes of state, and logs of the
+    /// given sizes.
     pub fn new(bytes: u64, state: u64, logs: impl Iterator<Item = u64>) -> LogBudget {
         let is_long = bytes.min(state) > LOG_PINNED_BYTES_MAX as u64;
         let logs = logs.filter(|held| *held > LOG_PINNED_BYTES_MIN as u64);
@@ -42,7 +45,8 @@ impl LogBudget {
         }
     }
 
-    /// The bytes of large entries that each of `replicas` keeps in case it is elected, or `None` unless logs are long.
+    /// The bytes of large entries that each of `replicas` keeps in case it is elected, or `None`
+    /// unless logs are long.
     pub fn tail(&self, replicas: usize) -> Option<usize> {
         self.is_long.then(|| (self.bytes as usize / 8 / replicas).min(UNCOMMITTED_BYTES_MAX))
     }
@@ -54,7 +58,8 @@ impl LogBudget {
         if self.is_long { limit } else { limit.min(LOG_PINNED_BYTES_MAX as u64) }
     }
 
-    /// The bytes per second to which large writes are limited, if running followers lack `lag` bytes in total.
+    /// The bytes per second to which large writes are limited, if running followers lack `lag`
+    /// bytes in total.
     pub fn rate(&self, lag: u64) -> Option<u64> {
         (self.is_long && lag > self.bytes / 8)
             .then(|| (self.bytes.saturating_sub(lag) / HEADROOM_SECONDS).max(RATE_MIN))

@@ -7,7 +7,8 @@
 //! | `plan` | how much of the cache and queue budgets each shard should have |
 //! | [`ledger`] | in which order the shards' limits change, so that no budget is lent twice |
 //!
-//! Each limit on state reaches a shard as an entry of its own log, so applying an entry never depends on local resources.
+//! Each limit on state reaches a shard as an entry of its own log, so applying an entry never
+//! depends on local resources.
 
 pub mod ledger;
 pub(crate) mod log;
@@ -23,7 +24,8 @@ pub const CACHE: usize = 0;
 pub const QUEUE_MEMORY: usize = 1;
 /// The index of the disk space for message bodies.
 pub const QUEUE_DISK: usize = 2;
-/// Follows the resources in a survey: the shard's share of the cache, which limits the budgets of namespaces.
+/// Follows the resources in a survey: the shard's share of the cache, which limits the budgets of
+/// namespaces.
 pub const SHARE_OF_CACHE: usize = 3;
 /// The resources that shards lend to each other.
 pub const RESOURCES: PerResource<usize> = [CACHE, QUEUE_MEMORY, QUEUE_DISK];
@@ -71,7 +73,8 @@ pub struct Report {
 pub struct Grant {
     /// The Raft term of the meta shard's leader that made the grant.
     pub term: u64,
-    /// The [`Report::version`] on which the grant is based. At any other version, the shard ignores it.
+    /// The [`Report::version`] on which the grant is based. At any other version, the shard ignores
+    /// it.
     pub after: u64,
     /// The new limits, in bytes.
     pub limits: PerResource<u64>,

@@ -1,13 +1,15 @@
 //! A node's free memory and disk space, and the kinds of state that must stop growing.
 //!
-//! **Memory.** Replicated state may take half of the budget, or more if the cache and queue settings ask for it. The rest
-//! is for logs, buffers, scripts and copies of a shard. The limit applies to the computed size of the state, which falls as
-//! soon as data is deleted. The cache evicts to stay within it. Resident memory falls later, so it is only the last resort:
-//! near the budget, writes of values get `Busy`, and large tables stop growing.
+//! **Memory.** Replicated state may take half of the budget, or more if the cache and queue
+//! settings ask for it. The rest is for logs, buffers, scripts and copies of a shard. The limit
+//! applies to the computed size of the state, which falls as soon as data is deleted. The cache
+//! evicts to stay within it. Resident memory falls later, so it is only the last resort: near the
+//! budget, writes of values get `Busy`, and large tables stop growing.
 //!
-//! **Disk.** The node reserves space for the WALs at their current size, for a snapshot of every shard, and for one more
-//! snapshot in each engine. With that it can start, vote and apply deletions indefinitely. A write to an allocated WAL segment
-//! changes no free space, but can raise the reserve. So the node is also assessed between measurements, as its WALs are written.
+//! **Disk.** The node reserves space for the WALs at their current size, for a snapshot of every
+//! shard, and for one more snapshot in each engine. With that it can start, vote and apply
+//! deletions indefinitely. A write to an allocated WAL segment changes no free space, but can raise
+//! the reserve. So the node is also assessed between measurements, as its WALs are written.
 
 use alloc::format;
 use alloc::string::String;
@@ -19,12 +21,14 @@ const BURST_BYTES: u64 = 48 << 20;
 const LARGE_BYTES: u64 = 16 << 20;
 /// The largest allowance of a table while the disk is short, in bytes.
 const DISK_ALLOWANCE_BYTES: u64 = 4 << 20;
-/// The largest margin of disk space for the writes that are under way when a shortage begins, in bytes.
+/// The largest margin of disk space for the writes that are under way when a shortage begins, in
+/// bytes.
 const DISK_MARGIN_BYTES_MAX: u64 = 256 << 20;
 /// A generous estimate of how much one byte of log can raise the disk's reserve.
 const RESERVE_PER_LOG_BYTE: u64 = 64;
 
-/// A set of the kinds of state that must not grow, with the cause. The numbers are stored in logs and snapshots.
+/// A set of the kinds of state that must not grow, with the cause. The numbers are stored in logs
+/// and snapshots.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Shortage(pub u8);
 
@@ -97,9 +101,11 @@ pub struct Footprint {
     pub logs: u64,
     /// Snapshots in transit, and the copy of a shard that splits.
     pub snapshots: u64,
-    /// The disk space to reserve for WALs, snapshots and unwritten message bodies, including the files that exist.
+    /// The disk space to reserve for WALs, snapshots and unwritten message bodies, including the
+    /// files that exist.
     pub disk: u64,
-    /// The cache entries that are being compacted, or will be when their split ends. They may be in memory twice for a while.
+    /// The cache entries that are being compacted, or will be when their split ends. They may be in
+    /// memory twice for a while.
     pub compacting: u64,
     /// The free memory that a split lacks for its copy.
     pub awaited: u64,
@@ -198,12 +204,13 @@ impl Default for Room {
 }
 
 impl Room {
-    /// Assesses a node whose settings give its cache and queues `configured` bytes of memory. A shortage that it had `before`
-    /// ends a little later than it began, so that it does not flap.
+    /// Assesses a node whose settings give its cache and queues `configured` bytes of memory. A
+    /// shortage that it had `before` ends a little later than it began, so that it does not flap.
     pub fn assess(host: Measurement, used: Footprint, configured: u64, before: Shortage) -> Room {
         let state_max = state_max(host.memory, configured);
         let mut room = Room { host, used, state_max, shortage: before };
-        // A table may always grow to its allowance, so that it is not stopped for the growth of another.
+        // A table may always grow to its allowance, so that it is not stopped for the growth of
+        // another.
         let tables_above = |allowance: u64| {
             Shortage::LOCKS.when(used.locks > allowance)
                 | Shortage::SESSIONS.when(used.sessions > allowance)
@@ -219,19 +226,21 @@ impl Room {
         room
     }
 
-    /// The size of the state at which locks, sessions and idempotency records stop growing. They stop before keys and
-    /// messages do, because they have no budget of their own.
+    /// The size of the state at which locks, sessions and idempotency records stop growing. They
+    /// stop before keys and messages do, because they have no budget of their own.
     fn tables_stop_at(&self) -> u64 {
         self.state_max - self.state_max / 8
     }
 
-    /// The memory that a table of locks, sessions or idempotency records may still take, if it has `used` bytes.
+    /// The memory that a table of locks, sessions or idempotency records may still take, if it has
+    /// `used` bytes.
     pub fn table_room(&self, used: u64) -> u64 {
         let allowance = (self.state_max / 16).saturating_sub(used);
         self.tables_stop_at().saturating_sub(self.used.state()).max(allowance)
     }
 
-    /// True if resident memory is so close to the budget that writes of values must be refused as `Busy`.
+    /// True if resident memory is so close to the budget that writes of values must be refused as
+    /// `Busy`.
     pub fn is_critical(&self) -> bool {
         let Measurement { memory, resident, .. } = self.host;
         resident > memory - BURST_BYTES.clamp(memory / 8, memory / 16 * 3)
@@ -246,7 +255,8 @@ impl Room {
         self.host.memory - self.host.memory / 16
     }
 
-    /// The memory that the node lacks to copy a shard with `bytes` of state, while other work may take `growth` more.
+    /// The memory that the node lacks to copy a shard with `bytes` of state, while other work may
+    /// take `growth` more.
     pub fn lacking_for_copy(&self, bytes: u64, growth: u64) -> u64 {
         let needed = bytes + growth;
         // A copy that exhausts the memory would be given up.
@@ -254,7 +264,8 @@ impl Room {
         excess.max((needed + bytes / 4).saturating_sub(self.host.memory_free))
     }
 
-    /// True if a shard with `bytes` of state should not be in memory twice while a follower catches up.
+    /// True if a shard with `bytes` of state should not be in memory twice while a follower catches
+    /// up.
     pub fn is_large(&self, bytes: u64) -> bool {
         bytes > LARGE_BYTES.min(self.host.memory / 32)
     }
@@ -291,7 +302,8 @@ impl Room {
     }
 }
 
-/// The memory for replicated state on a node with `memory` bytes, whose settings give the cache and queues `configured` bytes.
+/// The memory for replicated state on a node with `memory` bytes, whose settings give the cache and
+/// queues `configured` bytes.
 pub fn state_max(memory: u64, configured: u64) -> u64 {
     configured.saturating_add(memory / 8).clamp(memory / 2, memory - memory / 16 * 3)
 }

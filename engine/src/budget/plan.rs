@@ -1,7 +1,7 @@
 //! Divides one resource among the shards.
 //!
-//! A shard's *share* is what an even division gives it. Each shard keeps what it cannot evict, and the rest is handed out
-//! in this order:
+//! A shard's *share* is what an even division gives it. Each shard keeps what it cannot evict, and
+//! the rest is handed out in this order:
 //!
 //! 1. 1/16 of each share, so that an idle shard can take its first writes.
 //! 2. Room for data that cannot be evicted: first up to each share, then beyond.
@@ -15,8 +15,9 @@ use alloc::vec::Vec;
 
 /// An idle shard keeps `1 / KEPT_PART` of its share.
 const KEPT_PART: u64 = 16;
-/// A limit is left alone if it is within `1 / TOLERANCE_PART` of its target, so that a steady load causes no entries. That
-/// does not apply while some shard waits for a loan, which may consist of many such small amounts.
+/// A limit is left alone if it is within `1 / TOLERANCE_PART` of its target, so that a steady load
+/// causes no entries. That does not apply while some shard waits for a loan, which may consist of
+/// many such small amounts.
 const TOLERANCE_PART: u64 = 64;
 
 /// A bound on the sum of some shards' limits: a node's budget, or the cluster's.
@@ -34,8 +35,9 @@ impl Bound {
     }
 }
 
-/// Returns the limits that the shards should get next. `held` has the highest limit that each shard may have now. An
-/// increase takes only what no shard holds. `weights` has the relative sizes of the shards' ranges.
+/// Returns the limits that the shards should get next. `held` has the highest limit that each shard
+/// may have now. An increase takes only what no shard holds. `weights` has the relative sizes of
+/// the shards' ranges.
 pub(super) fn next_limits(
     bounds: &[Bound],
     demands: &[Demand],
@@ -81,8 +83,8 @@ fn targets(bounds: &[Bound], demands: &[Demand], shares: &[u64]) -> Vec<u64> {
     limits
 }
 
-/// Raises each limit towards its goal. Where a bound has too little room, each of its shards gets the same fraction of what
-/// it lacks.
+/// Raises each limit towards its goal. Where a bound has too little room, each of its shards gets
+/// the same fraction of what it lacks.
 fn raise(bounds: &[Bound], limits: &mut [u64], goal: impl Fn(usize) -> u64) {
     // The second pass hands out what a shard could not take because of another bound.
     for _ in 0..2 {

@@ -1,14 +1,15 @@
-//! Admission of peers: a running member checks each connecting peer's hello against the cluster's member list.
+//! Admission of peers: a running member checks each connecting peer's hello against the cluster's
+//! member list.
 //!
-//! A peer whose disk was wiped has a new incarnation (the random id of its data directory). It is refused, because it
-//! has forgotten its Raft votes and could vote twice in one term.
+//! A peer whose disk was wiped has a new incarnation (the random id of its data directory). It is
+//! refused, because it has forgotten its Raft votes and could vote twice in one term.
 //!
-//! A listed peer may not know its cluster yet, because it was just added or missed the first announcement (the message
-//! that describes the cluster). It is sent the announcement.
+//! A listed peer may not know its cluster yet, because it was just added or missed the first
+//! announcement (the message that describes the cluster). It is sent the announcement.
 //!
-//! A listed peer with a different engine count is admitted, even if the feature level known to this node requires equal
-//! counts. The level may have risen while this node was down, and this node can learn that only from a peer that it has
-//! admitted.
+//! A listed peer with a different engine count is admitted, even if the feature level known to this
+//! node requires equal counts. The level may have risen while this node was down, and this node can
+//! learn that only from a peer that it has admitted.
 
 use super::bootstrap::write_announcement;
 use super::limits::ENGINES_MAX;
@@ -79,7 +80,8 @@ impl Identity {
         others.map(|node| (node.node, node.address.as_str()))
     }
 
-    /// True if this node is a member: it was neither removed nor replaced by another data directory.
+    /// True if this node is a member: it was neither removed nor replaced by another data
+    /// directory.
     pub fn is_member(&self) -> bool {
         self.nodes.node(self.node).is_some_and(|node| node.incarnation == self.incarnation)
     }
@@ -89,9 +91,10 @@ impl Identity {
         self.write_hello_to(engine, engine, self.engines, out);
     }
 
-    /// Appends to `out` the hello for the link from this node's `engine` to a peer's `peer_engine`. `peer_engines` is
-    /// the number of engines that this node believes the peer to have. If that differs from this node's own count, the
-    /// frame header carries `peer_engine` in its `shard` field and `peer_engines` in its `epoch` field.
+    /// Appends to `out` the hello for the link from this node's `engine` to a peer's `peer_engine`.
+    /// `peer_engines` is the number of engines that this node believes the peer to have. If that
+    /// differs from this node's own count, the frame header carries `peer_engine` in its `shard`
+    /// field and `peer_engines` in its `epoch` field.
     pub fn write_hello_to(
         &self,
         engine: u32,
@@ -116,8 +119,9 @@ impl Identity {
 
     /// Returns the number of the local engine that an admitted peer wants to link to.
     ///
-    /// Returns `None` if that engine is not paired with the peer's engine, or if the peer assumes a wrong engine count
-    /// for this node. The peer learns the right count from this node's answering hello.
+    /// Returns `None` if that engine is not paired with the peer's engine, or if the peer assumes a
+    /// wrong engine count for this node. The peer learns the right count from this node's answering
+    /// hello.
     pub fn dialled_engine(&self, header: &Header, hello: &PeerHello) -> Option<u32> {
         let (engine, engines) = match header.epoch {
             0 => (hello.engine, hello.engines.into()),
@@ -127,8 +131,9 @@ impl Identity {
         (engines == u64::from(self.engines) && pairing.position(engine).is_some()).then_some(engine)
     }
 
-    /// Appends the announcement for a member that does not know its cluster yet. It contains the parameters with which
-    /// the cluster was founded. If the member list has changed since the founding, the current list comes first.
+    /// Appends the announcement for a member that does not know its cluster yet. It contains the
+    /// parameters with which the cluster was founded. If the member list has changed since the
+    /// founding, the current list comes first.
     pub fn write_announcement(&self, out: &mut Vec<u8>) {
         let mut nodes = Vec::new();
         if self.nodes.epoch() > 0 {
@@ -191,7 +196,8 @@ pub enum Admission {
     Welcome(NodeId),
     /// The node is a member, but has not received the cluster's announcement yet.
     Uninformed(NodeId),
-    /// The node has this node's own id. It is answered but not linked, so that it can tell whether it is a copy.
+    /// The node has this node's own id. It is answered but not linked, so that it can tell whether
+    /// it is a copy.
     Twin,
     /// The node is refused, with this code and explanation.
     Refused(Code, String),

@@ -1,39 +1,44 @@
-//! Bootstrap: a starting node founds a cluster, joins one, or checks that its peers still belong to its cluster.
+//! Bootstrap: a starting node founds a cluster, joins one, or checks that its peers still belong to
+//! its cluster.
 //!
-//! [`Bootstrap`] runs before any engine. It does no I/O: the caller passes it the messages from peers, and performs
-//! its [`BootstrapAction`]s in order.
+//! [`Bootstrap`] runs before any engine. It does no I/O: the caller passes it the messages from
+//! peers, and performs its [`BootstrapAction`]s in order.
 //!
 //! **Founding** (`discovery`):
 //!
-//! 1. Every initial member starts with an empty data directory, which has a random id (its *incarnation*) and belongs
-//!    to no cluster.
-//! 2. The member with the lowest id queries the others. Once all have answered that they are empty, it saves a record
-//!    with a new cluster id and each member's incarnation. That write is the commit point.
-//! 3. It then announces the cluster to the others. A member that misses the announcement gets it from any running
-//!    member.
+//! 1. Every initial member starts with an empty data directory, which has a random id (its
+//!    *incarnation*) and belongs to no cluster.
+//! 2. The member with the lowest id queries the others. Once all have answered that they are empty,
+//!    it saves a record with a new cluster id and each member's incarnation. That write is the
+//!    commit point.
+//! 3. It then announces the cluster to the others. A member that misses the announcement gets it
+//!    from any running member.
 //!
-//! A node without peers first listens for a [roll call](super::roll_call), in case an existing cluster lists it.
+//! A node without peers first listens for a [roll call](super::roll_call), in case an existing
+//! cluster lists it.
 //!
-//! **Joining** (`announcement`). A new or wiped node has an incarnation that the cluster does not know. It keeps
-//! querying its peers until `add-node` or `replace-node` makes it a member, and then gets the announcement.
+//! **Joining** (`announcement`). A new or wiped node has an incarnation that the cluster does not
+//! know. It keeps querying its peers until `add-node` or `replace-node` makes it a member, and then
+//! gets the announcement.
 //!
-//! Below feature level 17, all nodes need the same engine count. A joining node then adopts the cluster's count.
-//! Initial members adopt the count of the member with the lowest id.
+//! Below feature level 17, all nodes need the same engine count. A joining node then adopts the
+//! cluster's count. Initial members adopt the count of the member with the lowest id.
 //!
-//! **Restarting** (`restart`). A member queries its peers once. It stops if their answers show that it was removed, or
-//! that they belong to another cluster. At a new address, it first checks that it is no copy (`moved`).
+//! **Restarting** (`restart`). A member queries its peers once. It stops if their answers show that
+//! it was removed, or that they belong to another cluster. At a new address, it first checks that
+//! it is no copy (`moved`).
 //!
 //! # Invariants
 //!
 //! - A cluster id is durable on the founding node before any other node learns it.
-//! - A node accepts an announcement only while it has no cluster, and only if the announcement lists the node's own
-//!   incarnation.
+//! - A node accepts an announcement only while it has no cluster, and only if the announcement
+//!   lists the node's own incarnation.
 //! - A node that has just received a roll call from an existing cluster does not found a cluster.
-//! - A node with a saved [`Halt`] (a reason why it must not serve) does not start, unless it has no cluster and
-//!   `--peers` now names another node.
+//! - A node with a saved [`Halt`] (a reason why it must not serve) does not start, unless it has no
+//!   cluster and `--peers` now names another node.
 //!
-//! Bootstrap does not authenticate nodes: anybody who reaches an empty node's port can found a cluster with it, or halt
-//! it.
+//! Bootstrap does not authenticate nodes: anybody who reaches an empty node's port can found a
+//! cluster with it, or halt it.
 
 mod announcement;
 mod discovery;
@@ -62,8 +67,8 @@ pub struct BootstrapConfig {
     pub advertised: String,
     /// The configured cache budget, used if this node founds a cluster.
     pub cache_bytes_asked: Option<u64>,
-    /// The configured engine count. With `None`, the node adopts the cluster's count if the cluster requires equal
-    /// counts.
+    /// The configured engine count. With `None`, the node adopts the cluster's count if the cluster
+    /// requires equal counts.
     pub engines_asked: Option<u32>,
     /// The highest feature level that this node accepts.
     pub level_max: Level,
@@ -71,8 +76,8 @@ pub struct BootstrapConfig {
     pub new_cluster: ClusterId,
 }
 
-/// An action for the I/O driver to perform. Saved data must be durable before the next action starts, and before the
-/// node sends any reply.
+/// An action for the I/O driver to perform. Saved data must be durable before the next action
+/// starts, and before the node sends any reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BootstrapAction {
     /// Save this `NodeRecord` in place of the one on disk.
@@ -81,9 +86,11 @@ pub enum BootstrapAction {
     SaveOrigin(Origin),
     /// Save the reason why the node must stay stopped, or remove the saved reason if `None`.
     SaveHalt(Option<Halt>),
-    /// Send the question to a peer. Report the result to [`Bootstrap::on_answer`], even if the peer does not answer.
+    /// Send the question to a peer. Report the result to [`Bootstrap::on_answer`], even if the peer
+    /// does not answer.
     Ask(PeerQuestion),
-    /// Find out which process listens at `address`. Report the result to [`Bootstrap::on_identified`] within seconds.
+    /// Find out which process listens at `address`. Report the result to
+    /// [`Bootstrap::on_identified`] within seconds.
     Identify {
         /// This node's old address.
         address: String,
@@ -116,8 +123,8 @@ pub struct PeerQuestion {
     pub node: NodeId,
     /// The peer's address.
     pub address: String,
-    /// This node's greeting. If this node has no cluster yet, the peer may follow its answer with an announcement of
-    /// its cluster.
+    /// This node's greeting. If this node has no cluster yet, the peer may follow its answer with
+    /// an announcement of its cluster.
     pub hello: PeerHello,
     /// An optional roll call to send in addition to the greeting, on a separate connection.
     pub call: Option<RollCall>,
@@ -134,7 +141,8 @@ pub enum PeerAnswer {
         code: u16,
         /// The peer's explanation.
         text: String,
-        /// The engine count that the peer's cluster requires, if it requires one. Only a node without a cluster asks for it.
+        /// The engine count that the peer's cluster requires, if it requires one. Only a node
+        /// without a cluster asks for it.
         engines: Option<u32>,
     },
     /// The peer was unreachable, or sent no valid reply in time.
@@ -171,7 +179,8 @@ pub enum BootstrapError {
     },
 }
 
-/// Maps each peer that was asked in a round to its answer and roll call reply, or to `None` until it has answered.
+/// Maps each peer that was asked in a round to its answer and roll call reply, or to `None` until
+/// it has answered.
 type Answers = BTreeMap<NodeId, Option<(PeerAnswer, Option<RollCallReply>)>>;
 
 /// The state machine of a starting node.
@@ -183,7 +192,8 @@ pub struct Bootstrap {
     engines_own: u32,
     origin: Origin,
     discovery: Discovery,
-    /// The address that the cluster has stored for this node, until it is known that no original runs there.
+    /// The address that the cluster has stored for this node, until it is known that no original
+    /// runs there.
     old_address: Option<String>,
     /// The answers of the current round of questions. Empty between rounds.
     answers: Answers,
@@ -207,9 +217,9 @@ impl Bootstrap {
             is_finished: false,
         };
         if let Some(halt) = halt {
-            // An earlier run halted this node. It stays halted unless it belongs to no cluster and `--peers` now names
-            // another node. In that case it is safe to start, because a node with peers cannot found a second cluster
-            // on its own.
+            // An earlier run halted this node. It stays halted unless it belongs to no cluster and
+            // `--peers` now names another node. In that case it is safe to start, because a node
+            // with peers cannot found a second cluster on its own.
             if bootstrap.record.has_cluster() || bootstrap.is_lone() {
                 bootstrap.finish(Err(BootstrapError::Halted(halt)));
                 return bootstrap;
@@ -301,8 +311,8 @@ impl Bootstrap {
         self.finish(Err(BootstrapError::Halted(halt)));
     }
 
-    /// Completes the bootstrap and lets the engines start, using the currently configured addresses of the initial
-    /// members.
+    /// Completes the bootstrap and lets the engines start, using the currently configured addresses
+    /// of the initial members.
     fn succeed(&mut self) {
         assert!(self.record.has_cluster(), "engines need a cluster");
         let members = self.record.members();
@@ -312,8 +322,9 @@ impl Bootstrap {
                 let cluster = self.record.cluster;
                 return self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
             }
-            // `--peers` names a node that is not in the saved member list. Only warn: that node may have been removed,
-            // may be about to be added, or may have been added while this node was down.
+            // `--peers` names a node that is not in the saved member list. Only warn: that node may
+            // have been removed, may be about to be added, or may have been added while this node
+            // was down.
             self.act(BootstrapAction::Warn(alloc::format!(
                 "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
             )));

@@ -1,5 +1,5 @@
-//! Limits on a cluster's shape. They are checked when the configuration is read, and when a node learns the shape from
-//! a peer.
+//! Limits on a cluster's shape. They are checked when the configuration is read, and when a node
+//! learns the shape from a peer.
 
 pub use crate::limits::{CACHE_BYTES_MAX, CACHE_BYTES_MIN, ENGINES_MAX};
 

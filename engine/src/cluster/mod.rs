@@ -1,4 +1,5 @@
-//! Cluster identity: how a node comes to belong to a cluster, and how it avoids serving a second one.
+//! Cluster identity: how a node comes to belong to a cluster, and how it avoids serving a second
+//! one.
 //!
 //! | module | decides |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | [`repair`] | whether a damaged engine is rebuilt from its peers, and in which steps |
 //! | [`regroup`] | how many engines a starting member has, and what their WALs contain after a change |
 //!
-//! None of them does I/O or reads a clock. The server drives them with sockets and files, and the simulator in `tests`
-//! drives the same code with crashes, lost disks and partitions.
+//! None of them does I/O or reads a clock. The server drives them with sockets and files, and the
+//! simulator in `tests` drives the same code with crashes, lost disks and partitions.
 
 pub mod admission;
 pub mod bootstrap;
@@ -49,7 +50,8 @@ pub struct NodeRecord {
     pub cache_bytes_max: u64,
     /// The cluster's initial members.
     pub initial_members: Vec<InitialMember>,
-    /// The newest known snapshot of the meta shard, which lists the members. If empty, `initial_members` applies.
+    /// The newest known snapshot of the meta shard, which lists the members. If empty,
+    /// `initial_members` applies.
     pub nodes: Vec<u8>,
     /// The engines that were rebuilt after damage, in ascending order.
     pub renewed: Vec<u32>,
@@ -102,8 +104,8 @@ impl NodeRecord {
 /// The way in which a data directory came to belong to its cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Origin {
-    /// The cluster was configured with `--peers`. This is also the value for a directory that does not record its
-    /// origin.
+    /// The cluster was configured with `--peers`. This is also the value for a directory that does
+    /// not record its origin.
     #[default]
     Explicit,
     /// The node founded a one-member cluster because it had no `--peers`.
@@ -115,7 +117,8 @@ pub enum Origin {
     },
 }
 
-/// The reason why a node must not serve. It is stored on disk, and applies until an operator intervenes.
+/// The reason why a node must not serve. It is stored on disk, and applies until an operator
+/// intervenes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Halt {
     /// A member of another cluster has the same node id and address as this node.
@@ -125,7 +128,8 @@ pub enum Halt {
         /// The member of the other cluster that sent the roll call.
         caller: NodeId,
     },
-    /// A member's address now belongs to another cluster, which was restored from a backup of this node's cluster.
+    /// A member's address now belongs to another cluster, which was restored from a backup of this
+    /// node's cluster.
     Superseded {
         /// The restored cluster.
         cluster: ClusterId,

@@ -1,27 +1,30 @@
 //! Repair of a damaged engine: it restarts empty, and its shards are copied from the other nodes.
 //!
-//! An engine's WAL is trusted as a whole or not at all, because the damage may have destroyed a vote or an
-//! acknowledged entry of any group. A damaged snapshot needs no such repair (`engine/damaged.rs`). The engine restarts with an empty directory
-//! and **does not create its initial Raft groups again**, so it has no replicas. The groups' leaders remove the lost
-//! replicas and add new ones ([`crate::shard::moves`]). A group with a damaged majority has no leader, so none of
-//! its replicas is removed.
+//! An engine's WAL is trusted as a whole or not at all, because the damage may have destroyed a
+//! vote or an acknowledged entry of any group. A damaged snapshot needs no such repair
+//! (`engine/damaged.rs`). The engine restarts with an empty directory and **does not create its
+//! initial Raft groups again**, so it has no replicas. The groups' leaders remove the lost replicas
+//! and add new ones ([`crate::shard::moves`]). A group with a damaged majority has no leader, so
+//! none of its replicas is removed.
 //!
 //! [`plan`] gives the steps, and a crash may follow any of them:
 //!
-//! 1. [`RepairStep::SaveRecord`]. This saves a `NodeRecord` that forbids the engine to create its initial groups.
-//!    After a crash, the next start finds the damage again and repeats the repair. If the damage was transient, the
-//!    engine continues with all its data.
-//! 2. [`RepairStep::RemoveHighWaterMark`]. The high-water mark, a WAL position that recovery must reach, is stored both
-//!    inside and outside the engine's directory. This removes the outside copy. After a crash, the inside copy still
-//!    shows that the directory was written to, so it is not mistaken for a new one.
-//! 3. [`RepairStep::MoveAside`]. This renames the damaged directory. After a crash, the engine opens an empty one.
+//! 1. [`RepairStep::SaveRecord`]. This saves a `NodeRecord` that forbids the engine to create its
+//!    initial groups. After a crash, the next start finds the damage again and repeats the repair.
+//!    If the damage was transient, the engine continues with all its data.
+//! 2. [`RepairStep::RemoveHighWaterMark`]. The high-water mark, a WAL position that recovery must
+//!    reach, is stored both inside and outside the engine's directory. This removes the outside
+//!    copy. After a crash, the inside copy still shows that the directory was written to, so it is
+//!    not mistaken for a new one.
+//! 3. [`RepairStep::MoveAside`]. This renames the damaged directory. After a crash, the engine
+//!    opens an empty one.
 
 use super::NodeRecord;
 use crate::ids::NodeId;
 use alloc::vec::Vec;
 
-/// The maximum number of damaged directories kept for one engine. Further damage suggests a persistent fault, and is
-/// not repaired.
+/// The maximum number of damaged directories kept for one engine. Further damage suggests a
+/// persistent fault, and is not repaired.
 pub const DAMAGED_MAX: u32 = 3;
 
 /// The other nodes that a node can turn to when it has lost data. They determine the remedy.
@@ -38,8 +41,9 @@ pub enum Peers {
 }
 
 impl Peers {
-    /// Counts the other members that `record` lists. A member that was just added may have no replicas yet. A repair then
-    /// leaves the shards without a leader, and the damaged directory for `tercetd recover`.
+    /// Counts the other members that `record` lists. A member that was just added may have no
+    /// replicas yet. A repair then leaves the shards without a leader, and the damaged directory
+    /// for `tercetd recover`.
     pub fn of(record: &NodeRecord) -> Peers {
         let nodes = record.members();
         let others = Vec::from_iter(nodes.members().filter(|node| *node != record.node));
@@ -56,8 +60,8 @@ impl Peers {
 /// One step of a repair. Each must be durable before the next starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RepairStep {
-    /// Save this `NodeRecord`, which lists the engine in `renewed`. That forbids the engine to create its initial Raft
-    /// groups again.
+    /// Save this `NodeRecord`, which lists the engine in `renewed`. That forbids the engine to
+    /// create its initial Raft groups again.
     SaveRecord(NodeRecord),
     /// Remove the copy of the WAL's high-water mark that lies beside the engine's directory.
     RemoveHighWaterMark,
@@ -68,18 +72,19 @@ pub enum RepairStep {
 /// The reason why a damaged engine is not repaired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RepairRefusal {
-    /// Too few other nodes are known to hold replicas, so they might not form a majority without this node.
+    /// Too few other nodes are known to hold replicas, so they might not form a majority without
+    /// this node.
     TooFewPeers,
     /// [`DAMAGED_MAX`] damaged directories exist already.
     TooOften,
 }
 
-/// Plans the repair of `engine`. `set_aside` lists the numbers of the damaged directories that remain from its earlier
-/// repairs.
+/// Plans the repair of `engine`. `set_aside` lists the numbers of the damaged directories that
+/// remain from its earlier repairs.
 ///
 /// # Errors
-/// [`RepairRefusal`] if there are too few other nodes to recover from, or too many damaged directories. The caller must
-/// then change nothing.
+/// [`RepairRefusal`] if there are too few other nodes to recover from, or too many damaged
+/// directories. The caller must then change nothing.
 pub fn plan(
     record: &NodeRecord,
     engine: u32,
@@ -100,8 +105,8 @@ pub fn plan(
     Ok(steps)
 }
 
-/// True if the engine may create its initial Raft groups. An engine that a repair has emptied may not: it has lost its
-/// votes, and could vote twice in one term.
+/// True if the engine may create its initial Raft groups. An engine that a repair has emptied may
+/// not: it has lost its votes, and could vote twice in one term.
 pub fn may_found_groups(record: &NodeRecord, engine: u32) -> bool {
     !record.renewed.contains(&engine)
 }

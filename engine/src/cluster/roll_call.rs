@@ -1,18 +1,21 @@
-//! The roll call: members call the peers that they have no link to, so that a wiped peer learns of its cluster.
+//! The roll call: members call the peers that they have no link to, so that a wiped peer learns of
+//! its cluster.
 //!
 //! The hazard:
 //!
 //! 1. Node 1 starts without `--peers` and founds a cluster. Nodes 2 and 3 are added.
 //! 2. Node 1 loses its disk and restarts with the same flags. It looks like a new lone node.
-//! 3. It founds a second cluster at the old address, and grants a lock that the first cluster has granted already.
+//! 3. It founds a second cluster at the old address, and grants a lock that the first cluster has
+//!    granted already.
 //!
-//! Ordinary peer connections (links) do not prevent this: only the node with the higher id dials, and its hello does
-//! not say whom it expects. So every member sends a [`RollCall`] to each unlinked peer every [`CALL_EVERY`]. A node
-//! without peers listens for [`LISTEN_FOR`] before it founds a cluster, and halts if a roll call names its id. A later
-//! roll call halts it too, if it founded its cluster without `--peers` and is still the only member.
+//! Ordinary peer connections (links) do not prevent this: only the node with the higher id dials,
+//! and its hello does not say whom it expects. So every member sends a [`RollCall`] to each
+//! unlinked peer every [`CALL_EVERY`]. A node without peers listens for [`LISTEN_FOR`] before it
+//! founds a cluster, and halts if a roll call names its id. A later roll call halts it too, if it
+//! founded its cluster without `--peers` and is still the only member.
 //!
-//! If a partition separates the wiped node from all members, the second cluster runs undetected until the partition
-//! heals.
+//! If a partition separates the wiped node from all members, the second cluster runs undetected
+//! until the partition heals.
 
 use super::{Halt, NodeRecord, Origin, PeerAddresses};
 use crate::ids::{ClusterId, NodeId};
@@ -23,15 +26,16 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use wire::peer::{RollCall, RollCallReply};
 
-/// The interval between roll calls to a peer, measured from start to start. A call that takes longer delays the next.
+/// The interval between roll calls to a peer, measured from start to start. A call that takes
+/// longer delays the next.
 pub const CALL_EVERY: Duration = Duration::from_millis(100);
 /// The connection timeout for a roll call.
 pub const CALL_TIMEOUT: Duration = Duration::from_millis(300);
 /// The time for which a lone node listens before it founds a cluster.
 pub const LISTEN_FOR: Duration = Duration::from_millis(500);
 
-// A roll call that starts just before the lone node begins to listen may be lost. The node must listen long enough for
-// that call to time out and the next one to arrive.
+// A roll call that starts just before the lone node begins to listen may be lost. The node must
+// listen long enough for that call to time out and the next one to arrive.
 const _: () = assert!(CALL_TIMEOUT.as_millis() + CALL_EVERY.as_millis() < LISTEN_FOR.as_millis());
 
 /// A node's roll call state: the cluster's members, and which of them the node is connected to.
@@ -64,9 +68,9 @@ impl Attendance {
         self.linked = linked;
     }
 
-    /// The roll calls to send periodically to unlinked peers, each with its destination address. A peer is called at
-    /// its address in the member list, and also at the one in `--peers` if that differs. The list is empty if this node
-    /// was removed or replaced.
+    /// The roll calls to send periodically to unlinked peers, each with its destination address. A
+    /// peer is called at its address in the member list, and also at the one in `--peers` if that
+    /// differs. The list is empty if this node was removed or replaced.
     pub fn calls(&self) -> Vec<(String, RollCall)> {
         let NodeRecord { cluster, node: own, incarnation, .. } = self.record;
         let mut calls = Vec::new();
@@ -98,8 +102,8 @@ impl Attendance {
         }
     }
 
-    /// True if this cluster may have been founded by accident: this node founded it without `--peers`, and is its only
-    /// member.
+    /// True if this cluster may have been founded by accident: this node founded it without
+    /// `--peers`, and is its only member.
     fn is_unconfirmed(&self) -> bool {
         let is_alone = self.members.nodes().all(|it| it.node == self.record.node);
         let is_implicit = self.origin == Origin::Implicit && self.record.is_initial_member();
@@ -107,8 +111,8 @@ impl Attendance {
     }
 }
 
-/// Returns `Halt::IdTaken` if a roll call comes from another cluster and names this node's id. The caller decides
-/// whether to halt.
+/// Returns `Halt::IdTaken` if a roll call comes from another cluster and names this node's id. The
+/// caller decides whether to halt.
 pub(super) fn claim(record: &NodeRecord, call: &RollCall) -> Option<Halt> {
     let cluster = ClusterId(call.cluster);
     let is_foreign = cluster != ClusterId::NONE && cluster != record.cluster;

@@ -1,7 +1,9 @@
-//! Access control before a request reaches a shard. Connections are authenticated here, and each request is checked
-//! against its principal's rate limits and rights. Checks that need a shard's state are made by the shard's leader.
+//! Access control before a request reaches a shard. Connections are authenticated here, and each
+//! request is checked against its principal's rate limits and rights. Checks that need a shard's
+//! state are made by the shard's leader.
 //!
-//! An anonymous connection skips all of this. It has every right except access to the policy, and may use any session.
+//! An anonymous connection skips all of this. It has every right except access to the policy, and
+//! may use any session.
 
 use super::Engine;
 use crate::effects::Effects;
@@ -33,13 +35,14 @@ pub(super) struct Greeting<'a> {
 }
 
 impl Engine {
-    /// Records how many of the thread's client connection slots are in use. Call it before opening a connection.
+    /// Records how many of the thread's client connection slots are in use. Call it before opening
+    /// a connection.
     pub fn set_client_slots(&mut self, slots: Fill) {
         self.shared.conns.access.slots = slots;
     }
 
-    /// Authenticates a new client connection by its credential, and either sends the welcome or refuses and closes the
-    /// connection.
+    /// Authenticates a new client connection by its credential, and either sends the welcome or
+    /// refuses and closes the connection.
     pub(super) fn on_opened_as(
         &mut self,
         now: Time,
@@ -69,8 +72,8 @@ impl Engine {
             (Rejection::Share, _) => {
                 responder.over_share(hello, "connections", CONNECTION_RETRY_MS)
             }
-            // The gateway names a principal that this engine's copy of the access policy does not have yet, so ask it
-            // to retry.
+            // The gateway names a principal that this engine's copy of the access policy does not
+            // have yet, so ask it to retry.
             (_, Credential::Delegated(id)) if *id > policy.last_id => {
                 responder.error(hello, Code::Unavailable, Hint::retry(20));
             }
@@ -81,12 +84,12 @@ impl Engine {
         self.disconnect(hello.conn, effects);
     }
 
-    /// True while a restarted node waits for the current access policy, because its stored copy may lack a revocation
-    /// made while it was down.
+    /// True while a restarted node waits for the current access policy, because its stored copy may
+    /// lack a revocation made while it was down.
     ///
-    /// The wait ends once the node knows the meta shard's leader. It then has the current policy, because a peer sends
-    /// its policy first on each new link. The wait also ends when `policy_wait` runs out, and a single-node cluster
-    /// never waits.
+    /// The wait ends once the node knows the meta shard's leader. It then has the current policy,
+    /// because a peer sends its policy first on each new link. The wait also ends when
+    /// `policy_wait` runs out, and a single-node cluster never waits.
     fn awaits_policy(&self) -> bool {
         self.shared.conns.access.policy_wait > 0
             && self.nodes.nodes().nth(1).is_some()
@@ -94,8 +97,9 @@ impl Engine {
             && !self.follows_meta_leader()
     }
 
-    /// Ends the engine's wait for an up-to-date access policy once `awaits_policy` is false. The wait never resumes, so
-    /// that clients are not refused during a later election in the meta shard.
+    /// Ends the engine's wait for an up-to-date access policy once `awaits_policy` is false. The
+    /// wait never resumes, so that clients are not refused during a later election in the meta
+    /// shard.
     #[cold]
     pub(super) fn review_policy_wait(&mut self) {
         if !self.awaits_policy() {
@@ -103,8 +107,8 @@ impl Engine {
         }
     }
 
-    /// Checks an authenticated request against its principal's rate limits and permissions. Returns `None` if the
-    /// request was refused.
+    /// Checks an authenticated request against its principal's rate limits and permissions. Returns
+    /// `None` if the request was refused.
     #[inline]
     pub(super) fn guard(
         &mut self,
@@ -134,7 +138,8 @@ impl Engine {
         None
     }
 
-    /// Records a wall clock reading, which arrives about once a second, and does the periodic work of access control.
+    /// Records a wall clock reading, which arrives about once a second, and does the periodic work
+    /// of access control.
     pub(super) fn on_calendar(&mut self, now: Time, unix_ms: u64, effects: &mut Effects) {
         self.shared.wall_clock = Some((now, unix_ms));
         if self.follows_meta_leader() {
@@ -156,8 +161,9 @@ impl Engine {
         self.close_lapsed(lapsed, effects);
     }
 
-    /// Closes connections whose credential or rights are no longer valid. Their sessions are left to expire. Ending a
-    /// session now would release its locks while the client may still be using the resources that the locks protect.
+    /// Closes connections whose credential or rights are no longer valid. Their sessions are left
+    /// to expire. Ending a session now would release its locks while the client may still be using
+    /// the resources that the locks protect.
     fn close_lapsed(&mut self, lapsed: Vec<Lapsed>, effects: &mut Effects) {
         for Lapsed { conn, code } in lapsed {
             if let Some(code) = code {
@@ -169,15 +175,15 @@ impl Engine {
         }
     }
 
-    /// Drops a connection's state immediately and asks the node to close it, so that it gets no further reply and
-    /// renews no session.
+    /// Drops a connection's state immediately and asks the node to close it, so that it gets no
+    /// further reply and renews no session.
     fn disconnect(&mut self, conn: ConnId, effects: &mut Effects) {
         self.on_closed(conn);
         effects.closes.push(conn);
     }
 
-    /// True if this engine has a replica of the meta shard that knows a leader. The replica forgets a leader that is
-    /// silent for an election timeout.
+    /// True if this engine has a replica of the meta shard that knows a leader. The replica forgets
+    /// a leader that is silent for an election timeout.
     fn follows_meta_leader(&self) -> bool {
         self.position_of(GroupId::META).is_some_and(|at| self.shards[at].raft().leader().is_some())
     }

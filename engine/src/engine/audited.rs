@@ -1,5 +1,5 @@
-//! Decides which requests the audit log records, and describes each request's target. Policy changes are described in
-//! `policy.rs`.
+//! Decides which requests the audit log records, and describes each request's target. Policy
+//! changes are described in `policy.rs`.
 
 use crate::ids::GroupId;
 use alloc::format;
@@ -12,8 +12,8 @@ use wire::queues::{Action, Policy, PolicyAction, Quota, Row, SubQueue};
 use wire::text::Readable;
 use wire::{Kind, Request, namespaces};
 
-/// Returns the Raft group that executes an audited request, and a description of the request's target for the audit
-/// log.
+/// Returns the Raft group that executes an audited request, and a description of the request's
+/// target for the audit log.
 pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> {
     let name = |group| match GroupId(group).shard() {
         Some(shard) => format!("shard {shard}"),
@@ -29,8 +29,8 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
             (GroupId(it.group), format!("{} to node {}", name(it.group), it.node))
         }
         AdminRequest::BackupBegin(it) => (GroupId(it.group), name(it.group)),
-        // Reads are not audited. A change of the access policy, the settings or the shard count is audited by its own
-        // handler, after validation.
+        // Reads are not audited. A change of the access policy, the settings or the shard count is
+        // audited by its own handler, after validation.
         AdminRequest::AuthWrite(_)
         | AdminRequest::ClusterConfigure(_)
         | AdminRequest::ClusterSplit(_)
@@ -46,7 +46,8 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
     })
 }
 
-/// True if a shard write of this kind may need auditing. [`target_of_write`] decides for each request.
+/// True if a shard write of this kind may need auditing. [`target_of_write`] decides for each
+/// request.
 #[inline]
 pub(super) fn may_be_audited(kind: Kind) -> bool {
     matches!(
@@ -61,7 +62,8 @@ pub(super) fn may_be_audited(kind: Kind) -> bool {
     )
 }
 
-/// Describes the target of a shard write for the audit log. Returns `None` if the write is not audited.
+/// Describes the target of a shard write for the audit log. Returns `None` if the write is not
+/// audited.
 #[cold]
 pub(super) fn target_of_write(request: &Request<'_>) -> Option<String> {
     let (name, change) = match request {

@@ -91,7 +91,8 @@ impl Engine {
         }
     }
 
-    /// Resumes deferred replies, because the total of all output buffers has fallen below its limit.
+    /// Resumes deferred replies, because the total of all output buffers has fallen below its
+    /// limit.
     pub(super) fn on_eased(&mut self, now: Time, effects: &mut Effects) {
         self.shared.conns.set_congested(false);
         let step = &mut Step { now, shared: &mut self.shared, effects };
@@ -117,8 +118,8 @@ impl Engine {
             Caller { conn, request, bytes, flags, kind, since, timing_state: TimingState::Arrived };
         caller.timing_state = self.shared.conns.timings.on_frame(now, caller, &header.trace);
         let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
-        // Refuse a request that exceeds the connection's flow-control credit. Heartbeats are exempt, so that a client
-        // that sends too much still keeps its session and locks.
+        // Refuse a request that exceeds the connection's flow-control credit. Heartbeats are
+        // exempt, so that a client that sends too much still keeps its session and locks.
         if !admitted && (header.kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
             return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));
         }
@@ -175,7 +176,8 @@ impl Engine {
             ConnectionRequest::Topology(_) => self.on_topology(caller, effects),
             ConnectionRequest::Watch(it) => self.on_watch(now, caller, it, effects),
             ConnectionRequest::PushesRead(it) => self.on_pushes_read(caller, it, effects),
-            // The only valid hello is the first frame, which the node handles before the engine sees the connection.
+            // The only valid hello is the first frame, which the node handles before the engine
+            // sees the connection.
             ConnectionRequest::Hello(_) => {
                 self.shared.responder(effects).error(caller, Code::UnknownKind, Hint::NONE);
             }
@@ -279,8 +281,8 @@ impl Engine {
         self.is_ours(group) && self.leads_group(group)
     }
 
-    /// Returns true if there is output buffer space for a reply of `bytes` bytes. Otherwise replies `Busy` and returns
-    /// false.
+    /// Returns true if there is output buffer space for a reply of `bytes` bytes. Otherwise replies
+    /// `Busy` and returns false.
     pub(super) fn check_reply_room(
         &mut self,
         caller: Caller,
@@ -326,7 +328,8 @@ impl Engine {
             if state.session_ttl(session).is_none() {
                 continue;
             }
-            // Do not renew a session that belongs to a different principal than the heartbeat's sender.
+            // Do not renew a session that belongs to a different principal than the heartbeat's
+            // sender.
             if principal != PrincipalId::ANONYMOUS && state.is_foreign(session, principal) {
                 is_foreign = true;
                 continue;
@@ -341,9 +344,9 @@ impl Engine {
                 self.shared.scratch.put_u32(id);
             }
         }
-        // Deny the heartbeat only if the session belongs to another principal in some shard, and to the caller in none.
-        // If one such shard were enough, another principal could block the caller's renewals by opening the same
-        // session id there.
+        // Deny the heartbeat only if the session belongs to another principal in some shard, and to
+        // the caller in none. If one such shard were enough, another principal could block the
+        // caller's renewals by opening the same session id there.
         if is_foreign && !is_own {
             return self.shared.responder(effects).deny_foreign(caller);
         }
@@ -354,7 +357,8 @@ impl Engine {
         Responder::new(conns, &mut effects.clients).alive(caller, scratch);
     }
 
-    /// Queues a status request. The code that drives the engine collects the status once for all queued requests.
+    /// Queues a status request. The code that drives the engine collects the status once for all
+    /// queued requests.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
         if !self.check_reply_room(caller, self.shared.layout.count() as usize * ROW_BYTES, effects)
         {
@@ -390,8 +394,9 @@ impl Engine {
         }
     }
 
-    /// The ids of the nodes with a replica of a group. They come from the local replica's Raft configuration if there
-    /// is one. Otherwise they are the members that the leader reported or, without a report, the target placement.
+    /// The ids of the nodes with a replica of a group. They come from the local replica's Raft
+    /// configuration if there is one. Otherwise they are the members that the leader reported or,
+    /// without a report, the target placement.
     pub(super) fn replica_nodes_of(&self, group: GroupId) -> Vec<u32> {
         let (known, wanted) =
             (&self.known[group.0 as usize].members, &self.placement[group.0 as usize].nodes);
@@ -405,7 +410,8 @@ impl Engine {
         }
     }
 
-    /// Proposes a change to the cluster's nodes or policy. The client's rights must already have been checked.
+    /// Proposes a change to the cluster's nodes or policy. The client's rights must already have
+    /// been checked.
     pub(super) fn propose_to_meta(
         &mut self,
         now: Time,
@@ -464,7 +470,8 @@ impl Engine {
             return self.shared.responder(effects).shard_was_split(caller);
         }
         let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
-        // A backup reads one group at a time, so drop the snapshots that this backup made of other groups.
+        // A backup reads one group at a time, so drop the snapshots that this backup made of other
+        // groups.
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for at in 0..self.shards.len() {
             if other(&self.shards[at]) {
@@ -539,7 +546,8 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
     let (SessionRequest::SessionOpen(SessionOpen { session, .. })
     | SessionRequest::SessionClose(SessionClose { session })) = request
     else {
-        // Refuse `SessionOpenFor` from a client. It names the session's owner, so only the leader may create it.
+        // Refuse `SessionOpenFor` from a client. It names the session's owner, so only the leader
+        // may create it.
         return step.shared.responder(step.effects).error(caller, Code::BadMessage, Hint::NONE);
     };
     let call = CallId { session: SessionId(session), sequence: 0 };
@@ -554,9 +562,10 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
             open.encode(&mut body);
             return shard.on_write(step, &Proposal { kind, body: &body, ..proposal }, &open.into());
         }
-        // This shard's feature level cannot record which principal owns a session, so a session opened now would never
-        // have an owner. Allow that only for the initial admin, the only principal while the whole cluster is at such a
-        // level. If another principal exists, the cluster's level has risen, so it retries until this shard catches up.
+        // This shard's feature level cannot record which principal owns a session, so a session
+        // opened now would never have an owner. Allow that only for the initial admin, the only
+        // principal while the whole cluster is at such a level. If another principal exists, the
+        // cluster's level has risen, so it retries until this shard catches up.
         if sender.principal != PrincipalId::ADMIN {
             return step.shared.responder(step.effects).error(caller, Code::Busy, Hint::retry(20));
         }
@@ -564,7 +573,8 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
     shard.on_write(step, &proposal, &wire::Request::Session(request));
 }
 
-/// Converts a request's relative deadline to an absolute time. A `deadline_ms` of 0 means no deadline.
+/// Converts a request's relative deadline to an absolute time. A `deadline_ms` of 0 means no
+/// deadline.
 fn deadline(now: Time, deadline_ms: u32) -> Time {
     if deadline_ms == 0 { Time::MAX } else { now + millis(deadline_ms) }
 }

@@ -1,18 +1,20 @@
-//! Replicas whose snapshot was missing or damaged when the engine opened. The engine's other shards are not affected.
+//! Replicas whose snapshot was missing or damaged when the engine opened. The engine's other shards
+//! are not affected.
 //!
 //! Such a replica has lost entries that it acknowledged, so it takes no part in its group:
 //!
-//! 1. The node answers the leader's appends with [`Absent`](wire::peer::Absent), and the leader removes the replica.
-//! 2. The node asks whether the replica is still a member ([`Stray`]). Once the removal is committed, the leader replies
-//!    with [`Leave`], and the replica is deleted.
+//! 1. The node answers the leader's appends with [`Absent`](wire::peer::Absent), and the leader
+//!    removes the replica.
+//! 2. The node asks whether the replica is still a member ([`Stray`]). Once the removal is
+//!    committed, the leader replies with [`Leave`], and the replica is deleted.
 //! 3. The leader adds a new replica, as a learner first ([`moves`](crate::shard::moves)).
 //!
 //! # Invariants
 //!
-//! - The replica's files stay until the other voters, as a majority, have committed its removal. Without that majority they
-//!   may be needed for a recovery.
-//! - Its entries do not keep the WAL from being freed, or two nodes with full WALs could wait for each other's removal. So
-//!   the caller copies them to a file when the engine opens.
+//! - The replica's files stay until the other voters, as a majority, have committed its removal.
+//!   Without that majority they may be needed for a recovery.
+//! - Its entries do not keep the WAL from being freed, or two nodes with full WALs could wait for
+//!   each other's removal. So the caller copies them to a file when the engine opens.
 
 use super::Engine;
 use super::nodes::send_frame;
@@ -47,8 +49,8 @@ impl Engine {
         self.damaged.iter().any(|replica| replica.group == group)
     }
 
-    /// Frees entries of a damaged replica that pin a segment, by recording a snapshot that does not exist. The replica then
-    /// stays damaged even if its own snapshot is put back.
+    /// Frees entries of a damaged replica that pin a segment, by recording a snapshot that does not
+    /// exist. The replica then stays damaged even if its own snapshot is put back.
     #[cold]
     pub(super) fn unpin_damaged(&mut self, Pin { group, last, .. }: Pin) {
         if let Some(replica) = self.damaged.iter().find(|it| it.group == group) {
@@ -56,7 +58,8 @@ impl Engine {
         }
     }
 
-    /// Asks a peer whether the damaged replicas are still members. Only a leader answers, and only to say no.
+    /// Asks a peer whether the damaged replicas are still members. Only a leader answers, and only
+    /// to say no.
     pub(super) fn ask_about_damaged(&self, peer: NodeId, effects: &mut Effects) {
         for replica in &self.damaged {
             let query = Stray { term: replica.term.0, incarnation: replica.incarnation.0 };

@@ -1,17 +1,19 @@
-//! Routes envelopes: frames from the leader of one Raft group to the leader of another, across engines and nodes. They
-//! carry cross-shard messages, deadlock probes and the coordination of splits.
+//! Routes envelopes: frames from the leader of one Raft group to the leader of another, across
+//! engines and nodes. They carry cross-shard messages, deadlock probes and the coordination of
+//! splits.
 //!
-//! 1. A leader queues a frame that names the destination group ([`Envelopes`](crate::shard::envelopes::Envelopes)).
+//! 1. A leader queues a frame that names the destination group
+//!    ([`Envelopes`](crate::shard::envelopes::Envelopes)).
 //! 2. If that group belongs to another engine, the frame goes to that engine on this node
 //!    ([`Input::Across`](super::Input)).
-//! 3. The group's engine delivers the frame to its replica if that is the leader, and otherwise forwards it to the
-//!    known leader's node.
+//! 3. The group's engine delivers the frame to its replica if that is the leader, and otherwise
+//!    forwards it to the known leader's node.
 //! 4. An envelope from another node is never forwarded, so it cannot loop.
 //!
 //! Delivery is best effort: an undeliverable envelope is dropped.
 //!
-//! The frames that copy a splitting shard's data to its child shard (`is_feed`) also take steps 1 and 2. They are then
-//! delivered to this node's replica, whether or not it is the leader.
+//! The frames that copy a splitting shard's data to its child shard (`is_feed`) also take steps 1
+//! and 2. They are then delivered to this node's replica, whether or not it is the leader.
 
 use super::Engine;
 use super::splits::is_feed;
@@ -59,8 +61,9 @@ impl Engine {
         }
     }
 
-    /// Handles a cross-shard message that originated on this node, and whose destination group belongs to this engine.
-    /// Delivers it to the local replica, or forwards it to the node that leads the group.
+    /// Handles a cross-shard message that originated on this node, and whose destination group
+    /// belongs to this engine. Delivers it to the local replica, or forwards it to the node that
+    /// leads the group.
     #[cold]
     pub(super) fn on_across(
         &mut self,
@@ -82,8 +85,8 @@ impl Engine {
             let _ = self.on_envelope(now, header, body, effects);
             return;
         }
-        // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only once all nodes support
-        // it, so an older build never gets an envelope.
+        // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only
+        // once all nodes support it, so an older build never gets an envelope.
         let is_supported = self.nodes.level() >= Level::OUTBOX;
         let leader =
             self.known[group.0 as usize].route().filter(|leader| *leader != self.config.node);
@@ -116,8 +119,9 @@ impl Engine {
         match header.kind {
             Mail::KIND => {
                 let mail = Mail::view(body)?;
-                // Ignore cross-shard messages from an unknown shard. The receiving state machine keeps a row for each
-                // sender, so accepting any sender id would let its table grow without limit.
+                // Ignore cross-shard messages from an unknown shard. The receiving state machine
+                // keeps a row for each sender, so accepting any sender id would let its table grow
+                // without limit.
                 if (1..self.known.len()).contains(&(mail.from as usize)) {
                     shard.on_outbox_batch(step, &mail);
                 }

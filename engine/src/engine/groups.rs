@@ -1,7 +1,8 @@
 //! The groups that an engine knows of. Their number grows with each split.
 //!
-//! The meta shard's state lists every group that may exist, but this node's copy of that state can be out of date. So the
-//! engine also adds a group when it finds the group's replica in the WAL, or when a replica applies a layout that includes it.
+//! The meta shard's state lists every group that may exist, but this node's copy of that state can
+//! be out of date. So the engine also adds a group when it finds the group's replica in the WAL, or
+//! when a replica applies a layout that includes it.
 //!
 //! # Invariants
 //!
@@ -24,8 +25,8 @@ pub(super) struct KnownGroup {
     pub term: Term,
     /// The group's members, as reported by one of its leaders. Empty until a leader reports them.
     pub members: Vec<NodeId>,
-    /// A leader whose announced members omit this node's replica, and its term. A removed replica knows no leader for
-    /// the seconds until it is deleted.
+    /// A leader whose announced members omit this node's replica, and its term. A removed replica
+    /// knows no leader for the seconds until it is deleted.
     pub removed_by: Option<(NodeId, Term)>,
 }
 
@@ -45,19 +46,21 @@ impl Engine {
         self.shared.layout
     }
 
-    /// The ids of all known groups. The highest ones may belong to shards that a split has yet to create.
+    /// The ids of all known groups. The highest ones may belong to shards that a split has yet to
+    /// create.
     pub(super) fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         (0..).map(GroupId).take(self.known.len())
     }
 
-    /// True if the group is known and maps to this engine, whether or not this node has a replica of it.
+    /// True if the group is known and maps to this engine, whether or not this node has a replica
+    /// of it.
     pub(super) fn is_ours(&self, group: GroupId) -> bool {
         let engine = engine_of_group(group.0, self.config.engines);
         (group.0 as usize) < self.known.len() && engine == self.config.engine
     }
 
-    /// Updates the shard layout and the list of known groups from the meta shard's state in `self.nodes`.
-    /// `self.placement` must already match that state.
+    /// Updates the shard layout and the list of known groups from the meta shard's state in
+    /// `self.nodes`. `self.placement` must already match that state.
     pub(super) fn learn_groups(&mut self, effects: &mut Effects) {
         self.shared.raise_layout(self.nodes.layout(), effects);
         let replicas = self.shards.iter().map(|shard| shard.group().0);
@@ -77,8 +80,8 @@ impl Engine {
     }
 }
 
-/// Returns the nodes on which `group` should have replicas. A shard that a split has created may not be in `placement`
-/// yet. It is then placed like the initial shard that it descends from.
+/// Returns the nodes on which `group` should have replicas. A shard that a split has created may
+/// not be in `placement` yet. It is then placed like the initial shard that it descends from.
 pub(super) fn wanted_for(placement: &[Replicas], bootstrap_shards: u32, group: usize) -> &Replicas {
     placement.get(group).unwrap_or_else(|| &placement[(group - 1) % bootstrap_shards as usize + 1])
 }

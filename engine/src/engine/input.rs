@@ -20,8 +20,8 @@ pub enum Input<'a> {
         /// The negotiated protocol version.
         version: u8,
     },
-    /// A client with a credential said hello. If the credential is invalid, the hello is answered with an error, and
-    /// the connection is listed in `Effects::closes`.
+    /// A client with a credential said hello. If the credential is invalid, the hello is answered
+    /// with an error, and the connection is listed in `Effects::closes`.
     OpenedAs {
         /// The client's connection.
         conn: ConnId,
@@ -34,7 +34,8 @@ pub enum Input<'a> {
         /// The session named in the client's hello, or all zeros if there is none.
         session: SessionId,
     },
-    /// Reports the identity of a connection's client, so that the node's status can list that client.
+    /// Reports the identity of a connection's client, so that the node's status can list that
+    /// client.
     Named {
         /// The client's connection.
         conn: ConnId,
@@ -48,7 +49,8 @@ pub enum Input<'a> {
         /// The connection.
         conn: ConnId,
     },
-    /// A client's output buffer is full, so large replies to it are deferred until [`Input::Drained`].
+    /// A client's output buffer is full, so large replies to it are deferred until
+    /// [`Input::Drained`].
     Filled {
         /// The client's connection.
         conn: ConnId,
@@ -58,8 +60,8 @@ pub enum Input<'a> {
         /// The client's connection.
         conn: ConnId,
     },
-    /// The total size of all clients' output buffers has reached its limit, so all large replies are deferred until
-    /// [`Input::Eased`].
+    /// The total size of all clients' output buffers has reached its limit, so all large replies
+    /// are deferred until [`Input::Eased`].
     Crowded,
     /// The total size of the clients' output buffers is below its limit again.
     Eased,
@@ -76,7 +78,8 @@ pub enum Input<'a> {
     SlowFrame {
         /// The connection.
         conn: ConnId,
-        /// The time at which the frame's first byte arrived. The request's deadline counts from then.
+        /// The time at which the frame's first byte arrived. The request's deadline counts from
+        /// then.
         since: Time,
         /// The frame's header.
         header: Header,
@@ -161,20 +164,21 @@ pub enum Input<'a> {
         /// False if the file is missing, unreadable or corrupt.
         is_intact: bool,
     },
-    /// A conflict that `FileJob::SaveConflict` stored in an earlier run. It precedes all input from peers.
+    /// A conflict that `FileJob::SaveConflict` stored in an earlier run. It precedes all input from
+    /// peers.
     Conflict {
         /// The replica's group.
         group: GroupId,
         /// The leader that lacks committed entries of the replica.
         leader: NodeId,
     },
-    /// The engine has just been opened. This input follows the first [`Input::Calendar`], and precedes all other
-    /// inputs.
+    /// The engine has just been opened. This input follows the first [`Input::Calendar`], and
+    /// precedes all other inputs.
     Started {
         /// The id of the host's current boot, if it is known.
         boot: Option<BootId>,
-        /// The clock readings last saved from `Effects::stamp`, from which the engine measures its downtime. Empty if
-        /// none were saved.
+        /// The clock readings last saved from `Effects::stamp`, from which the engine measures its
+        /// downtime. Empty if none were saved.
         stamp: &'a [u8],
     },
     /// The node's memory and disk were measured.
@@ -189,8 +193,8 @@ pub enum Input<'a> {
         /// The sum of [`Engine::footprint`](super::Engine::footprint) over the node's engines.
         used: &'a Footprint,
     },
-    /// A wall clock reading, about once a second. It is used for schedules, for the expiry of credentials, and to
-    /// measure an outage across a reboot. It also paces scrubbing.
+    /// A wall clock reading, about once a second. It is used for schedules, for the expiry of
+    /// credentials, and to measure an outage across a reboot. It also paces scrubbing.
     Calendar {
         /// Milliseconds since 1970.
         unix_ms: u64,
@@ -207,19 +211,20 @@ pub enum Input<'a> {
         /// A snapshot of the meta group's state.
         nodes: &'a [u8],
     },
-    /// A cross-shard frame for one of this engine's groups. Another engine of this node emitted it in
-    /// `Effects::across`.
+    /// A cross-shard frame for one of this engine's groups. Another engine of this node emitted it
+    /// in `Effects::across`.
     Across {
         /// The frame's header.
         header: Header,
         /// The frame's body.
         body: &'a [u8],
     },
-    /// The node is about to stop. For each group that the engine leads, it transfers leadership if another node can
-    /// take over.
+    /// The node is about to stop. For each group that the engine leads, it transfers leadership if
+    /// another node can take over.
     Resign,
-    /// The engine's files were deleted, so nothing that it writes is durable. It stops accepting clients' entries, and hands
-    /// over its leaderships. It still votes, which is safe because this replica never starts again.
+    /// The engine's files were deleted, so nothing that it writes is durable. It stops accepting
+    /// clients' entries, and hands over its leaderships. It still votes, which is safe because this
+    /// replica never starts again.
     FilesLost,
     /// Time has passed. Send this no later than [`Engine::wake_at`](super::Engine::wake_at).
     Tick,

@@ -19,7 +19,8 @@ impl Engine {
         self.shards.lease_until(self.position_of(group)?)
     }
 
-    /// True if the WAL has room for a leader's internal entries, such as the tick that fires timers.
+    /// True if the WAL has room for a leader's internal entries, such as the tick that fires
+    /// timers.
     pub fn accepts_internal_entries(&self) -> bool {
         self.shared.wal.has_internal_room(2 * ENTRY_HEADER_BYTES)
     }
@@ -49,8 +50,8 @@ impl Engine {
         &self.nodes
     }
 
-    /// Proposes a membership change in a group that this engine leads, regardless of the placement. The result is
-    /// reported as [`Note::ChangeAnswered`].
+    /// Proposes a membership change in a group that this engine leads, regardless of the placement.
+    /// The result is reported as [`Note::ChangeAnswered`].
     pub fn change_members(
         &mut self,
         now: Time,
@@ -86,8 +87,8 @@ impl Engine {
         machine.apply(machine.clock(), SessionOpen::KIND, &body, &mut Vec::new());
     }
 
-    /// Proposes a cross-shard message in group `from`, which this engine must lead. Returns false if the message was
-    /// not proposed.
+    /// Proposes a cross-shard message in group `from`, which this engine must lead. Returns false
+    /// if the message was not proposed.
     pub fn send_cross_shard(
         &mut self,
         now: Time,
@@ -101,8 +102,9 @@ impl Engine {
         self.shards.touch(at).write_to_outbox(step, to, message)
     }
 
-    /// Sends a probe to the leader of `to` from the group `from`, which this engine must lead. A probe is a best-effort
-    /// message between leaders, which is neither written to the log nor retried. Returns false if it was not sent.
+    /// Sends a probe to the leader of `to` from the group `from`, which this engine must lead. A
+    /// probe is a best-effort message between leaders, which is neither written to the log nor
+    /// retried. Returns false if it was not sent.
     pub fn probe(
         &mut self,
         now: Time,

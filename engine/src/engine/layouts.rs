@@ -1,20 +1,21 @@
 //! The shard layout as clients see it, and the protection of clients that cannot follow a split.
 //!
-//! A client follows splits by subscribing with `LayoutFollow`. A client of an older release does not. It keeps the
-//! shard count N of its first topology, and ignores the count in later welcomes. Such a client could lose a lock
-//! without noticing:
+//! A client follows splits by subscribing with `LayoutFollow`. A client of an older release does
+//! not. It keeps the shard count N of its first topology, and ignores the count in later welcomes.
+//! Such a client could lose a lock without noticing:
 //!
 //! 1. Client C holds lock L, which a split moves from shard s to shard s + N.
-//! 2. After all splits have ended, C reconnects to the leader of s. It still assumes N shards, so it renews its session
-//!    only in s.
+//! 2. After all splits have ended, C reconnects to the leader of s. It still assumes N shards, so
+//!    it renews its session only in s.
 //! 3. If s now confirmed C's session, C would rely on L while its session expires in s + N.
 //!
-//! So a session that existed during a split is confirmed only on connections that follow splits. This applies even to
-//! connections that were opened after the split.
+//! So a session that existed during a split is confirmed only on connections that follow splits.
+//! This applies even to connections that were opened after the split.
 //!
-//! A client that assumes an outdated shard count is also refused requests that name no lock, queue or key, such as a
-//! listing, a watch or a policy. It would send them only to the shards that it knows, and silently miss the names that
-//! have moved. The epoch in the request's header shows which shard count the client assumes (see `Engine::epoch`).
+//! A client that assumes an outdated shard count is also refused requests that name no lock, queue
+//! or key, such as a listing, a watch or a policy. It would send them only to the shards that it
+//! knows, and silently miss the names that have moved. The epoch in the request's header shows
+//! which shard count the client assumes (see `Engine::epoch`).
 
 use super::Engine;
 use crate::effects::Effects;
@@ -26,9 +27,9 @@ use wire::message::{SessionRequest, ShardLayout};
 use wire::{Code, Header, Request};
 
 impl Engine {
-    /// Returns the placement epoch, a version number of the topology that clients repeat in their requests. It rises
-    /// whenever the cluster's nodes change. It also rises by `EPOCH_STRIDE` each time the shard count doubles, so a
-    /// request's epoch shows how many shards its client assumes.
+    /// Returns the placement epoch, a version number of the topology that clients repeat in their
+    /// requests. It rises whenever the cluster's nodes change. It also rises by `EPOCH_STRIDE` each
+    /// time the shard count doubles, so a request's epoch shows how many shards its client assumes.
     pub(super) fn epoch(&self) -> u64 {
         let doublings = (self.shared.layout.base() / self.shared.bootstrap_shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
@@ -41,7 +42,8 @@ impl Engine {
         self.shared.responder(effects).reply(caller, ShardLayout::KIND, |b| layout.encode(b));
     }
 
-    /// Refuses a request for a shard that does not exist here, or that does not own the name in the request.
+    /// Refuses a request for a shard that does not exist here, or that does not own the name in the
+    /// request.
     #[cold]
     pub(super) fn on_misrouted(
         &mut self,
@@ -62,8 +64,8 @@ impl Engine {
         }
     }
 
-    /// True if a request that names no lock, queue or key (such as a listing) would get a misleading result from the
-    /// replica at `at`, because the client does not follow splits.
+    /// True if a request that names no lock, queue or key (such as a listing) would get a
+    /// misleading result from the replica at `at`, because the client does not follow splits.
     #[inline(never)]
     pub(super) fn is_outdated(
         &mut self,
@@ -84,8 +86,8 @@ impl Engine {
         }
     }
 
-    /// True if a client still assumes that `shard` owns names that a split has moved away. `epoch` is the placement
-    /// epoch in the client's request, or 0 if it has none.
+    /// True if a client still assumes that `shard` owns names that a split has moved away. `epoch`
+    /// is the placement epoch in the client's request, or 0 if it has none.
     pub(super) fn misses_split(&self, conn: ConnId, epoch: u64, shard: u32) -> bool {
         let (layout, initial_shards) = (self.shared.layout, self.shared.bootstrap_shards);
         if layout.count() == initial_shards || shard >= layout.count() {
@@ -98,9 +100,9 @@ impl Engine {
         })
     }
 
-    /// Whether the replica at `at` may tell a connection that a session is alive. It may not if the session existed
-    /// during a split and the connection does not follow splits, because that client does not renew its session in the
-    /// new shard.
+    /// Whether the replica at `at` may tell a connection that a session is alive. It may not if the
+    /// session existed during a split and the connection does not follow splits, because that
+    /// client does not renew its session in the new shard.
     pub(super) fn may_confirm(&self, conn: ConnId, at: usize, session: SessionId) -> bool {
         !self.shards[at].state().has_outlived_split(session)
             || self.shared.conns.followers.fixed_count(conn).is_none()

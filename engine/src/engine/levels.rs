@@ -13,8 +13,8 @@ use wire::peer::FeatureLevel;
 const RAISE_RETRY: Duration = Duration::from_millis(20);
 
 impl Engine {
-    /// Records the highest feature level that a peer supports. If that level rose, schedules `broadcast` at once,
-    /// because all nodes may now support a higher level than the cluster uses.
+    /// Records the highest feature level that a peer supports. If that level rose, schedules
+    /// `broadcast` at once, because all nodes may now support a higher level than the cluster uses.
     pub(super) fn on_peer_level(&mut self, now: Time, peer: NodeId, level: Level) {
         let before = self.shared.peers.level(peer);
         self.shared.peers.on_level(peer, level);
@@ -32,8 +32,8 @@ impl Engine {
         }
     }
 
-    /// Proposes a higher feature level in the groups that this engine leads. The meta group rises to the level that all
-    /// nodes support, and each shard rises to the meta group's level.
+    /// Proposes a higher feature level in the groups that this engine leads. The meta group rises
+    /// to the level that all nodes support, and each shard rises to the meta group's level.
     pub(super) fn raise_levels(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             let (group, current) = (self.shards[at].group(), self.shards[at].state().level());
@@ -41,8 +41,8 @@ impl Engine {
                 GroupId::META => self.common_level(),
                 _ => self.nodes.level(),
             };
-            // Raise the meta group's level only once its whole log is applied, because an unapplied entry may add a
-            // node that does not support the new level.
+            // Raise the meta group's level only once its whole log is applied, because an unapplied
+            // entry may add a node that does not support the new level.
             let (raft, applied) = (self.shards[at].raft(), self.shards[at].applied());
             let is_applied = group != GroupId::META || raft.last_index() == applied;
             if target <= current || !raft.is_leader() {
@@ -57,7 +57,8 @@ impl Engine {
         }
     }
 
-    /// Returns the highest feature level that all nodes support, as each peer has reported over its current link.
+    /// Returns the highest feature level that all nodes support, as each peer has reported over its
+    /// current link.
     fn common_level(&self) -> Level {
         let own = self.config.level_max;
         let others = self.nodes.nodes().filter(|node| node.node != self.config.node);

@@ -1,12 +1,13 @@
 //! This engine's copy of the member list, and the peer messages that are not part of Raft.
 //!
-//! The authoritative member list is in the meta group's state. An engine that applies a change to that state sends the
-//! new state to the other nodes, and to the other engines of its own node. A receiver keeps the copy with the higher
-//! epoch (version number). The state also determines which nodes should have each group's replicas, and each group's
-//! leader moves replicas to match ([`moves`](crate::shard::moves)).
+//! The authoritative member list is in the meta group's state. An engine that applies a change to
+//! that state sends the new state to the other nodes, and to the other engines of its own node. A
+//! receiver keeps the copy with the higher epoch (version number). The state also determines which
+//! nodes should have each group's replicas, and each group's leader moves replicas to match
+//! ([`moves`](crate::shard::moves)).
 //!
-//! A leader announces itself to the nodes without a replica of its group ([`Leads`]), so that they can redirect
-//! clients.
+//! A leader announces itself to the nodes without a replica of its group ([`Leads`]), so that they
+//! can redirect clients.
 
 use super::splits::is_split_message;
 use super::{Engine, KnownGroup, placements};
@@ -31,7 +32,8 @@ use wire::{Header, Kind, WireError};
 
 /// The interval at which an engine tells its peers which groups it leads.
 const LEADS_EVERY: Duration = Duration::from_secs(1);
-/// The largest number of nodes at which every engine still relays each new state of the meta shard to its peers.
+/// The largest number of nodes at which every engine still relays each new state of the meta shard
+/// to its peers.
 const RELAYING_NODES_MAX: usize = 9;
 
 impl Engine {
@@ -56,8 +58,9 @@ impl Engine {
                 let timeout_min = self.timeout_towards(peer);
                 self.shared.peers.on_pulse(now, peer, &Pulse::view(body)?, timeout_min, effects);
                 if self.should_offload_clients(now) {
-                    // This engine can accept no more client connections, so it should hand the leadership of its groups
-                    // to peers. Wake all shards, because one that is suspended as idle would not start that transfer.
+                    // This engine can accept no more client connections, so it should hand the
+                    // leadership of its groups to peers. Wake all shards, because one that is
+                    // suspended as idle would not start that transfer.
                     self.shards.touch_all().for_each(|_| {});
                 }
             }
@@ -162,8 +165,9 @@ impl Engine {
         Ok(())
     }
 
-    /// The election timeout against which a peer's round-trip time is checked, to warn of a slow link. It is
-    /// `Duration::MAX` if either node is non-voting, because no election needs that link.
+    /// The election timeout against which a peer's round-trip time is checked, to warn of a slow
+    /// link. It is `Duration::MAX` if either node is non-voting, because no election needs that
+    /// link.
     fn timeout_towards(&self, peer: NodeId) -> Duration {
         let votes = self.nodes.profile(peer).is_none_or(|profile| profile.is_voting);
         if votes && self.config.profile.is_voting {
@@ -173,9 +177,11 @@ impl Engine {
         }
     }
 
-    /// Handles a snapshot of the meta group's state, from a peer or from another engine of this node.
+    /// Handles a snapshot of the meta group's state, from a peer or from another engine of this
+    /// node.
     pub(super) fn on_nodes(&mut self, nodes: &[u8], effects: &mut Effects) {
-        // Most snapshots repeat a known state, so check the epoch first to avoid decoding the access policy.
+        // Most snapshots repeat a known state, so check the epoch first to avoid decoding the
+        // access policy.
         if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.nodes.epoch()) {
             return;
         }
@@ -213,14 +219,15 @@ impl Engine {
             return;
         }
         if nodes.level() > self.nodes.level() || self.has_due_settings(&nodes) {
-            // Make `broadcast` run at the end of this iteration. It proposes the new feature level and settings in the
-            // shards that this engine leads.
+            // Make `broadcast` run at the end of this iteration. It proposes the new feature level
+            // and settings in the shards that this engine leads.
             self.broadcast_at = Time::ZERO;
         }
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
-        // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only if the sole change
-        // (the epoch rose by 1) was to the access policy, which does not affect placement.
+        // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only
+        // if the sole change (the epoch rose by 1) was to the access policy, which does not affect
+        // placement.
         self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
         (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
         if has_new_policy {
@@ -244,15 +251,17 @@ impl Engine {
         effects.nodes = Some(bytes);
     }
 
-    /// True if this engine forwards a new state of the meta shard to its peers. In a small cluster every engine does,
-    /// so the state reaches a node even if one of its links is broken. In a large cluster that would take a quadratic
-    /// number of messages, so only engines with a replica of the meta shard do.
+    /// True if this engine forwards a new state of the meta shard to its peers. In a small cluster
+    /// every engine does, so the state reaches a node even if one of its links is broken. In a
+    /// large cluster that would take a quadratic number of messages, so only engines with a replica
+    /// of the meta shard do.
     fn relays_nodes(&self) -> bool {
         self.shared.peers.linked.len() < RELAYING_NODES_MAX
             || self.position_of(GroupId::META).is_some()
     }
 
-    /// Records a new link, and sends the peer the member list and leaderships that it may have missed.
+    /// Records a new link, and sends the peer the member list and leaderships that it may have
+    /// missed.
     pub(super) fn on_link_up(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
         self.shared.peers.link(now, peer);
         self.broadcast_at = now;
@@ -277,18 +286,20 @@ impl Engine {
 
     /// True if this engine learns a group's leader only from announcements over its own peer links.
     ///
-    /// It is false if a local replica knows the leader through Raft. It is also false for another engine's group,
-    /// because that engine has its own links and reports the loss of the leader itself.
+    /// It is false if a local replica knows the leader through Raft. It is also false for another
+    /// engine's group, because that engine has its own links and reports the loss of the leader
+    /// itself.
     fn is_known_by_links(&self, group: GroupId) -> bool {
         self.is_ours(group) && !self.has_informed_replica(group)
     }
 
-    /// True if this engine learns a group's leader from a local replica. `on_link_down` does not forget the leader of
-    /// such a group.
+    /// True if this engine learns a group's leader from a local replica. `on_link_down` does not
+    /// forget the leader of such a group.
     ///
-    /// For a split's new shard whose replica is still copying the parent, this is true only while that replica knows a
-    /// leader. If it were false then, `on_link_down` would tell this node's other engines to forget the leader. They
-    /// would not learn it again, because a replica reports each leader only once.
+    /// For a split's new shard whose replica is still copying the parent, this is true only while
+    /// that replica knows a leader. If it were false then, `on_link_down` would tell this node's
+    /// other engines to forget the leader. They would not learn it again, because a replica reports
+    /// each leader only once.
     fn has_informed_replica(&self, group: GroupId) -> bool {
         let shard = self.position_of(group).map(|at| &self.shards[at]);
         shard.is_some_and(|it| !it.is_forming() || it.raft().leader().is_some())
@@ -303,19 +314,21 @@ impl Engine {
         }
     }
 
-    /// Sets whether this engine has almost no free slot for client connections. Peers are told with the next peer
-    /// heartbeat.
+    /// Sets whether this engine has almost no free slot for client connections. Peers are told with
+    /// the next peer heartbeat.
     pub fn set_clients_full(&mut self, is_full: bool) {
         self.shared.peers.is_full = is_full;
     }
 
-    /// Reports that the last slot for client connections is taken. The engine then transfers leadership of its groups
-    /// to peers until it is no longer [almost full](Engine::set_clients_full).
+    /// Reports that the last slot for client connections is taken. The engine then transfers
+    /// leadership of its groups to peers until it is no longer [almost
+    /// full](Engine::set_clients_full).
     pub fn on_clients_exhausted(&mut self) {
         self.shared.peers.is_exhausted = true;
     }
 
-    /// True if this engine has no free slots for clients, and a running peer that is allowed to lead has some.
+    /// True if this engine has no free slots for clients, and a running peer that is allowed to
+    /// lead has some.
     pub(super) fn should_offload_clients(&self, now: Time) -> bool {
         let peers = &self.shared.peers;
         let votes = |node: NodeId| self.nodes.profile(node).is_none_or(|it| it.is_voting);
@@ -325,13 +338,15 @@ impl Engine {
 
     // ---- Leader announcements ----
 
-    /// Sends the periodic messages to all peers. Repeating them makes up for lost ones. Each peer gets:
+    /// Sends the periodic messages to all peers. Repeating them makes up for lost ones. Each peer
+    /// gets:
     ///
     /// - The groups that this engine leads and of which the peer has no replica.
     /// - The member list, if this engine leads the meta group.
     /// - The highest feature level that this node supports, while the cluster's level is lower.
     /// - This node's budgets and shortage.
-    /// - The question whether this engine's damaged replicas are still members, and the request to rebuild diverged ones.
+    /// - The question whether this engine's damaged replicas are still members, and the request to
+    ///   rebuild diverged ones.
     ///
     /// It then proposes any pending feature level or settings in the groups that this engine leads.
     pub(super) fn broadcast(&mut self, now: Time, effects: &mut Effects) {
@@ -356,7 +371,8 @@ impl Engine {
             self.shared.scratch.clear();
             for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
                 let members = shard.raft().configuration().members();
-                // A node that lost its disk is still a member, but has no replica from which to learn the leader.
+                // A node that lost its disk is still a member, but has no replica from which to
+                // learn the leader.
                 let mut followers = shard.raft().progress().iter();
                 let is_absent = followers.any(|it| it.node == *peer && it.is_absent());
                 if !is_absent && members.iter().any(|member| member.node == *peer) {
@@ -396,7 +412,8 @@ impl Engine {
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
         while let Some((group, term, members, rest)) = parse_leads_row(rows) {
             rows = rest;
-            // Skip the groups of this node's other engines. A peer with a different engine count reports those too.
+            // Skip the groups of this node's other engines. A peer with a different engine count
+            // reports those too.
             if !self.is_ours(group) {
                 continue;
             }
@@ -422,8 +439,8 @@ impl Engine {
     /// Records a group's leader as reported by another engine of this node.
     pub(super) fn on_hint(&mut self, group: GroupId, leader: Option<NodeId>) {
         if self.position_of(group).is_none() {
-            // The other engine may learn of a split before this one does, and sends the hint only once, so add the
-            // group now.
+            // The other engine may learn of a split before this one does, and sends the hint only
+            // once, so add the group now.
             self.add_groups_up_to(group);
             self.known[group.0 as usize].leader = leader;
         }
@@ -445,7 +462,8 @@ impl Engine {
             Snapshot::KIND => Snapshot::view(body).map(|m| m.sent_at),
             _ => return,
         };
-        // Do not answer for another engine's group, or while the replica's removal is not yet durable.
+        // Do not answer for another engine's group, or while the replica's removal is not yet
+        // durable.
         if !self.is_ours(group) || self.is_being_removed(group) {
             return;
         }
@@ -469,8 +487,8 @@ impl Engine {
         }
     }
 
-    /// The number of replicas that the placement assigns to this engine but that are missing or not yet voters. A new
-    /// node that has no placement yet reports 1.
+    /// The number of replicas that the placement assigns to this engine but that are missing or not
+    /// yet voters. A new node that has no placement yet reports 1.
     pub(super) fn lacking(&self) -> usize {
         let votes = |group: GroupId| {
             let raft = self.position_of(group).map(|at| self.shards[at].raft());

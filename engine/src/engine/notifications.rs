@@ -2,25 +2,29 @@
 //!
 //! # How it works
 //!
-//! A client subscribes once ([`Watch`]), with a *credit*: a limit on the notifications that it has not acknowledged.
-//! Its [`Subscription`] records those notifications, and the last change that was sent. While credit remains, the
-//! client gets the topology rows that have changed since its last notification. Otherwise changes are coalesced, so a
-//! slow client causes no backlog.
+//! A client subscribes once ([`Watch`]), with a *credit*: a limit on the notifications that it has
+//! not acknowledged. Its [`Subscription`] records those notifications, and the last change that was
+//! sent. While credit remains, the client gets the topology rows that have changed since its last
+//! notification. Otherwise changes are coalesced, so a slow client causes no backlog.
 //!
-//! Each notification has a *cursor*, which identifies its last change. A client that acknowledges nothing for
-//! [`NOTIFICATION_READ_MS_MAX`] loses its subscription, and can subscribe again from its last cursor.
+//! Each notification has a *cursor*, which identifies its last change. A client that acknowledges
+//! nothing for [`NOTIFICATION_READ_MS_MAX`] loses its subscription, and can subscribe again from
+//! its last cursor.
 //!
-//! While there are subscribers, the engine compares its topology with the previous one every [`POLL_EVERY`].
+//! While there are subscribers, the engine compares its topology with the previous one every
+//! [`POLL_EVERY`].
 //!
 //! # Invariants
 //!
-//! - A subscription's cursors rise. A client whose cursor predates the engine's last start gets the whole topology.
+//! - A subscription's cursors rise. A client whose cursor predates the engine's last start gets the
+//!   whole topology.
 //! - After reading a notification, a client has the topology that the engine had when sending it.
 //! - The unacknowledged notifications never exceed the subscription's credit.
 //!
 //! # Not implemented
 //!
-//! Reporting the states between two polls. A leadership shorter than [`POLL_EVERY`] may go unreported.
+//! Reporting the states between two polls. A leadership shorter than [`POLL_EVERY`] may go
+//! unreported.
 
 use super::Engine;
 use crate::effects::Effects;
@@ -51,7 +55,8 @@ struct Subscription {
     credit: usize,
     /// The change numbers of the notifications that were sent and are not acknowledged yet.
     unread: VecDeque<u32>,
-    /// The time at which the subscription became blocked: it has changes to send, but no flow-control credit.
+    /// The time at which the subscription became blocked: it has changes to send, but no
+    /// flow-control credit.
     stuck_since: Option<Time>,
 }
 
@@ -64,7 +69,8 @@ struct TopologyRow {
 
 /// The subscriptions, and the topology as of the last poll.
 pub(super) struct Notifications {
-    /// A random id that is chosen each time the engine starts. It forms the upper 32 bits of each subscription cursor.
+    /// A random id that is chosen each time the engine starts. It forms the upper 32 bits of each
+    /// subscription cursor.
     run_id: u32,
     /// The sequence number of the latest topology change.
     change: u32,
@@ -103,8 +109,8 @@ impl Notifications {
         u64::from(self.run_id) << 32 | u64::from(change)
     }
 
-    /// Returns the number of the change that a cursor refers to, or `None` if the engine has not issued this cursor
-    /// since it last started.
+    /// Returns the number of the change that a cursor refers to, or `None` if the engine has not
+    /// issued this cursor since it last started.
     fn change(&self, cursor: u64) -> Option<u32> {
         let change = (cursor & u64::from(u32::MAX)) as u32;
         ((cursor >> 32) as u32 == self.run_id && change <= self.change).then_some(change)
@@ -122,8 +128,8 @@ impl Notifications {
         self.subscriptions.iter_mut().find(is_it)
     }
 
-    /// Stores the current topology rows, and gives a new change number to each row that has changed since the last
-    /// poll.
+    /// Stores the current topology rows, and gives a new change number to each row that has changed
+    /// since the last poll.
     fn poll(&mut self, nodes: Vec<u8>, placement: impl Iterator<Item = Vec<u8>>) {
         let change = self.change.checked_add(1).expect("there are fewer than 2^32 changes");
         let mut changed = self.nodes.update(nodes, change);
@@ -165,7 +171,8 @@ impl Subscription {
         }
     }
 
-    /// True if the subscription has had pending changes but no credit for at least [`NOTIFICATION_READ_MS_MAX`].
+    /// True if the subscription has had pending changes but no credit for at least
+    /// [`NOTIFICATION_READ_MS_MAX`].
     fn is_stuck(&mut self, now: Time, change: u32) -> bool {
         if self.last_sent == change || self.unread.len() < self.credit {
             self.stuck_since = None;
@@ -207,8 +214,8 @@ impl Engine {
             return responder.error(caller, Code::BadMessage, Hint::NONE);
         }
         if self.notifications.count_of(caller.conn) >= SUBSCRIPTIONS_CLIENT_MAX {
-            // This connection has too many subscriptions. Suggest no retry delay, because the client needs another
-            // connection, and waiting does not help.
+            // This connection has too many subscriptions. Suggest no retry delay, because the
+            // client needs another connection, and waiting does not help.
             return responder.error(caller, Code::Busy, Hint::NONE);
         }
         let known = self.notifications.change(watch.cursor);
@@ -281,8 +288,8 @@ impl Engine {
         rows
     }
 
-    /// A node's number of engines. For this node it comes from the configuration, because its row in the member list is
-    /// briefly stale after a restart with another count.
+    /// A node's number of engines. For this node it comes from the configuration, because its row
+    /// in the member list is briefly stale after a restart with another count.
     pub(super) fn engines_of(&self, row: &meta::Node) -> u32 {
         if row.node == self.config.node { self.config.engines } else { row.engines }
     }
@@ -299,8 +306,8 @@ impl Engine {
 }
 
 impl Notifications {
-    /// Sends the changed topology rows to a subscriber that has flow-control credit. Returns false if the subscription
-    /// has timed out.
+    /// Sends the changed topology rows to a subscriber that has flow-control credit. Returns false
+    /// if the subscription has timed out.
     fn notify(
         &self,
         now: Time,

@@ -1,5 +1,6 @@
-//! Exchanges readings of the groups' expiry clocks with the other nodes, and saves them to disk. An expiry clock times
-//! TTLs and delays, and includes the time for which the group was down: see [`crate::outage`].
+//! Exchanges readings of the groups' expiry clocks with the other nodes, and saves them to disk. An
+//! expiry clock times TTLs and delays, and includes the time for which the group was down: see
+//! [`crate::outage`].
 
 use super::Engine;
 use crate::effects::Effects;

@@ -1,9 +1,10 @@
 //! Decides when the WAL is written, and when snapshots start that free its segments.
 //!
-//! Snapshots race the log for the WAL's remaining space. If they fall behind, the engine pauses between WAL writes, and
-//! spends the pauses on the snapshots. Writers then slow down gradually, and reads are not delayed. The rule needs no
-//! estimate of the state's size or the disk's speed: the remaining space must last as long as the snapshots have run so
-//! far. At a steady rate, no write waits until half of the space is used.
+//! Snapshots race the log for the WAL's remaining space. If they fall behind, the engine pauses
+//! between WAL writes, and spends the pauses on the snapshots. Writers then slow down gradually,
+//! and reads are not delayed. The rule needs no estimate of the state's size or the disk's speed:
+//! the remaining space must last as long as the snapshots have run so far. At a steady rate, no
+//! write waits until half of the space is used.
 
 use super::Engine;
 use crate::effects::{Effects, Note, PieceRead};
@@ -12,12 +13,15 @@ use crate::time::{Duration, Time};
 use crate::wal::{Pin, Sizing};
 use alloc::vec::Vec;
 
-/// The idle time after which an empty WAL batch is written, to prove to recovery that the previous batch was synced.
+/// The idle time after which an empty WAL batch is written, to prove to recovery that the previous
+/// batch was synced.
 const MARK_AFTER: Duration = Duration::from_millis(200);
-/// The interval at which the WAL's high-water mark is raised. Each time, one batch takes two further syncs.
+/// The interval at which the WAL's high-water mark is raised. Each time, one batch takes two
+/// further syncs.
 const RAISE_EVERY: Duration = Duration::from_secs(4);
-/// The minimum time between writes to a full WAL, unless they free space. Each write takes at least a page, so frequent
-/// session renewals could otherwise use space as fast as snapshots free it, and leave none for clients.
+/// The minimum time between writes to a full WAL, unless they free space. Each write takes at least
+/// a page, so frequent session renewals could otherwise use space as fast as snapshots free it, and
+/// leave none for clients.
 pub(super) const FULL_WRITE_EVERY: Duration = Duration::from_millis(20);
 /// The maximum number of snapshots that one engine writes concurrently.
 const SNAPSHOTS_MAX: usize = 4;
@@ -52,7 +56,8 @@ impl Pacing {
         }
     }
 
-    /// The earliest time of the next write that frees no space, if `room` bytes are left for client entries.
+    /// The earliest time of the next write that frees no space, if `room` bytes are left for client
+    /// entries.
     fn next_write_at(&self, room: Option<u64>) -> Time {
         let (at, bytes) = self.written;
         let Some(room) = room else { return at + FULL_WRITE_EVERY };
@@ -79,9 +84,9 @@ impl Engine {
         effects.surplus_segments.extend(self.shared.wal.take_surplus_segment());
     }
 
-    /// Frees old WAL segments. Each group that still needs records in the oldest segment makes a snapshot, or copies
-    /// the entries that no snapshot can cover to the end of the WAL. At most one snapshot starts per loop iteration,
-    /// and at most [`SNAPSHOTS_MAX`] run at a time.
+    /// Frees old WAL segments. Each group that still needs records in the oldest segment makes a
+    /// snapshot, or copies the entries that no snapshot can cover to the end of the WAL. At most
+    /// one snapshot starts per loop iteration, and at most [`SNAPSHOTS_MAX`] run at a time.
     pub(super) fn reclaim(&mut self, now: Time, effects: &mut Effects) {
         if self.shared.is_snapshot_awaited {
             self.start_awaited_snapshots();
@@ -143,7 +148,8 @@ impl Engine {
         }
     }
 
-    /// Starts the snapshots that followers wait for, unless the disk is needed to free the WAL. Raft repeats its request for the others.
+    /// Starts the snapshots that followers wait for, unless the disk is needed to free the WAL.
+    /// Raft repeats its request for the others.
     #[cold]
     fn start_awaited_snapshots(&mut self) {
         self.shared.is_snapshot_awaited = false;
@@ -187,13 +193,15 @@ impl Engine {
         room.disk_spare() <= 2 * (room.used.state() + room.used.snapshots)
     }
 
-    /// True if a snapshot of `bytes` may be written beside `running` others. The disk's reserve covers only one.
+    /// True if a snapshot of `bytes` may be written beside `running` others. The disk's reserve
+    /// covers only one.
     fn has_disk_for(&self, bytes: u64, running: usize) -> bool {
         let spare = self.shared.rooms.own.disk_spare() / u64::from(self.config.engines);
         running == 0 || (running < SNAPSHOTS_MAX && bytes < spare / 2 / running as u64)
     }
 
-    /// True if the replica at `at` must not begin to receive a snapshot of `bytes`, for lack of disk space or memory.
+    /// True if the replica at `at` must not begin to receive a snapshot of `bytes`, for lack of
+    /// disk space or memory.
     #[cold]
     pub(super) fn must_defer_snapshot(&mut self, now: Time, at: usize, bytes: u64) -> bool {
         let receives = |shard: &Shard| shard.raft().receiving().is_some();
@@ -234,7 +242,8 @@ impl Engine {
         }
     }
 
-    /// Stores the facts that no write waits for, and with which a restart detects losses. Called about once a second.
+    /// Stores the facts that no write waits for, and with which a restart detects losses. Called
+    /// about once a second.
     pub(super) fn store_progress(&mut self, now: Time) {
         self.store_commits();
         if now >= self.pacing.raise_at {
@@ -243,8 +252,8 @@ impl Engine {
         }
     }
 
-    /// Stores the replicas' commit indexes. After a restart, a replica needs its own to notice a leader that lacks
-    /// committed entries.
+    /// Stores the replicas' commit indexes. After a restart, a replica needs its own to notice a
+    /// leader that lacks committed entries.
     pub(super) fn store_commits(&mut self) {
         let has_peers = self.nodes.members().nth(1).is_some();
         if has_peers {
@@ -252,9 +261,10 @@ impl Engine {
         }
     }
 
-    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. A batch is written only after the previous
-    /// one is synced, so the empty batch proves that the last batch with data was synced. If that data is damaged
-    /// later, recovery reports the damage instead of discarding the batch as a torn write.
+    /// Writes one empty batch once the WAL has been idle for [`MARK_AFTER`]. A batch is written
+    /// only after the previous one is synced, so the empty batch proves that the last batch with
+    /// data was synced. If that data is damaged later, recovery reports the damage instead of
+    /// discarding the batch as a torn write.
     pub(super) fn mark_idle_wal(&mut self, now: Time, effects: &mut Effects) {
         if effects.write.is_some() || self.shared.wal.appended() > self.shared.wal.synced() {
             self.pacing.mark_at = now + MARK_AFTER;

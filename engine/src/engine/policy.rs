@@ -1,4 +1,5 @@
-//! The requests that read and replace the access policy, and the description of a change for the audit log.
+//! The requests that read and replace the access policy, and the description of a change for the
+//! audit log.
 
 use super::Engine;
 use super::clients::Frame;
@@ -18,8 +19,8 @@ use wire::message::{AdminRequest, AuthIdentity, AuthRead, AuthWrite};
 use wire::{Code, Request};
 
 impl Engine {
-    /// Serves a read of the access policy through the meta shard's leader. This engine's own copy may be stale, and a
-    /// client's compare-and-set based on a stale copy would fail.
+    /// Serves a read of the access policy through the meta shard's leader. This engine's own copy
+    /// may be stale, and a client's compare-and-set based on a stale copy would fail.
     pub(super) fn on_auth_read(
         &mut self,
         now: Time,
@@ -51,8 +52,9 @@ impl Engine {
         else {
             return self.redirect(frame.caller, GroupId::META, effects);
         };
-        // Reply `Busy` until the meta shard's whole log is applied. Validation and the audit description both compare
-        // the new policy with the one that it replaces, which an unapplied entry could change.
+        // Reply `Busy` until the meta shard's whole log is applied. Validation and the audit
+        // description both compare the new policy with the one that it replaces, which an unapplied
+        // entry could change.
         let shard = &self.shards[at];
         let is_applied = shard.raft().last_index() == shard.applied();
         let Some(meta) = shard.state().meta().filter(|_| is_applied) else {
@@ -72,7 +74,8 @@ impl Engine {
         }
     }
 
-    /// Replies with the client's principal, and with the rights and quotas that this engine applies to that principal.
+    /// Replies with the client's principal, and with the rights and quotas that this engine applies
+    /// to that principal.
     pub(super) fn on_auth_who(&mut self, caller: Caller, effects: &mut Effects) {
         let tenant = self.shared.conns.tenant_of(caller.conn);
         let (principal, name) = (tenant.principal, tenant.name.clone());
@@ -91,8 +94,8 @@ impl Engine {
     }
 }
 
-/// Validates a new policy document, and returns a description of how it differs from `old`. An error explains why the
-/// document is invalid.
+/// Validates a new policy document, and returns a description of how it differs from `old`. An
+/// error explains why the document is invalid.
 fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String> {
     let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
     new.validate()?;
@@ -105,8 +108,9 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
         }
     }
     if new.version != old.version {
-        // Return `Ok` despite the version mismatch, so that the write is proposed. It may be a retry of a write that
-        // has already raised the version. The state machine tells such a retry from a conflict.
+        // Return `Ok` despite the version mismatch, so that the write is proposed. It may be a
+        // retry of a write that has already raised the version. The state machine tells such a
+        // retry from a conflict.
         return Ok(format!("version {}, but the policy is at {}", new.version, old.version));
     }
     if !new.may_follow(old) {

@@ -1,14 +1,14 @@
 //! Creates a local replica when it joins a group, and deletes it after its removal.
 //!
-//! Deletion has three steps: wait until no snapshot of the replica is being written, append a removal record to the
-//! WAL, and delete the files once that record is durable. After a crash in between, the replica is either intact, or
-//! gone except for files that the WAL does not refer to.
+//! Deletion has three steps: wait until no snapshot of the replica is being written, append a
+//! removal record to the WAL, and delete the files once that record is durable. After a crash in
+//! between, the replica is either intact, or gone except for files that the WAL does not refer to.
 //!
 //! # Invariants
 //!
 //! - A group gets a new local replica only after the previous one is completely deleted.
-//! - Each replica has its own incarnation. It inherits no vote or acknowledgement from an earlier one, and is never
-//!   mistaken for it.
+//! - Each replica has its own incarnation. It inherits no vote or acknowledgement from an earlier
+//!   one, and is never mistaken for it.
 
 use super::{DamagedReplica, Engine, open};
 use crate::budget::log::LogBudget;
@@ -24,8 +24,9 @@ use alloc::vec::Vec;
 pub(super) struct Removal {
     group: GroupId,
     incarnation: Incarnation,
-    /// The WAL position of the record that marks the replica as removed, and the index of the replica's snapshot, which
-    /// is deleted once that record is durable. `None` until the record is appended.
+    /// The WAL position of the record that marks the replica as removed, and the index of the
+    /// replica's snapshot, which is deleted once that record is durable. `None` until the record is
+    /// appended.
     gone: Option<(Position, Option<Index>)>,
     /// The page files to delete.
     pages: Vec<u64>,
@@ -115,7 +116,8 @@ impl Engine {
         self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
     }
 
-    /// Divides the node's queue budget equally among its engines, and then among this engine's data shards.
+    /// Divides the node's queue budget equally among its engines, and then among this engine's data
+    /// shards.
     pub(super) fn divide_queue_budget(&mut self) {
         let shards = self.shards.iter().filter(|shard| shard.group() != GroupId::META).count();
         self.shared.queue_share =
@@ -144,8 +146,8 @@ impl Engine {
         self.removals.iter().any(|removal| removal.group == group)
     }
 
-    /// Appends a removal record to the WAL for each replica that is being deleted. Skips replicas that are still
-    /// writing a file.
+    /// Appends a removal record to the WAL for each replica that is being deleted. Skips replicas
+    /// that are still writing a file.
     pub(super) fn log_removals(&mut self, now: Time, effects: &mut Effects) {
         for removal in 0..self.removals.len() {
             let Removal { group, incarnation, gone, .. } = self.removals[removal];

@@ -10,7 +10,8 @@ use crate::wal::Beside;
 use alloc::vec::Vec;
 
 impl Engine {
-    /// Opens an engine from what is left of its damaged files. It may only be used for [`Engine::salvage`].
+    /// Opens an engine from what is left of its damaged files. It may only be used for
+    /// [`Engine::salvage`].
     ///
     /// # Errors
     /// [`OpenError`] if this version cannot use the data.
@@ -22,12 +23,13 @@ impl Engine {
         Engine::open_from(config, Time::ZERO, disk, Some(beside), &mut Effects::default())
     }
 
-    /// Passes the newest local state of each of this engine's groups to `each`. A group without a local replica gets an
-    /// empty state. The engine must not be used afterwards.
+    /// Passes the newest local state of each of this engine's groups to `each`. A group without a
+    /// local replica gets an empty state. The engine must not be used afterwards.
     pub fn salvage(&mut self, each: &mut dyn FnMut(Salvaged)) {
         let count = self.shared.layout.count();
-        // Include every group with a local replica, even a split's child that is not in the layout yet. The child may
-        // already own names: the parent's entry that hands them over may have committed without this node knowing it.
+        // Include every group with a local replica, even a split's child that is not in the layout
+        // yet. The child may already own names: the parent's entry that hands them over may have
+        // committed without this node knowing it.
         let exists = |group: &GroupId| group.0 <= count || self.position_of(*group).is_some();
         let groups: Vec<GroupId> =
             self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();
@@ -38,7 +40,8 @@ impl Engine {
         }
     }
 
-    /// The state of a group without a local replica: empty for a shard, and the saved member list for the meta group.
+    /// The state of a group without a local replica: empty for a shard, and the saved member list
+    /// for the meta group.
     fn empty_state_of(&self, group: GroupId) -> Salvaged {
         let (cluster, cache) = (self.config.cluster, self.config.cache_bytes_max);
         let machine = open::machine_config(cluster, cache, self.config.secret);

@@ -1,14 +1,16 @@
-//! Scrubbing: the engine has its files verified in the background, so that damage is repaired before a restart needs them.
+//! Scrubbing: the engine has its files verified in the background, so that damage is repaired
+//! before a restart needs them.
 //!
-//! A *pass* checks the high-water mark, the WAL's segments and the snapshots, one file at a time. The caller paces its
-//! reads. All of that data is also in memory, so a repair needs no peer, and the engine keeps serving:
+//! A *pass* checks the high-water mark, the WAL's segments and the snapshots, one file at a time.
+//! The caller paces its reads. All of that data is also in memory, so a repair needs no peer, and
+//! the engine keeps serving:
 //!
 //! - A damaged snapshot is written again.
 //! - A damaged segment is [retired](crate::wal::Wal::retire).
 //! - A damaged high-water mark is written again when the WAL opens its next segment.
 //!
-//! Message bodies are not all in memory. Each replica scrubs its own [page files](crate::shard::PageFiles), and fetches
-//! a damaged one from a peer.
+//! Message bodies are not all in memory. Each replica scrubs its own [page
+//! files](crate::shard::PageFiles), and fetches a damaged one from a peer.
 
 use super::Engine;
 use crate::effects::{Effects, FileCheck, FileJob, Note};

@@ -1,7 +1,7 @@
 //! An engine's shards, and the schedule that selects those which a loop iteration must visit.
 //!
-//! An iteration skips each shard that had no input and has no timer due, so idle shards cost almost nothing. All
-//! mutable access goes through the `touch` methods, which mark the shard as due.
+//! An iteration skips each shard that had no input and has no timer due, so idle shards cost almost
+//! nothing. All mutable access goes through the `touch` methods, which mark the shard as due.
 
 use crate::effects::PeerOutbox;
 use crate::ids::{self, GroupId, NodeId};
@@ -14,22 +14,25 @@ use core::ops::Index;
 use wire::Header;
 use wire::peer::{Append, AppendReply};
 
-/// The time without a new log entry after which a shard is suspended: loop iterations skip the shard, and only its
-/// heartbeats are handled.
+/// The time without a new log entry after which a shard is suspended: loop iterations skip the
+/// shard, and only its heartbeats are handled.
 const QUIET_AFTER: Duration = Duration::from_millis(500);
 
 /// The scheduling state of one shard.
 struct Schedule {
-    /// The time by which the engine must next process the shard. The `touch` methods set it to [`Time::ZERO`].
+    /// The time by which the engine must next process the shard. The `touch` methods set it to
+    /// [`Time::ZERO`].
     due: Time,
-    /// True if the shard may be waiting for a WAL sync. The `touch` methods always set this, because their caller may
-    /// append to the WAL. `reschedule` then replaces it with the exact value.
+    /// True if the shard may be waiting for a WAL sync. The `touch` methods always set this,
+    /// because their caller may append to the WAL. `reschedule` then replaces it with the exact
+    /// value.
     awaits_sync: bool,
     /// True if the shard is a leader with a learner that is catching up.
     has_catch_up: bool,
     /// True if the shard has background work.
     has_work: bool,
-    /// The commit index at the end of the shard's last iteration. `has_new_commit` is true if that iteration raised it.
+    /// The commit index at the end of the shard's last iteration. `has_new_commit` is true if that
+    /// iteration raised it.
     commit: ids::Index,
     has_new_commit: bool,
     /// The log's last index, and the time at which that index last changed.
@@ -55,8 +58,8 @@ impl Schedule {
         self.quiet.as_ref().map_or(self.due, |quiet| self.due.min(quiet.deadline()))
     }
 
-    /// The time at which the shard next needs processing, or the time of a suspended leader's next heartbeat if that is
-    /// earlier.
+    /// The time at which the shard next needs processing, or the time of a suspended leader's next
+    /// heartbeat if that is earlier.
     fn wake_at(&self) -> Time {
         match &self.quiet {
             Some(Quiet::Leads(quiet)) => self.due().min(quiet.beat_at()),
@@ -117,7 +120,8 @@ impl Shards {
         shard
     }
 
-    /// Returns a shard without marking it as due, so that the simulator's inspection does not affect scheduling.
+    /// Returns a shard without marking it as due, so that the simulator's inspection does not
+    /// affect scheduling.
     #[cfg(any(test, feature = "simulator"))]
     pub fn get_untouched(&mut self, at: usize) -> &mut Shard {
         &mut self.shards[at]
@@ -153,8 +157,8 @@ impl Shards {
         self.schedules[at].due() <= now
     }
 
-    /// Called at the end of a shard's iteration. Schedules when the shard is next processed, and suspends the shard if
-    /// it is idle.
+    /// Called at the end of a shard's iteration. Schedules when the shard is next processed, and
+    /// suspends the shard if it is idle.
     pub fn reschedule(&mut self, at: usize, now: Time) {
         let (shard, schedule) = (&self.shards[at], &mut self.schedules[at]);
         assert!(schedule.quiet.is_none(), "a visited shard is not suspended");
@@ -182,8 +186,8 @@ impl Shards {
         self.schedules.iter().map(Schedule::wake_at).min().unwrap_or(Time::MAX)
     }
 
-    /// Handles a heartbeat or its reply for a suspended shard, without resuming the shard. Returns false if the shard
-    /// itself must handle the message.
+    /// Handles a heartbeat or its reply for a suspended shard, without resuming the shard. Returns
+    /// false if the shard itself must handle the message.
     pub fn on_quiet_message(
         &mut self,
         group: GroupId,
@@ -232,7 +236,8 @@ impl Shards {
         each.collect()
     }
 
-    /// Sends a heartbeat for each suspended shard that this engine leads and whose heartbeat is due.
+    /// Sends a heartbeat for each suspended shard that this engine leads and whose heartbeat is
+    /// due.
     pub fn send_quiet_heartbeats(&mut self, now: Time, out: &mut PeerOutbox) {
         for schedule in &mut self.schedules {
             let Some(Quiet::Leads(quiet)) = &mut schedule.quiet else { continue };

@@ -1,8 +1,9 @@
 //! The engine's part in splitting a shard (the parent) to create a new one (the child).
 //!
-//! On each node, the parent's replica copies its state and log entries to the child's replica. That stream is called
-//! the feed. When the meta shard orders a split, the engine starts the feed, creates the child's replica, routes the
-//! feed's frames, and reports completion. `shard/split` describes the protocol.
+//! On each node, the parent's replica copies its state and log entries to the child's replica. That
+//! stream is called the feed. When the meta shard orders a split, the engine starts the feed,
+//! creates the child's replica, routes the feed's frames, and reports completion. `shard/split`
+//! describes the protocol.
 
 use super::Engine;
 use crate::effects::Effects;
@@ -20,15 +21,15 @@ use wire::{Header, Kind, WireError};
 const SPLIT_EVERY: Duration = Duration::from_millis(25);
 
 impl Engine {
-    /// The position of a group's replica in `shards`. `None` if there is no replica, or if it is a split's child that
-    /// is still copying from its parent.
+    /// The position of a group's replica in `shards`. `None` if there is no replica, or if it is a
+    /// split's child that is still copying from its parent.
     #[inline]
     pub(super) fn serving_position_of(&self, group: GroupId) -> Option<usize> {
         self.position_of(group).filter(|at| !self.shards[*at].is_forming())
     }
 
-    /// Advances the split that the meta shard has ordered: the parent's replica prepares it, and the child's leader
-    /// reports its completion.
+    /// Advances the split that the meta shard has ordered: the parent's replica prepares it, and
+    /// the child's leader reports its completion.
     #[cold]
     pub(super) fn drive_split(&mut self, now: Time, effects: &mut Effects) {
         self.split_at = Time::MAX;
@@ -47,7 +48,8 @@ impl Engine {
         }
     }
 
-    /// Handles a frame sent between two replicas on this node: that of a splitting shard, and that of its child shard.
+    /// Handles a frame sent between two replicas on this node: that of a splitting shard, and that
+    /// of its child shard.
     ///
     /// # Errors
     /// [`WireError::Malformed`] if the body cannot be decoded.
@@ -66,8 +68,8 @@ impl Engine {
             return Ok(());
         };
         if header.kind == FeedEntries::KIND {
-            // Drop the entries if the WAL is full or too many queue pages are unsaved. The child requests them again
-            // after its next sync.
+            // Drop the entries if the WAL is full or too many queue pages are unsaved. The child
+            // requests them again after its next sync.
             let entries = FeedEntries::view(body)?.entries;
             if !self.has_room(entries) || self.has_page_backlog(at, entries) {
                 return Ok(());
@@ -119,9 +121,10 @@ impl Engine {
         self.with_shard(now, child, effects, |it, _| it.replica.begin_forming(parent));
     }
 
-    /// Generates a unique incarnation (id) for a new replica of `group`, by hashing inputs that never repeat.
-    /// `config.seed` differs at each start of the engine. Two replicas created without a restart in between have
-    /// different WAL positions, because removing the first one appends a record.
+    /// Generates a unique incarnation (id) for a new replica of `group`, by hashing inputs that
+    /// never repeat. `config.seed` differs at each start of the engine. Two replicas created
+    /// without a restart in between have different WAL positions, because removing the first one
+    /// appends a record.
     fn draw_incarnation(&self, now: Time, group: GroupId) -> Incarnation {
         let mut parts = Vec::new();
         parts.put_u32(group.0);
@@ -137,8 +140,9 @@ impl Engine {
     }
 }
 
-/// True for the frame kinds that copy a splitting shard's data to its child shard on the same node. Use this only for
-/// frames from this node: other nodes also send `PageAsk` and `PageGive`, outside any split.
+/// True for the frame kinds that copy a splitting shard's data to its child shard on the same node.
+/// Use this only for frames from this node: other nodes also send `PageAsk` and `PageGive`, outside
+/// any split.
 pub(super) fn is_feed(kind: Kind) -> bool {
     let feed = [FeedOffer::KIND, FeedAsk::KIND, FeedPiece::KIND, FeedEntries::KIND];
     feed.contains(&kind) || kind == PageAsk::KIND || kind == PageGive::KIND
@@ -149,7 +153,8 @@ pub(super) fn is_split_message(kind: Kind) -> bool {
     matches!(kind, SplitReady::KIND | SplitAsk::KIND | SplitLive::KIND | SplitDone::KIND)
 }
 
-/// Returns the group that splits to create `child`, or `None` if `child` is the meta shard or an initial shard.
+/// Returns the group that splits to create `child`, or `None` if `child` is the meta shard or an
+/// initial shard.
 pub(super) fn parent_of(child: GroupId, bootstrap_shards: u32) -> Option<GroupId> {
     let shard = child.shard()?;
     let modulus = bootstrap_shards << (shard / bootstrap_shards).checked_ilog2()?;

@@ -132,19 +132,22 @@ impl Node {
         self.send_since(since, CachePut::KIND, deadline_ms, |b| put.encode(b));
     }
 
-    /// Runs event loop iterations without advancing time, until an iteration writes nothing to the WAL.
+    /// Runs event loop iterations without advancing time, until an iteration writes nothing to the
+    /// WAL.
     fn turn(&mut self) {
         while self.half_turn() {}
     }
 
-    /// Ends one event loop iteration. If the engine writes to the WAL, reports the sync immediately and returns true.
+    /// Ends one event loop iteration. If the engine writes to the WAL, reports the sync immediately
+    /// and returns true.
     fn half_turn(&mut self) -> bool {
         let Some(synced) = self.end_turn() else { return false };
         self.engine.on(self.now, synced, &mut self.effects);
         true
     }
 
-    /// Ends one event loop iteration. If the engine writes to the WAL, returns the input that reports the sync.
+    /// Ends one event loop iteration. If the engine writes to the WAL, returns the input that
+    /// reports the sync.
     fn end_turn(&mut self) -> Option<Input<'static>> {
         self.engine.end_turn(self.now, &mut self.effects);
         self.notes.append(&mut self.effects.notes);
@@ -264,8 +267,8 @@ fn bytes_past_the_credit_are_busy_and_heartbeats_are_still_answered() {
     node.send(Heartbeat::KIND, 0, |b| Heartbeat { session: SESSION }.encode(b));
     let answers = node.answers();
     let codes: Vec<_> = answers.iter().map(|answer| answer.code).collect();
-    // The first two replies are immediate: `Busy` for the fifth put, which exceeds the connection's credit, and the
-    // heartbeat's reply. The other four puts are answered once they are durable.
+    // The first two replies are immediate: `Busy` for the fifth put, which exceeds the connection's
+    // credit, and the heartbeat's reply. The other four puts are answered once they are durable.
     assert_eq!(codes, [Some(Code::Busy), None, None, None, None, None]);
     assert_eq!(answers[1].kind, Alive::KIND);
     node.put(node.now, 5, 0, &value);
@@ -409,8 +412,8 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     assert_eq!(node.codes(), [None]);
     node.notes.clear();
 
-    // None of these three calls may affect the replica. The first tries to remove the only voter, and the other two
-    // name an incarnation that is not the replica's.
+    // None of these three calls may affect the replica. The first tries to remove the only voter,
+    // and the other two name an incarnation that is not the replica's.
     let change = MemberChange::Remove { node: NodeId(1), incarnation: initial_member };
     node.engine.change_members(node.now, group, change, &mut node.effects);
     node.engine.create_replica(node.now, group, one, &mut node.effects);
@@ -420,7 +423,8 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     assert_eq!(node.notes, [Note::ChangeAnswered { group, change, answer }]);
     node.notes.clear();
 
-    // Delete the replica. Writes must then fail, and recreating it with its initial incarnation must do nothing.
+    // Delete the replica. Writes must then fail, and recreating it with its initial incarnation
+    // must do nothing.
     node.engine.remove_replica(group, initial_member, &mut node.effects);
     node.turn();
     let led_by_nobody = Note::Leader { group, term: Term(1), leader: None };
@@ -431,7 +435,8 @@ fn only_the_removed_incarnation_is_deleted_and_a_new_one_starts_empty() {
     node.turn();
     assert_eq!(node.engine.shards.len(), 1);
 
-    // A new replica has no data, is not yet a member of the Raft group, and waits to hear from a leader.
+    // A new replica has no data, is not yet a member of the Raft group, and waits to hear from a
+    // leader.
     node.notes.clear();
     for _ in 0..2 {
         node.engine.create_replica(node.now, group, other, &mut node.effects);
@@ -462,8 +467,8 @@ fn a_replica_ignores_a_leave_from_an_older_term() {
     }
 }
 
-/// Returns a snapshot with its rows sorted, in the order that [`State::snapshot`](crate::shard::state::State::snapshot)
-/// produces.
+/// Returns a snapshot with its rows sorted, in the order that
+/// [`State::snapshot`](crate::shard::state::State::snapshot) produces.
 fn sorted(bytes: &[u8]) -> Vec<u8> {
     let (members, state) = Configuration::split(bytes).unwrap();
     let config = open::machine_config(config().cluster, config().cache_bytes_max, config().secret);
@@ -523,8 +528,8 @@ fn a_snapshot_under_load_takes_one_turn_per_slice_and_has_the_state_at_its_start
 fn clock_drift_is_reported_and_disables_lease_reads_for_a_while() {
     let mut node = Node::new();
     let peer = NodeId(2);
-    // The peer's clock runs 7% fast, then 20% fast. Leases tolerate a drift of one ninth, so only the second disables
-    // lease reads.
+    // The peer's clock runs 7% fast, then 20% fast. Leases tolerate a drift of one ninth, so only
+    // the second disables lease reads.
     for (rate, reads) in [(107, ReadMode::Lease), (120, ReadMode::ReadIndex)] {
         node.notes.clear();
         node.engine.on(node.now, Input::PeerUp { peer }, &mut node.effects);
@@ -570,7 +575,8 @@ fn pieces_of_a_snapshot_of_more_than_8_gib_are_taken_and_forgotten_when_no_more_
         node.turn();
     }
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 2_000);
-    // No further piece arrives, so the replica starts an election. It must then discard the partial snapshot.
+    // No further piece arrives, so the replica starts an election. It must then discard the partial
+    // snapshot.
     node.pass(Duration::from_secs(1));
     assert_eq!(node.engine.shards[at].snapshot_bytes(), 0);
 }

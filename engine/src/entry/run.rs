@@ -1,7 +1,8 @@
 //! Runs: log entries that hold several calls.
 //!
-//! A run's payload is its calls, each written by [`Request::pack`]. Applying a run is the same as applying each call as an entry
-//! of its own, with the run's index and time. So each call has its own sequence check, work budget and outcome.
+//! A run's payload is its calls, each written by [`Request::pack`]. Applying a run is the same as
+//! applying each call as an entry of its own, with the run's index and time. So each call has its
+//! own sequence check, work budget and outcome.
 
 use wire::bytes::Reader;
 use wire::message::{CacheConfigure, CacheSetPolicy, QueueChange, QueueConfigure, QueueQuota};
@@ -12,10 +13,11 @@ pub const RUN_CALLS_MAX: usize = 32;
 /// The most bytes by which a packed call exceeds its body.
 pub const PACKED_EXTRA_BYTES_MAX: usize = 16;
 
-/// True if requests of this kind may share an entry, and may be applied together before any of them is answered.
+/// True if requests of this kind may share an entry, and may be applied together before any of them
+/// is answered.
 ///
-/// Administrative calls may not. One could remove the message that an earlier reply must carry, and a leader searches its log for
-/// those that set a limit.
+/// Administrative calls may not. One could remove the message that an earlier reply must carry, and
+/// a leader searches its log for those that set a limit.
 #[inline]
 pub fn admits(kind: Kind) -> bool {
     Request::facts_of(kind).is_some_and(|facts| facts.is_call)
@@ -29,7 +31,8 @@ pub fn admits(kind: Kind) -> bool {
         )
 }
 
-/// The calls of a run. A leader writes only valid ones; every replica stops at the same place if one is not.
+/// The calls of a run. A leader writes only valid ones; every replica stops at the same place if
+/// one is not.
 #[inline]
 pub fn calls(payload: &[u8]) -> impl Iterator<Item = Request<'_>> {
     let (mut previous, mut from) = (Call::NONE, Reader::new(payload));

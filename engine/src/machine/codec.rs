@@ -1,6 +1,7 @@
 //! Building blocks of the snapshot format: its versions, and how rows are written and read.
 //!
-//! Integers are little-endian, and byte strings follow their length. `snapshot/` describes the layout as a whole.
+//! Integers are little-endian, and byte strings follow their length. `snapshot/` describes the
+//! layout as a whole.
 
 use super::collections::slab::Slots;
 use super::collections::slice::{Slice, SliceProgress};
@@ -32,11 +33,13 @@ pub(super) const VERSION_OWNED: u32 = 9;
 pub(super) const VERSION_TOPICS: u32 = 10;
 /// The format version that stores waiting messages in runs of several per row.
 pub(super) const VERSION_RUNS: u32 = 11;
-/// The format version that adds the total outage time, topic incarnations and the no-eviction policy.
+/// The format version that adds the total outage time, topic incarnations and the no-eviction
+/// policy.
 pub(super) const VERSION_OUTAGES: u32 = 12;
 /// The format version that adds leases, waits on behalf of an owner, and idempotency records.
 pub(super) const VERSION_GATEWAYS: u32 = 13;
-/// The format version that adds the principal of each session, lease and batch of idempotency records.
+/// The format version that adds the principal of each session, lease and batch of idempotency
+/// records.
 pub(super) const VERSION_PRINCIPALS: u32 = 14;
 /// The format version that adds the shard's range, its settings and the phase of its split.
 pub(super) const VERSION_SPLITS: u32 = 15;
@@ -73,14 +76,14 @@ pub enum Corrupt {
         /// The snapshot's format version.
         got: u32,
     },
-    /// The snapshot was written in another cluster, or with a different cache budget. Loading it would make the
-    /// replicas diverge.
+    /// The snapshot was written in another cluster, or with a different cache budget. Loading it
+    /// would make the replicas diverge.
     #[error(
         "the snapshot is of another cluster, or made with another cache budget than is configured here"
     )]
     Config,
-    /// The shard was split before it was backed up, and the backup lacks the new shard that took over some of its
-    /// names.
+    /// The shard was split before it was backed up, and the backup lacks the new shard that took
+    /// over some of its names.
     #[error("the shard was split while the backup was taken, and half of its names are missing")]
     Split,
     /// The checksum matches, but the snapshot's content is malformed.
@@ -93,8 +96,9 @@ pub enum Corrupt {
 pub(super) enum Part {
     /// The row is complete.
     Last,
-    /// The row is complete, and packed several queue messages. The value is the number of messages after the first. The
-    /// snapshot's header counts each message as a row, so the reader must expect that many fewer rows.
+    /// The row is complete, and packed several queue messages. The value is the number of messages
+    /// after the first. The snapshot's header counts each message as a row, so the reader must
+    /// expect that many fewer rows.
     LastWith(u32),
     /// The row is incomplete. Its remaining content may be read in a later slice of work.
     More,
@@ -111,13 +115,15 @@ pub(super) fn end_row(out: &mut [u8], at: usize) {
     end_row_after(out, at, 0);
 }
 
-/// Like [`end_row`], but the length also counts `more` bytes of the row that have not been written yet.
+/// Like [`end_row`], but the length also counts `more` bytes of the row that have not been written
+/// yet.
 pub(super) fn end_row_after(out: &mut [u8], at: usize, more: usize) {
     let length = u32::try_from(out.len() + more - at).expect("a row is far below 4 GiB");
     put_u32_at(out, at - LENGTH_BYTES, length);
 }
 
-/// Encodes a copy of a row that is about to change, so that the snapshot in progress can use the old content.
+/// Encodes a copy of a row that is about to change, so that the snapshot in progress can use the
+/// old content.
 #[cold]
 pub(super) fn saved_row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -125,8 +131,8 @@ pub(super) fn saved_row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     bytes
 }
 
-/// Writes a row to the snapshot in progress. If the row has changed since the snapshot began, its saved bytes are used;
-/// otherwise `write` encodes it.
+/// Writes a row to the snapshot in progress. If the row has changed since the snapshot began, its
+/// saved bytes are used; otherwise `write` encodes it.
 pub(super) fn put_owed(out: &mut Vec<u8>, owed: &Owed, write: impl FnOnce(&mut Vec<u8>)) {
     let at = begin_row(out);
     match &owed.saved {

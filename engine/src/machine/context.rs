@@ -4,8 +4,8 @@ use super::{Outcome, Wake};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 
-/// The context for applying one log entry: the entry's time, its budget of work steps, and the waiting calls that it
-/// wakes.
+/// The context for applying one log entry: the entry's time, its budget of work steps, and the
+/// waiting calls that it wakes.
 pub(super) struct ApplyContext<'w> {
     pub(super) now: Elapsed,
     /// The number of work steps left in the entry's budget.
@@ -16,28 +16,30 @@ pub(super) struct ApplyContext<'w> {
 }
 
 impl ApplyContext<'_> {
-    /// Charges one step to the entry's budget. Work that cannot be interrupted may call this even when the budget is
-    /// used up.
+    /// Charges one step to the entry's budget. Work that cannot be interrupted may call this even
+    /// when the budget is used up.
     pub(super) fn step(&mut self) {
         self.steps = self.steps.saturating_sub(1);
         self.taken = self.taken.saturating_add(1);
     }
 
-    /// Returns a context for the same entry with a work budget of zero steps. With it, a service updates its rows but
-    /// serves no waiter.
+    /// Returns a context for the same entry with a work budget of zero steps. With it, a service
+    /// updates its rows but serves no waiter.
     pub(super) fn without_steps(&mut self) -> ApplyContext<'_> {
         ApplyContext { now: self.now, steps: 0, taken: 0, wakes: self.wakes }
     }
 }
 
-/// The identity of a row, as found by the scan that follows a shard split. If the row now belongs to the other shard,
-/// the leader lists this identity in a `SPLIT_DROP` entry, which removes the row here.
+/// The identity of a row, as found by the scan that follows a shard split. If the row now belongs
+/// to the other shard, the leader lists this identity in a `SPLIT_DROP` entry, which removes the
+/// row here.
 pub(super) struct Found<'a> {
     /// The name that determines which shard the row belongs to.
     pub(super) name: &'a [u8],
     /// Distinguishes the row from others with the same name in its table.
     pub(super) label: &'a [u8],
-    /// The number of grants or messages in the row. Dropping each one costs one step of the work budget.
+    /// The number of grants or messages in the row. Dropping each one costs one step of the work
+    /// budget.
     pub(super) parts: u64,
 }
 
@@ -60,8 +62,8 @@ pub(super) struct SessionCall {
 /// The result of an operation that may wait.
 pub(super) enum Verdict {
     Now(Outcome),
-    /// Nothing was done, because the operation's target is busy. The call is not remembered, so the client can retry
-    /// it.
+    /// Nothing was done, because the operation's target is busy. The call is not remembered, so the
+    /// client can retry it.
     NotYet,
     /// The call must wait. The value is its slot in the waiter table.
     Later(u32),

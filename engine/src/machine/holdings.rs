@@ -7,8 +7,8 @@ use alloc::vec::Vec;
 use wire::queues::Holding;
 
 impl Machine {
-    /// Lists a session's locks, its temporary subscriptions, and the queues in which it waits or has a message. It examines
-    /// at most `most` things of each kind.
+    /// Lists a session's locks, its temporary subscriptions, and the queues in which it waits or
+    /// has a message. It examines at most `most` things of each kind.
     pub fn holdings_of(&self, session: SessionId, most: usize) -> Vec<Holding<'_>> {
         let Some(slot) = self.registry.find_session(session) else { return Vec::new() };
         let mut locks = Vec::new();

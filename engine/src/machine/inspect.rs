@@ -40,8 +40,9 @@ impl Machine {
             self.apply_noop(payload);
         }
         if self.is_paused() {
-            // A shard that is paused for a split has no due work. But `SPLIT_RESUME` must be applied here, because it
-            // needs `time`, which `apply_rest` does not get. That entry has no payload.
+            // A shard that is paused for a split has no due work. But `SPLIT_RESUME` must be
+            // applied here, because it needs `time`, which `apply_rest` does not get. That entry
+            // has no payload.
             if kind == crate::entry::kind::SPLIT_RESUME {
                 self.apply_paused(time, kind, &[]);
             }
@@ -63,18 +64,20 @@ impl Machine {
         )
     }
 
-    /// The space that a queue uses, summed over its sub-queues: (bytes of in-memory rows, bytes of message bodies).
+    /// The space that a queue uses, summed over its sub-queues: (bytes of in-memory rows, bytes of
+    /// message bodies).
     pub fn queue_bytes(&self, name: &[u8]) -> (u64, u64) {
         self.queues.has(name)
     }
 
-    /// The numbers of ready, in-flight and delayed messages of ended subscriptions that have yet to be removed.
+    /// The numbers of ready, in-flight and delayed messages of ended subscriptions that have yet to
+    /// be removed.
     pub fn ended_messages(&self) -> [u64; 3] {
         self.queues.ended_messages()
     }
 
-    /// Counts the locks, waiters, live messages and cache entries whose names `is_counted` accepts. The result's other
-    /// fields are zero.
+    /// Counts the locks, waiters, live messages and cache entries whose names `is_counted` accepts.
+    /// The result's other fields are zero.
     pub fn holdings(&self, is_counted: fn(&[u8]) -> bool) -> MachineStatus {
         let mut holdings = MachineStatus::default();
         self.locks.count_holdings(&self.registry, is_counted, &mut holdings);
@@ -88,7 +91,8 @@ impl Machine {
         self.cache.pinned_timer_bytes()
     }
 
-    /// The number of namespaces whose budget this shard may lend, because they are empty here after a split.
+    /// The number of namespaces whose budget this shard may lend, because they are empty here after
+    /// a split.
     pub fn unclaimed_budgets(&self) -> usize {
         self.cache.unclaimed_budgets()
     }
@@ -127,8 +131,8 @@ impl Machine {
         self.read(None, ReadAsk { kind, body }, ReadAt { clock: self.clock(), tenure: 1 })
     }
 
-    /// Appends the whole state to `out` with its rows sorted, so that equal states give equal bytes regardless of
-    /// slots. This is for comparisons; real snapshots are written in slices.
+    /// Appends the whole state to `out` with its rows sorted, so that equal states give equal bytes
+    /// regardless of slots. This is for comparisons; real snapshots are written in slices.
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
         self.put_head(&[], out);

@@ -12,18 +12,18 @@
 //!             | the Redis layout (see `resp_layout.rs`), from version 7 on | CRC-32C u32 of all before it
 //! ```
 //!
-//! Integers are little-endian. The initial members are recorded at bootstrap. Later changes are client requests:
-//! [`NodeAdd`], [`NodeDrain`] and [`NodeForget`]. Nodes also use the snapshot format to exchange this state
-//! ([`wire::peer::Nodes`]) and to store it in their data directories.
+//! Integers are little-endian. The initial members are recorded at bootstrap. Later changes are
+//! client requests: [`NodeAdd`], [`NodeDrain`] and [`NodeForget`]. Nodes also use the snapshot
+//! format to exchange this state ([`wire::peer::Nodes`]) and to store it in their data directories.
 //!
 //! # Invariants
 //!
 //! - A cluster is bootstrapped once. A second bootstrap entry changes nothing.
 //! - The epoch is this state's version number. It counts only the entries that changed something.
 //! - A malformed payload changes nothing, on every replica.
-//! - The policy is replaced only by an [`AuthWrite`] that names the current policy's version. The policy document is
-//!   validated only by the leader, before it is proposed, and not when it is applied. So a later build may validate
-//!   differently without changing the meaning of old logs.
+//! - The policy is replaced only by an [`AuthWrite`] that names the current policy's version. The
+//!   policy document is validated only by the leader, before it is proposed, and not when it is
+//!   applied. So a later build may validate differently without changing the meaning of old logs.
 
 mod changes;
 mod growth;
@@ -173,8 +173,8 @@ impl Meta {
         self.nodes().filter(|node| node.standing == Standing::In).map(|node| node.node)
     }
 
-    /// Creates a provisional state that lists the initial members, for use until the log records them. Its epoch is 0,
-    /// so any applied state is newer.
+    /// Creates a provisional state that lists the initial members, for use until the log records
+    /// them. Its epoch is 0, so any applied state is newer.
     pub fn with_initial_members(
         cluster: ClusterId,
         shards: u32,
@@ -186,9 +186,9 @@ impl Meta {
 
     /// Builds the meta state of a new cluster that is restored from a backup of this state.
     ///
-    /// The new cluster has `node` as its only member. It keeps the access policy, the limits and the replication
-    /// factor. The cache size is cleared, so that the size in the new node's manifest applies. The result counts as
-    /// bootstrapped even if this state does not.
+    /// The new cluster has `node` as its only member. It keeps the access policy, the limits and
+    /// the replication factor. The cache size is cleared, so that the size in the new node's
+    /// manifest applies. The result counts as bootstrapped even if this state does not.
     pub fn for_restore(&self, cluster: ClusterId, shards: u32, node: Node) -> Meta {
         let nodes = BTreeMap::from([(node.node, node)]);
         let leader_zone = String::new();
@@ -255,8 +255,8 @@ impl Meta {
         Some(done.unwrap_or_else(Outcome::refused))
     }
 
-    /// Applies an [`AuthWrite`], and returns the new policy version. A retry whose policy is already stored succeeds
-    /// without a change.
+    /// Applies an [`AuthWrite`], and returns the new policy version. A retry whose policy is
+    /// already stored succeeds without a change.
     fn replace_policy(&mut self, payload: &[u8]) -> Result<u64, Code> {
         let new = AuthWrite::view(payload).and_then(|write| Policy::decode(write.policy));
         let new = new.map_err(|_| Code::BadMessage)?;
@@ -302,11 +302,11 @@ impl Meta {
         Ok(MetaChange::Made)
     }
 
-    /// True if `node` must be refused because it equals another member's id modulo `NODE_ID_SPAN`. The gateways of two
-    /// such nodes could give their calls the same sequence numbers.
+    /// True if `node` must be refused because it equals another member's id modulo `NODE_ID_SPAN`.
+    /// The gateways of two such nodes could give their calls the same sequence numbers.
     ///
-    /// Always false below [`Level::NODE_IDS`], because replicas on older builds would admit the node, and all replicas
-    /// must agree. At those levels only the command-line tool checks.
+    /// Always false below [`Level::NODE_IDS`], because replicas on older builds would admit the
+    /// node, and all replicas must agree. At those levels only the command-line tool checks.
     fn has_colliding_id(&self, node: NodeId) -> bool {
         self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
@@ -320,8 +320,8 @@ impl Meta {
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
             Standing::In if is_last => Err(Code::LastNode),
-            // Every node that could take over this node's replicas was only just added, and cannot be given replicas
-            // until it has announced its `Profile`. Ask the caller to retry.
+            // Every node that could take over this node's replicas was only just added, and cannot
+            // be given replicas until it has announced its `Profile`. Ask the caller to retry.
             Standing::In if !has_successor => Err(Code::Busy),
             Standing::In => {
                 known.standing = Standing::Drained;
@@ -333,7 +333,8 @@ impl Meta {
 
     fn forget(&mut self, node: NodeId) -> Result<MetaChange, Code> {
         match self.nodes.get(&node) {
-            // Forgetting an unknown node succeeds, because this may be a retry of the request that removed it.
+            // Forgetting an unknown node succeeds, because this may be a retry of the request that
+            // removed it.
             None => Ok(MetaChange::None),
             Some(known) if known.standing == Standing::In => Err(Code::NodeInUse),
             Some(_) => {
@@ -405,8 +406,8 @@ impl Meta {
         out.put_u32(sum);
     }
 
-    /// Reads only the epoch from a snapshot, without decoding or checking the rest. Returns `None` for an unknown
-    /// format version.
+    /// Reads only the epoch from a snapshot, without decoding or checking the rest. Returns `None`
+    /// for an unknown format version.
     pub fn epoch_of(bytes: &[u8]) -> Option<u64> {
         let mut from = Reader::new(bytes.strip_prefix(&MAGIC)?);
         match from.u32().ok()? {

@@ -2,13 +2,14 @@
 //!
 //! # How it works
 //!
-//! [`Machine::apply`] applies one committed entry. It advances the clock to the entry's time, fires due timers in the
-//! order of their deadlines and then their ids, and then executes the entry. An immediate outcome is returned. The
-//! outcome of a call that waited is a [`Wake`], produced by whichever entry ends the wait. [`Machine::read`] and
-//! [`Machine::delivery`] read the state without a log entry.
+//! [`Machine::apply`] applies one committed entry. It advances the clock to the entry's time, fires
+//! due timers in the order of their deadlines and then their ids, and then executes the entry. An
+//! immediate outcome is returned. The outcome of a call that waited is a [`Wake`], produced by
+//! whichever entry ends the wait. [`Machine::read`] and [`Machine::delivery`] read the state
+//! without a log entry.
 //!
-//! A call is applied exactly once, because its session remembers a window of outcomes. All fences, versions and ids
-//! come from one counter, which only rises.
+//! A call is applied exactly once, because its session remembers a window of outcomes. All fences,
+//! versions and ids come from one counter, which only rises.
 //!
 //! # Layout
 //!
@@ -23,31 +24,31 @@
 //! | `collections/`, `codec`, `context`, `pagination` | building blocks that import no service |
 //! | `meta` | the meta shard's own state machine |
 //!
-//! A service owns its rows, and writes, reads, checks and frees them. It takes the registry as an argument and sees no
-//! other service, which `harness/tidy` enforces. Any new table must be listed in [`snapshot::SECTIONS`] and in
-//! `inspect.rs`.
+//! A service owns its rows, and writes, reads, checks and frees them. It takes the registry as an
+//! argument and sees no other service, which `harness/tidy` enforces. Any new table must be listed
+//! in [`snapshot::SECTIONS`] and in `inspect.rs`.
 //!
-//! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs replay through it, so its
-//! behaviour must not change.
+//! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs
+//! replay through it, so its behaviour must not change.
 //!
 //! # Invariants
 //!
-//! - The only clock is the time of the entry being applied. It never goes back. TTLs and delays also count the outages
-//!   that entries have recorded ([`crate::outage`]).
-//! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, regardless of snapshots, restores
-//!   and the tables' hash secret.
+//! - The only clock is the time of the entry being applied. It never goes back. TTLs and delays
+//!   also count the outages that entries have recorded ([`crate::outage`]).
+//! - Equal entries give equal outcomes, equal wakes in equal order, and equal states, regardless of
+//!   snapshots, restores and the tables' hash secret.
 //! - Nothing here knows of leaders, connections or the network.
-//! - From `Level::BOUNDED_WORK` on, an entry takes a bounded number of steps (`apply/deferred.rs`). Overdue or deferred
-//!   work is never observable, because each operation first checks whether the sessions, grants or other rows that it
-//!   uses have expired.
+//! - From `Level::BOUNDED_WORK` on, an entry takes a bounded number of steps (`apply/deferred.rs`).
+//!   Overdue or deferred work is never observable, because each operation first checks whether the
+//!   sessions, grants or other rows that it uses have expired.
 //! - A malformed request is refused in the same way on every replica, and never panics.
 //!
 //! Full pages of message bodies are stored outside the state machine (`queues/bodies.rs`).
 //!
 //! # Sources
 //!
-//! Exactly-once calls: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. Fencing: Kleppmann, How to do
-//! distributed locking, 2016.
+//! Exactly-once calls: Ongaro, Consensus: Bridging Theory and Practice, section 6.3. Fencing:
+//! Kleppmann, How to do distributed locking, 2016.
 
 mod apply;
 mod context;
@@ -130,7 +131,8 @@ use wire::{Code, Detail, Kind};
 /// The configuration of a state machine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MachineConfig {
-    /// Identifies the cluster, and is the same on all replicas. A snapshot from another cluster is refused.
+    /// Identifies the cluster, and is the same on all replicas. A snapshot from another cluster is
+    /// refused.
     pub cluster: u64,
     /// The shard's cache budget at bootstrap, in bytes. It is the same on all replicas.
     pub cache_bytes_max: u64,
@@ -161,8 +163,8 @@ pub enum Outcome {
     Refused {
         /// The error code.
         code: Code,
-        /// The state that caused the refusal, such as the current version. Only some refusals include it, and only at
-        /// feature level [`Level::ERROR_DETAILS`] or higher.
+        /// The state that caused the refusal, such as the current version. Only some refusals
+        /// include it, and only at feature level [`Level::ERROR_DETAILS`] or higher.
         detail: Option<Box<Detail<'static>>>,
     },
 }
@@ -229,8 +231,9 @@ impl<'a> ReadAsk<'a> {
     }
 }
 
-/// Decodes a [`NEAR_CACHE_LEASE`](crate::entry::kind::NEAR_CACHE_LEASE) log entry. Returns the time until which near
-/// caches may keep copies of cache entries, and the ids of the near caches that hold leases.
+/// Decodes a [`NEAR_CACHE_LEASE`](crate::entry::kind::NEAR_CACHE_LEASE) log entry. Returns the time
+/// until which near caches may keep copies of cache entries, and the ids of the near caches that
+/// hold leases.
 pub(crate) fn decode_lease_holders(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16]])> {
     let mut from = Reader::new(payload);
     Some((Elapsed(from.u64().ok()?), from.rest().as_chunks().0))
@@ -241,9 +244,10 @@ pub(crate) fn decode_lease_holders(payload: &[u8]) -> Option<(Elapsed, &[[u8; 16
 pub(crate) struct ReadAt {
     /// The time of the read on the shard's clock.
     pub(crate) clock: Elapsed,
-    /// Identifies the period in which this replica has served reads without interruption. A listing's cursor contains a
-    /// row's slot (its index in a table), and slots may differ in another period or on another replica. So a cursor is
-    /// valid only in the tenure that issued it.
+    /// Identifies the period in which this replica has served reads without interruption. A
+    /// listing's cursor contains a row's slot (its index in a table), and slots may differ in
+    /// another period or on another replica. So a cursor is valid only in the tenure that issued
+    /// it.
     pub(crate) tenure: u64,
 }
 
@@ -259,16 +263,17 @@ pub enum View<'a> {
     },
     /// Several cache entries at one moment.
     Entries {
-        /// The last version number that the shard had issued at the time of the read. Later writes have higher
-        /// versions.
+        /// The last version number that the shard had issued at the time of the read. Later writes
+        /// have higher versions.
         mark: u64,
         /// The version and value of each entry; version 0 = the key is absent.
         entries: Box<[(u64, &'a [u8])]>,
     },
-    /// Several cache entries at one moment, with their TTLs. The values are borrowed, because the reply may have to wait.
+    /// Several cache entries at one moment, with their TTLs. The values are borrowed, because the
+    /// reply may have to wait.
     Fetched {
-        /// The last version number that the shard had issued at the time of the read. Later writes have higher
-        /// versions.
+        /// The last version number that the shard had issued at the time of the read. Later writes
+        /// have higher versions.
         mark: u64,
         /// The fetched entries, in the order of the requested keys.
         entries: Box<[wire::cache::Fetched<'a>]>,
@@ -286,8 +291,8 @@ pub enum View<'a> {
     RefusedFor(Code, Box<Detail<'static>>),
     /// A watch has nothing to report yet, so the caller may wait.
     Quiet,
-    /// The read covers a cache entry, grant or other item that has expired, but that no log entry has removed yet. The
-    /// caller must propose a tick and read again.
+    /// The read covers a cache entry, grant or other item that has expired, but that no log entry
+    /// has removed yet. The caller must propose a tick and read again.
     Due,
 }
 
@@ -335,7 +340,8 @@ impl Machine {
         }
     }
 
-    /// The total duration of the recorded outages. The expiry clock is ahead of [`Machine::clock`] by this much.
+    /// The total duration of the recorded outages. The expiry clock is ahead of [`Machine::clock`]
+    /// by this much.
     pub fn downtime(&self) -> Duration {
         self.registry.downtime()
     }
@@ -345,7 +351,8 @@ impl Machine {
         self.registry.has_expiring_keys()
     }
 
-    /// The time at which the leader must propose a tick. It is in the past if overdue timers or deferred work remain.
+    /// The time at which the leader must propose a tick. It is in the past if overdue timers or
+    /// deferred work remain.
     pub fn next_deadline(&self) -> Option<Elapsed> {
         let of_holds = self.cache.holds.next_deadline(self.clock());
         self.registry
@@ -366,8 +373,8 @@ impl Machine {
         self.registry.clock()
     }
 
-    /// Serves a read at time `at`, which must not be before [`Machine::clock`]. `probe` is the key's hash, if the key
-    /// was prefetched.
+    /// Serves a read at time `at`, which must not be before [`Machine::clock`]. `probe` is the
+    /// key's hash, if the key was prefetched.
     #[inline]
     pub(crate) fn read(&self, probe: Option<Probe>, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
         match ask.kind {
@@ -423,7 +430,8 @@ impl Machine {
         self.cache.view(&self.registry, probe, key, at.max(self.registry.clock()))
     }
 
-    /// The fencing token of the shared grant that is waiting to upgrade to exclusive mode, if there is one.
+    /// The fencing token of the shared grant that is waiting to upgrade to exclusive mode, if there
+    /// is one.
     pub fn upgrading_fence(&self, name: &[u8]) -> Option<u64> {
         self.locks.upgrading_fence(&self.registry, name)
     }
@@ -433,12 +441,14 @@ impl Machine {
         self.cache.last_change()
     }
 
-    /// A cache entry's expiry time on the shard's clock, if the entry exists; [`Elapsed::MAX`] = no TTL.
+    /// A cache entry's expiry time on the shard's clock, if the entry exists; [`Elapsed::MAX`] = no
+    /// TTL.
     pub fn entry_deadline(&self, key: &[u8]) -> Option<Elapsed> {
         self.cache.deadline(key).map(|deadline| self.registry.group_time(deadline))
     }
 
-    /// True if the leader must choose cache entries to evict, or to move into their namespace's pool.
+    /// True if the leader must choose cache entries to evict, or to move into their namespace's
+    /// pool.
     #[inline]
     pub fn needs_eviction(&self) -> bool {
         self.cache.needs_eviction()
@@ -449,8 +459,8 @@ impl Machine {
         self.cache.is_overfull()
     }
 
-    /// Resets the cache's eviction tracking when this replica becomes leader, because tracking from an earlier term is
-    /// stale.
+    /// Resets the cache's eviction tracking when this replica becomes leader, because tracking from
+    /// an earlier term is stale.
     pub fn begin_leading(&mut self) {
         self.cache.reset_replacement();
     }
@@ -464,15 +474,16 @@ impl Machine {
         self.cache.choose(is_copied, choice);
     }
 
-    /// Continues the scan for cache entries that must move into their namespace's own pool (`cache/adoption.rs`). If
-    /// the scan finds some or reaches its end, appends an encoded `Adoption` to `payload`, for an
-    /// [`ADOPT`](crate::entry::kind::ADOPT) entry. Returns false if no namespace has entries left to move.
+    /// Continues the scan for cache entries that must move into their namespace's own pool
+    /// (`cache/adoption.rs`). If the scan finds some or reaches its end, appends an encoded
+    /// `Adoption` to `payload`, for an [`ADOPT`](crate::entry::kind::ADOPT) entry. Returns false if
+    /// no namespace has entries left to move.
     pub fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         self.cache.choose_adopted(payload)
     }
 
-    /// The near cache that owns `key`, if it must give up ownership because the entry expires soon or its namespace is
-    /// no longer in write-back mode.
+    /// The near cache that owns `key`, if it must give up ownership because the entry expires soon
+    /// or its namespace is no longer in write-back mode.
     pub fn overstaying_owner(&self, key: &[u8]) -> Option<SessionId> {
         self.cache.overstaying(&self.registry, key)
     }
@@ -482,8 +493,8 @@ impl Machine {
         self.registry.near_cache_lease_until()
     }
 
-    /// Returns the sorted ids of the near caches that may have copies of this shard's cache entries. An empty list does
-    /// not mean none: it means that any near cache may have copies.
+    /// Returns the sorted ids of the near caches that may have copies of this shard's cache
+    /// entries. An empty list does not mean none: it means that any near cache may have copies.
     pub fn near_caches(&self) -> &[[u8; 16]] {
         self.registry.near_caches()
     }
@@ -513,8 +524,8 @@ impl Machine {
         self.registry.issued()
     }
 
-    /// Loads the entries of the first [`PREFETCH_MAX`] keys into the CPU cache. Stores each key's hash table probe in
-    /// `prefetched` for the reads that follow.
+    /// Loads the entries of the first [`PREFETCH_MAX`] keys into the CPU cache. Stores each key's
+    /// hash table probe in `prefetched` for the reads that follow.
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>, prefetched: &mut Prefetched) {
         self.cache.prefetch(keys, prefetched);
     }

@@ -1,5 +1,5 @@
-//! The queries that a leader makes before it proposes an authenticated request: the owner of a session or a delivery, and a
-//! principal's usage.
+//! The queries that a leader makes before it proposes an authenticated request: the owner of a
+//! session or a delivery, and a principal's usage.
 
 use super::sessions::{CallStatus, Owner, Transaction};
 use super::{Machine, Usage};
@@ -25,11 +25,13 @@ impl Machine {
         self.registry.usage(principal)
     }
 
-    /// True if a request would add no grant or wait, because it finds an existing one. That applies to a retry, a
-    /// re-entrant acquire, and a gateway's poll of a wait that is still in the waitlist.
+    /// True if a request would add no grant or wait, because it finds an existing one. That applies
+    /// to a retry, a re-entrant acquire, and a gateway's poll of a wait that is still in the
+    /// waitlist.
     ///
-    /// The quota check must let these requests through. For example, if an acquire takes the last lock of a quota and
-    /// its reply is lost, refusing the retry would keep the caller from learning that it holds the lock.
+    /// The quota check must let these requests through. For example, if an acquire takes the last
+    /// lock of a quota and its reply is lost, refusing the retry would keep the caller from
+    /// learning that it holds the lock.
     pub fn adds_nothing(&self, request: &Request<'_>) -> bool {
         let Some(call) = request.call() else { return false };
         let caller = self.registry.find_session(SessionId(call.session));

@@ -1,13 +1,15 @@
 //! Cursors for lists that are read page by page.
 //!
-//! A list visits rows in the order of their slots (their indices in the table), and a cursor contains the next slot. A
-//! row never changes its slot, so a row that exists throughout the listing appears exactly once. Slots differ between
-//! replicas. A cursor therefore also identifies the period of leadership (the *tenure*) in which it was issued, and the
-//! listing restarts after a leader change.
+//! A list visits rows in the order of their slots (their indices in the table), and a cursor
+//! contains the next slot. A row never changes its slot, so a row that exists throughout the
+//! listing appears exactly once. Slots differ between replicas. A cursor therefore also identifies
+//! the period of leadership (the *tenure*) in which it was issued, and the listing restarts after a
+//! leader change.
 
 use alloc::vec::Vec;
 
-/// The limits of one page: slots inspected, rows returned, and bytes. The last row may exceed the byte limit.
+/// The limits of one page: slots inspected, rows returned, and bytes. The last row may exceed the
+/// byte limit.
 pub(super) struct PageLimits {
     pub(super) slots: u32,
     pub(super) rows: u32,
@@ -18,14 +20,15 @@ pub(super) struct PageLimits {
 pub(super) struct ListPage {
     /// The cursor of the next page; 0 = this page is the last.
     pub(super) cursor: u64,
-    /// 1 if the list restarted from the beginning, because leadership changed after the cursor was issued; otherwise 0.
+    /// 1 if the list restarted from the beginning, because leadership changed after the cursor was
+    /// issued; otherwise 0.
     pub(super) restarted: u8,
     pub(super) rows: Vec<u8>,
 }
 
 impl ListPage {
-    /// Reads the page at `cursor` from a table with `slots` slots. `write` appends a slot's row if the row belongs in
-    /// the list.
+    /// Reads the page at `cursor` from a table with `slots` slots. `write` appends a slot's row if
+    /// the row belongs in the list.
     pub(super) fn read(
         cursor: u64,
         tenure: u64,
@@ -50,8 +53,9 @@ impl ListPage {
     }
 }
 
-/// Decodes a cursor into the slot at which its page starts. Returns `None` if leadership changed after the cursor was
-/// issued, because the earlier leader may have stored the rows in different slots.
+/// Decodes a cursor into the slot at which its page starts. Returns `None` if leadership changed
+/// after the cursor was issued, because the earlier leader may have stored the rows in different
+/// slots.
 fn slot_of(cursor: u64, tenure: u64) -> Option<u32> {
     let slot = u32::try_from(cursor & 0xffff_ffff).expect("32 bits are a u32");
     let same = cursor >> 32 == tenure & 0xffff_ffff;

@@ -1,5 +1,5 @@
-//! The `Machine` methods that expose queue state: messages, pages of message bodies, schedules and memory use. They
-//! also find and remove messages whose bodies are lost.
+//! The `Machine` methods that expose queue state: messages, pages of message bodies, schedules and
+//! memory use. They also find and remove messages whose bodies are lost.
 
 use super::{
     ApplyContext, Bodies, BodyAt, LossCursor, LostMessages, Machine, MessageView, PageEvent,
@@ -11,20 +11,21 @@ use wire::message::{QueuePeek, QueueSubscribe};
 use wire::queues::{Body, Schedule};
 
 impl Machine {
-    /// Looks up a message by its id and delivery number. Returns `None` if that delivery is no longer in flight.
+    /// Looks up a message by its id and delivery number. Returns `None` if that delivery is no
+    /// longer in flight.
     #[inline(always)]
     pub fn delivery(&self, (id, delivery): (u64, u32)) -> Option<MessageView<'_>> {
         self.queues.view_delivery(id, delivery, &self.registry)
     }
 
-    /// Lists one page of a queue's messages as of time `at`. Also returns the message id at which the next page starts,
-    /// or 0 if this page is the last.
+    /// Lists one page of a queue's messages as of time `at`. Also returns the message id at which
+    /// the next page starts, or 0 if this page is the last.
     pub fn peek(&self, peek: &QueuePeek<'_>, at: Elapsed) -> (Vec<MessageView<'_>>, u64) {
         self.queues.peek(&self.registry, peek, at)
     }
 
-    /// Returns whether a request that sets a subscription would let it select more messages than it does. Returns `None` if
-    /// the request names another version than the present one.
+    /// Returns whether a request that sets a subscription would let it select more messages than it
+    /// does. Returns `None` if the request names another version than the present one.
     pub fn widens_filter(&self, request: &QueueSubscribe<'_>) -> Option<bool> {
         self.queues.widens_filter(request)
     }
@@ -57,7 +58,8 @@ impl Machine {
         self.queues.bodies_bytes()
     }
 
-    /// The number of partitions whose delivery is halted by a circuit breaker or a full dead-letter queue.
+    /// The number of partitions whose delivery is halted by a circuit breaker or a full dead-letter
+    /// queue.
     #[inline]
     pub fn queues_halted(&self) -> u64 {
         self.queues.halted()
@@ -69,9 +71,10 @@ impl Machine {
         self.queues.next_ticks()
     }
 
-    /// The leader's next step for each subscription that has copied a topic's retained messages: the payload of a
-    /// [`BACKFILL`](crate::entry::kind::BACKFILL) entry, or the number of a page that must be loaded first. `body` returns
-    /// a body from a sealed page, if that page is in memory. The steps begin with the turn that follows `last`.
+    /// The leader's next step for each subscription that has copied a topic's retained messages:
+    /// the payload of a [`BACKFILL`](crate::entry::kind::BACKFILL) entry, or the number of a page
+    /// that must be loaded first. `body` returns a body from a sealed page, if that page is in
+    /// memory. The steps begin with the turn that follows `last`.
     pub fn backfill_steps<'a>(
         &'a self,
         last: super::BackfillTurn,
@@ -80,38 +83,40 @@ impl Machine {
         self.queues.backfill_steps(&self.registry, last, body)
     }
 
-    /// Takes the copies that backfills have made since the last call. The first call starts the recording.
+    /// Takes the copies that backfills have made since the last call. The first call starts the
+    /// recording.
     #[cfg(any(test, feature = "simulator"))]
     pub fn take_backfill_copies(&mut self) -> Vec<super::BackfillCopy> {
         self.queues.recorded_copies.replace(Vec::new()).unwrap_or_default()
     }
 
-    /// Sets the log index of the entry that is applied next, so that its effects can record the index.
+    /// Sets the log index of the entry that is applied next, so that its effects can record the
+    /// index.
     #[inline]
     pub fn set_index(&mut self, index: u64) {
         self.queues.set_index(index);
     }
 
-    /// Scans a bounded number of messages from cursor `at`, and advances the cursor. Returns the messages found whose
-    /// bodies are in the lost page `page`, or `None` if this call found none.
+    /// Scans a bounded number of messages from cursor `at`, and advances the cursor. Returns the
+    /// messages found whose bodies are in the lost page `page`, or `None` if this call found none.
     pub fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
         self.queues.find_lost(page, at)
     }
 
-    /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has` reports whether a
-    /// body is available.
+    /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has`
+    /// reports whether a body is available.
     pub fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         self.queues.bodiless(has)
     }
 
-    /// The last body position up to which this state and `other`, a state of the same shard, are known to have
-    /// identical message bodies.
+    /// The last body position up to which this state and `other`, a state of the same shard, are
+    /// known to have identical message bodies.
     pub fn last_shared_body(&self, other: &Machine) -> Option<BodyAt> {
         self.queues.last_shared_body(&other.queues)
     }
 
-    /// Removes and returns the messages whose bodies are lost. This bypasses the log, so the shard must have no other
-    /// replicas.
+    /// Removes and returns the messages whose bodies are lost. This bypasses the log, so the shard
+    /// must have no other replicas.
     pub fn remove_bodiless(&mut self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         assert!(!self.registry.has_waiters(), "there is no waiter to wake");
         let context = &mut ApplyContext {

@@ -1,4 +1,5 @@
-//! Read-only queries with which a leader limits each tenant to its [share](crate::share) of the shard's tables.
+//! Read-only queries with which a leader limits each tenant to its [share](crate::share) of the
+//! shard's tables.
 
 use super::Machine;
 use super::tenancy::{Holder, SharedTable, Tally};
@@ -48,8 +49,9 @@ impl Machine {
         }
     }
 
-    /// Calls `add` with the amount by which a principal's write would grow each table. Recursion into nested requests
-    /// is bounded, because the permission check has already limited their depth.
+    /// Calls `add` with the amount by which a principal's write would grow each table. Recursion
+    /// into nested requests is bounded, because the permission check has already limited their
+    /// depth.
     pub fn growth(&self, principal: PrincipalId, request: &Request<'_>, add: Add<'_>) {
         if request.call().is_some_and(|call| {
             Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call)
@@ -81,9 +83,9 @@ impl Machine {
                 if let Some((namespace, bytes_max)) = budget_in(request) {
                     let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
                     add(CacheNamespaces, before.is_none().into());
-                    // A budget that exceeds the whole capacity can never fit. Do not count it, so that the request
-                    // passes the leader's check of the tenant's share. The state machine then refuses it with an error
-                    // that the client does not retry.
+                    // A budget that exceeds the whole capacity can never fit. Do not count it, so
+                    // that the request passes the leader's check of the tenant's share. The state
+                    // machine then refuses it with an error that the client does not retry.
                     if bytes_max <= self.cache.budgets_fill().capacity {
                         add(CacheBudgets, bytes_max.saturating_sub(before.unwrap_or(0)));
                     }
@@ -118,8 +120,8 @@ impl Machine {
         add(Grants, 1);
     }
 
-    /// Like `growth`, for a write that is nested in another request. Among nested writes, only pushes grow a shared
-    /// table.
+    /// Like `growth`, for a write that is nested in another request. Among nested writes, only
+    /// pushes grow a shared table.
     fn enclosed_growth(&self, principal: PrincipalId, kind: Kind, body: &[u8], add: Add<'_>) {
         let may_push =
             [QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND, CacheBatch::KIND].contains(&kind);
@@ -136,7 +138,8 @@ impl Machine {
         self.registry.recorded(principal, key).is_none()
     }
 
-    /// True if a write raises or removes a queue quota or a cache budget that a principal other than `tenant` has set.
+    /// True if a write raises or removes a queue quota or a cache budget that a principal other
+    /// than `tenant` has set.
     pub fn raises_foreign_limit(&self, tenant: PrincipalId, request: &Request<'_>) -> bool {
         let setter = match request {
             _ if self.pins_without_budget(request) => return true,
@@ -149,7 +152,8 @@ impl Machine {
         setter.is_some_and(|it| !it.lets_raise(tenant))
     }
 
-    /// True if a write makes a namespace forbid eviction without a budget, which lets it take most of the cache.
+    /// True if a write makes a namespace forbid eviction without a budget, which lets it take most
+    /// of the cache.
     fn pins_without_budget(&self, request: &Request<'_>) -> bool {
         let Some((namespace, 0)) = budget_in(request) else { return false };
         let before = self.cache.on_full(namespace);

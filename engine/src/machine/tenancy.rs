@@ -1,5 +1,5 @@
-//! Types for per-tenant accounting: the shared tables, a count of one tenant's usage, and the principal that set a
-//! quota.
+//! Types for per-tenant accounting: the shared tables, a count of one tenant's usage, and the
+//! principal that set a quota.
 
 use crate::level::Level;
 use crate::limits::SHARE_SLOTS_MAX;
@@ -46,8 +46,8 @@ impl SharedTable {
     /// The number of tables.
     pub const COUNT: usize = SharedTable::CacheBudgets as usize + 1;
 
-    /// The estimated memory of a row with its indexes and timers, in bytes. It is 0 for the tables of the cache and queues,
-    /// which have their own budgets.
+    /// The estimated memory of a row with its indexes and timers, in bytes. It is 0 for the tables
+    /// of the cache and queues, which have their own budgets.
     pub fn row_bytes(self) -> u64 {
         match self {
             SharedTable::Sessions | SharedTable::RecentSessions | SharedTable::Leases => 256,
@@ -81,8 +81,8 @@ impl SharedTable {
     }
 }
 
-/// The tenant whose usage of a table is counted. Some rows, such as queues, belong to no principal. Such a row counts
-/// for every tenant whose rights cover its name.
+/// The tenant whose usage of a table is counted. Some rows, such as queues, belong to no principal.
+/// Such a row counts for every tenant whose rights cover its name.
 #[derive(Clone, Copy)]
 pub struct Holder<'a> {
     /// The tenant's id.
@@ -102,35 +102,38 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Creates the finished tally of a table that is counted in one step, without an incremental scan.
+    /// Creates the finished tally of a table that is counted in one step, without an incremental
+    /// scan.
     pub(super) fn complete(own: u64) -> Tally {
         Tally { own, is_complete: true, next_slot: 0 }
     }
 
-    /// Counts the next range of slots, in a table with `slots` slots in total. `weigh` returns the tenant's usage in
-    /// one slot.
+    /// Counts the next range of slots, in a table with `slots` slots in total. `weigh` returns the
+    /// tenant's usage in one slot.
     pub(super) fn step(self, slots: u32, weigh: impl Fn(u32) -> Option<u64>) -> Tally {
         let next = self.next_slot..slots.min(self.next_slot + SHARE_SLOTS_MAX);
         let own = self.own + next.clone().filter_map(weigh).sum::<u64>();
         Tally { own, is_complete: next.end == slots, next_slot: next.end }
     }
 
-    /// Returns the number of counting steps so far, ignoring a final step of fewer than [`SHARE_SLOTS_MAX`] slots.
+    /// Returns the number of counting steps so far, ignoring a final step of fewer than
+    /// [`SHARE_SLOTS_MAX`] slots.
     pub fn full_steps(self) -> u32 {
         self.next_slot / SHARE_SLOTS_MAX
     }
 }
 
-/// The principal that set a namespace's quota or budget, provided that no other principal has set it too. That
-/// principal may raise the limit without being an administrator.
+/// The principal that set a namespace's quota or budget, provided that no other principal has set
+/// it too. That principal may raise the limit without being an administrator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Setter(pub(super) PrincipalId);
 
 impl Setter {
-    /// Marks a limit that was set by several principals, by a client without a credential, or while the shard's feature
-    /// level was below [`Level::QUOTA_OWNERS`].
+    /// Marks a limit that was set by several principals, by a client without a credential, or while
+    /// the shard's feature level was below [`Level::QUOTA_OWNERS`].
     pub(super) const OTHERS: Setter = Setter(PrincipalId::ANONYMOUS);
-    /// Marks a limit that no principal has set: there is no limit, or the shard has chosen a default.
+    /// Marks a limit that no principal has set: there is no limit, or the shard has chosen a
+    /// default.
     pub(super) const NOBODY: Setter = Setter(PrincipalId(u32::MAX));
 
     /// The setter to record when `next` changes a limit that `self` had set.

@@ -1,22 +1,24 @@
-//! Measures the rate of a peer's clock relative to this node's, so that lease reads can be disabled if the rates differ
-//! too much.
+//! Measures the rate of a peer's clock relative to this node's, so that lease reads can be disabled
+//! if the rates differ too much.
 //!
-//! A peer's `Pulse` (heartbeat) echoes our latest timestamp and carries a reading of the peer's clock. That reading was
-//! taken at some moment of the round trip, so it gives the offset between the clocks to within half the round trip.
+//! A peer's `Pulse` (heartbeat) echoes our latest timestamp and carries a reading of the peer's
+//! clock. That reading was taken at some moment of the round trip, so it gives the offset between
+//! the clocks to within half the round trip.
 //!
-//! The most accurate sample of each [`WINDOW`] is kept. The change in offset between two consecutive windows gives the
-//! rate. The rate has a strict error bound, so network delay is never reported as drift.
+//! The most accurate sample of each [`WINDOW`] is kept. The change in offset between two
+//! consecutive windows gives the rate. The rate has a strict error bound, so network delay is never
+//! reported as drift.
 //!
-//! The *hold time* is the time between the peer's receiving our timestamp and echoing it. It is subtracted from the
-//! round trip, but the peer measures it with the clock that may be drifting. So an eighth of the hold time is added to
-//! the error bound, which covers a drift of up to an eighth.
+//! The *hold time* is the time between the peer's receiving our timestamp and echoing it. It is
+//! subtracted from the round trip, but the peer measures it with the clock that may be drifting. So
+//! an eighth of the hold time is added to the error bound, which covers a drift of up to an eighth.
 
 use crate::time::{Duration, Time};
 
 /// The length of a sampling window. Only the most accurate sample of each window is kept.
 const WINDOW: Duration = Duration::from_secs(2);
-/// A sample's error bound includes the hold time divided by this number. The hold time is the delay before the peer
-/// echoes our timestamp. The peer measures it with its own clock, which may drift.
+/// A sample's error bound includes the hold time divided by this number. The hold time is the delay
+/// before the peer echoes our timestamp. The peer measures it with its own clock, which may drift.
 const HELD_ERROR_DIVISOR: u64 = 8;
 
 /// Estimates the rate of one peer's clock relative to this node's.
@@ -24,7 +26,8 @@ const HELD_ERROR_DIVISOR: u64 = 8;
 pub(super) struct Drift {
     /// The start of the current window.
     began: Option<Time>,
-    /// The most accurate sample of the current window. `base` is the most accurate sample of the previous window.
+    /// The most accurate sample of the current window. `base` is the most accurate sample of the
+    /// previous window.
     best: Option<Sample>,
     base: Option<Sample>,
     rate: Option<Rate>,
@@ -34,13 +37,14 @@ pub(super) struct Drift {
 #[derive(Clone, Copy)]
 struct Sample {
     at: Time,
-    /// The amount by which the peer's clock was ahead, in nanoseconds. It is accurate to within `error`.
+    /// The amount by which the peer's clock was ahead, in nanoseconds. It is accurate to within
+    /// `error`.
     lead: i128,
     error: u64,
 }
 
-/// The difference between the peer's clock rate and this node's, with its error bound, in parts per million of this
-/// node's rate.
+/// The difference between the peer's clock rate and this node's, with its error bound, in parts per
+/// million of this node's rate.
 #[derive(Clone, Copy)]
 struct Rate {
     ppm: i64,
@@ -48,8 +52,9 @@ struct Rate {
 }
 
 impl Drift {
-    /// Adds a sample: the peer's clock read `theirs` at some moment in the last `round_trip` nanoseconds. `round_trip`
-    /// excludes `held`, the nanoseconds between the peer's receiving our timestamp and echoing it.
+    /// Adds a sample: the peer's clock read `theirs` at some moment in the last `round_trip`
+    /// nanoseconds. `round_trip` excludes `held`, the nanoseconds between the peer's receiving our
+    /// timestamp and echoing it.
     pub fn sample(&mut self, now: Time, theirs: u64, round_trip: u64, held: u64) {
         let error = (round_trip / 2).saturating_add(held / HELD_ERROR_DIVISOR).saturating_add(1);
         let lead = i128::from(theirs) - i128::from(now.0 - round_trip / 2);
@@ -68,14 +73,16 @@ impl Drift {
         (self.base, self.best, self.began) = (self.best, None, Some(now));
     }
 
-    /// Returns the peer's clock drift if its magnitude exceeds `most` by more than the measurement error. The drift and
-    /// `most` are in parts per million. The drift is positive if the peer's clock is faster.
+    /// Returns the peer's clock drift if its magnitude exceeds `most` by more than the measurement
+    /// error. The drift and `most` are in parts per million. The drift is positive if the peer's
+    /// clock is faster.
     pub fn exceeds(&self, most: u64) -> Option<i64> {
         let rate = self.rate?;
         (rate.ppm.unsigned_abs() > most.saturating_add(rate.error)).then_some(rate.ppm)
     }
 
-    /// Returns an estimate of how much faster the peer's clock runs than this node's, in parts per million.
+    /// Returns an estimate of how much faster the peer's clock runs than this node's, in parts per
+    /// million.
     pub fn ppm(&self) -> Option<i64> {
         self.rate.map(|rate| rate.ppm)
     }
@@ -97,8 +104,8 @@ impl Rate {
 mod tests {
     use super::*;
 
-    /// Samples a clock that runs `ppm` fast for ten seconds. `delays` gives each pulse's outbound and return delay, in
-    /// milliseconds.
+    /// Samples a clock that runs `ppm` fast for ten seconds. `delays` gives each pulse's outbound
+    /// and return delay, in milliseconds.
     fn watched(ppm: i128, delays: impl Fn(u64) -> (u64, u64)) -> Drift {
         let mut drift = Drift::default();
         for pulse in 0..100 {
@@ -124,13 +131,14 @@ mod tests {
 
     #[test]
     fn drift_is_detected_in_both_directions_although_it_distorts_hold_times() {
-        // Each case gives the peer's clock rate as a percentage of ours, and whether that must be reported as drift.
-        // The network round trip takes 0.1 ms, and the peer waits up to 100 ms before it echoes a timestamp.
+        // Each case gives the peer's clock rate as a percentage of ours, and whether that must be
+        // reported as drift. The network round trip takes 0.1 ms, and the peer waits up to 100 ms
+        // before it echoes a timestamp.
         for (percent, seen) in [(80, true), (120, true), (100, false), (107, false), (94, false)] {
             let mut drift = Drift::default();
             for pulse in 1..=60_u64 {
-                // `sent`, `held`, `read` and `now` are true times. The values that the peer reports are scaled by
-                // `percent`.
+                // `sent`, `held`, `read` and `now` are true times. The values that the peer reports
+                // are scaled by `percent`.
                 let (sent, held) = (pulse * 100_000_000, (pulse * 37 % 100) * 1_000_000);
                 let (read, now) = (sent + 50_000 + held, sent + 100_000 + held);
                 let theirs = 9_000_000_000 + read * percent / 100;

@@ -1,8 +1,8 @@
 //! The links between the engines of two nodes, and the link that each frame takes.
 //!
-//! Shard `s` is on engine `s % a` of a node with `a` engines, and on engine `s % b` of a node with `b`. Those two
-//! engine numbers are equal modulo gcd(a, b), so two engines are linked if and only if their numbers are equal modulo
-//! gcd(a, b). If `a == b`, each engine has one link to each peer.
+//! Shard `s` is on engine `s % a` of a node with `a` engines, and on engine `s % b` of a node with
+//! `b`. Those two engine numbers are equal modulo gcd(a, b), so two engines are linked if and only
+//! if their numbers are equal modulo gcd(a, b). If `a == b`, each engine has one link to each peer.
 //!
 //! # Invariants
 //!
@@ -14,8 +14,8 @@ use wire::peer::{ClientsFull, ExpiryClocks, FeatureLevel, Leads, NodeRoom, Nodes
 use wire::topology::engine_of_group;
 use wire::{Header, Kind};
 
-/// The frame kinds that concern a whole engine rather than one group. Every linked engine gets a copy, and ignores any
-/// rows about groups that it does not host.
+/// The frame kinds that concern a whole engine rather than one group. Every linked engine gets a
+/// copy, and ignores any rows about groups that it does not host.
 const ENGINE_WIDE: [Kind; 6] = [
     Pulse::KIND,
     ClientsFull::KIND,
@@ -30,13 +30,15 @@ const ENGINE_WIDE: [Kind; 6] = [
 pub struct Pairing {
     /// The lowest-numbered remote engine that is linked to the local engine.
     first: u32,
-    /// The stride between linked remote engines: their numbers are `first`, `first + step`, and so on.
+    /// The stride between linked remote engines: their numbers are `first`, `first + step`, and so
+    /// on.
     step: u32,
     peer_engines: u32,
 }
 
 impl Pairing {
-    /// Computes the links from `engine`, on a node with `engines` engines, to a peer with `peer_engines` engines.
+    /// Computes the links from `engine`, on a node with `engines` engines, to a peer with
+    /// `peer_engines` engines.
     pub fn new(engine: u32, engines: u32, peer_engines: u32) -> Pairing {
         assert!(engine < engines, "the engine exists");
         assert!(peer_engines > 0, "a node has at least one engine");
@@ -52,26 +54,28 @@ impl Pairing {
         self.peer_engines
     }
 
-    /// Returns the number of each remote engine that is linked to the local engine, in ascending order.
+    /// Returns the number of each remote engine that is linked to the local engine, in ascending
+    /// order.
     pub fn linked(self) -> impl ExactSizeIterator<Item = u32> {
         (self.first..self.peer_engines).step_by(self.step as usize)
     }
 
-    /// True if this engine has only one link to the peer. All frames then take that link, so [`Pairing::route`] is not
-    /// needed.
+    /// True if this engine has only one link to the peer. All frames then take that link, so
+    /// [`Pairing::route`] is not needed.
     #[inline]
     pub fn is_single(self) -> bool {
         self.step == self.peer_engines
     }
 
-    /// Returns the index of `peer_engine` in [`Pairing::linked`], or `None` if there is no link to it.
+    /// Returns the index of `peer_engine` in [`Pairing::linked`], or `None` if there is no link to
+    /// it.
     pub fn position(self, peer_engine: u32) -> Option<usize> {
         let is_linked = peer_engine < self.peer_engines && peer_engine % self.step == self.first;
         is_linked.then_some((peer_engine / self.step) as usize)
     }
 
-    /// Splits an engine's output for the peer into frames. For each frame, calls `each` once per peer engine that must
-    /// receive it.
+    /// Splits an engine's output for the peer into frames. For each frame, calls `each` once per
+    /// peer engine that must receive it.
     ///
     /// # Panics
     /// If `frames` is not a sequence of whole frames.
@@ -89,11 +93,12 @@ impl Pairing {
         assert!(frames.is_empty(), "an engine sends whole frames");
     }
 
-    /// Returns the remote engine to send a frame to. This is normally the engine that hosts the frame's group. The
-    /// first linked engine is used instead in two cases:
+    /// Returns the remote engine to send a frame to. This is normally the engine that hosts the
+    /// frame's group. The first linked engine is used instead in two cases:
     ///
     /// - There is no link to the hosting engine.
-    /// - The frame is the member list (`Nodes`). Its recipient informs the other engines of its node.
+    /// - The frame is the member list (`Nodes`). Its recipient informs the other engines of its
+    ///   node.
     fn recipient(self, header: &Header) -> u32 {
         let engine = engine_of_group(header.shard, self.peer_engines);
         let is_routed = header.kind != Nodes::KIND;

@@ -1,26 +1,28 @@
 //! A failure detector that gives a degree of suspicion instead of a verdict.
 //!
-//! This is the phi accrual failure detector (Hayashibara, Défago, Yared and Katayama, 2004). Phi is the negative
-//! decimal logarithm of the probability that a live peer stays silent for as long as this peer has. At 1, one suspicion
-//! in ten is wrong, and at 8, one in 10^8.
+//! This is the phi accrual failure detector (Hayashibara, Défago, Yared and Katayama, 2004). Phi is
+//! the negative decimal logarithm of the probability that a live peer stays silent for as long as
+//! this peer has. At 1, one suspicion in ten is wrong, and at 8, one in 10^8.
 //!
-//! The mean and variance of the intervals between the peer's heartbeats are moving averages, in which a new interval
-//! has a weight of 1 / [`MEMORY`]. The normal distribution's tail is approximated by a logistic one, as in Akka's
-//! detector, with an error of at most 0.00014.
+//! The mean and variance of the intervals between the peer's heartbeats are moving averages, in
+//! which a new interval has a weight of 1 / [`MEMORY`]. The normal distribution's tail is
+//! approximated by a logistic one, as in Akka's detector, with an error of at most 0.00014.
 
 use crate::time::{Duration, Time};
 
 /// The smoothing factor of the moving averages: each new interval has a weight of `1 / MEMORY`.
 const MEMORY: f64 = 64.0;
-/// The minimum standard deviation assumed for the intervals between a peer's pulses (heartbeats), in nanoseconds.
-/// Without it, a peer whose pulses had been very regular would be suspected as soon as load delayed one slightly.
+/// The minimum standard deviation assumed for the intervals between a peer's pulses (heartbeats),
+/// in nanoseconds. Without it, a peer whose pulses had been very regular would be suspected as soon
+/// as load delayed one slightly.
 const DEVIATION_MIN: f64 = 50e6;
-/// To limit the effect of outliers, a measured pulse interval is capped at this many standard deviations above the
-/// mean.
+/// To limit the effect of outliers, a measured pulse interval is capped at this many standard
+/// deviations above the mean.
 const OUTLIER_DEVIATIONS: f64 = 4.0;
 /// The mean interval between pulses that is assumed until one has been measured.
 const INTERVAL_FIRST: Duration = Duration::from_millis(100);
-/// The upper limit of phi, the failure detector's measure of how strongly it suspects that a peer is down.
+/// The upper limit of phi, the failure detector's measure of how strongly it suspects that a peer
+/// is down.
 const PHI_MAX: f64 = 99.0;
 
 /// The failure detector of one peer.
@@ -39,7 +41,8 @@ impl Default for Suspicion {
 }
 
 impl Suspicion {
-    /// Marks the peer as heard at `now`, without adding the preceding gap to the interval statistics.
+    /// Marks the peer as heard at `now`, without adding the preceding gap to the interval
+    /// statistics.
     pub fn begin(&mut self, now: Time) {
         self.heard_at = Some(now);
     }
@@ -54,8 +57,8 @@ impl Suspicion {
         self.variance += (off * off - self.variance) / MEMORY;
     }
 
-    /// The phi-accrual suspicion that the peer has failed. It is near 0 just after a pulse, and grows while the peer is
-    /// silent.
+    /// The phi-accrual suspicion that the peer has failed. It is near 0 just after a pulse, and
+    /// grows while the peer is silent.
     pub fn phi(&self, now: Time) -> f64 {
         let Some(heard_at) = self.heard_at else { return 0.0 };
         let y = (now.since(heard_at).as_nanos() as f64 - self.mean) / self.deviation();
@@ -108,8 +111,8 @@ mod tests {
 
     #[test]
     fn phi_is_the_tail_of_a_normal_distribution() {
-        // A silence of 150 ms is one standard deviation above the mean. The probability of a longer interval is 0.1587,
-        // so phi is -log10(0.1587) = 0.799.
+        // A silence of 150 ms is one standard deviation above the mean. The probability of a longer
+        // interval is 0.1587, so phi is -log10(0.1587) = 0.799.
         let (suspicion, now) = heard_every(100);
         let phi = suspicion.phi(now + Duration::from_millis(150));
         assert!((phi - 0.799).abs() < 0.01, "{phi}");

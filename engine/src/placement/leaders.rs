@@ -1,12 +1,13 @@
 //! The choice of each group's preferred leader among its voters.
 //!
-//! The goal is for all engines to lead about the same number of shards. A single leadership transfer often cannot
-//! relieve an engine, because the other voters of its shards are just as loaded. So the search looks for a chain of
-//! transfers: engine A passes one shard to B, and B passes another to C. That changes only the loads of A and C
-//! (Harvey, Ladner, Lovász and Tamir, Semi-matchings for bipartite graphs and load balancing, 2003).
+//! The goal is for all engines to lead about the same number of shards. A single leadership
+//! transfer often cannot relieve an engine, because the other voters of its shards are just as
+//! loaded. So the search looks for a chain of transfers: engine A passes one shard to B, and B
+//! passes another to C. That changes only the loads of A and C (Harvey, Ladner, Lovász and Tamir,
+//! Semi-matchings for bipartite graphs and load balancing, 2003).
 //!
-//! A search that fails has visited every engine that it can reach. Later searches skip those engines, so a balanced cluster costs one
-//! visit of each shard, and not one for each engine.
+//! A search that fails has visited every engine that it can reach. Later searches skip those
+//! engines, so a balanced cluster costs one visit of each shard, and not one for each engine.
 
 use super::Candidate;
 use super::loads::{Cost, Loads};
@@ -14,9 +15,9 @@ use crate::ids::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
-/// Chooses a leader for each group, the meta group first. The leader is in the zone `home` if the group has a voter
-/// there. The previous leader, from `before`, is kept unless balancing needs another. Nodes are identified by their
-/// index in `nodes`.
+/// Chooses a leader for each group, the meta group first. The leader is in the zone `home` if the
+/// group has a voter there. The previous leader, from `before`, is kept unless balancing needs
+/// another. Nodes are identified by their index in `nodes`.
 pub(super) fn choose(
     nodes: &[Candidate<'_>],
     voters: &[Vec<usize>],
@@ -49,8 +50,9 @@ pub(super) fn choose(
     leaders
 }
 
-/// Takes one leadership off the engine `start`, by the shortest chain of leadership transfers that improves the
-/// balance. Returns false if there is no such chain. `led` lists the shards that each engine leads.
+/// Takes one leadership off the engine `start`, by the shortest chain of leadership transfers that
+/// improves the balance. Returns false if there is no such chain. `led` lists the shards that each
+/// engine leads.
 fn relieve(
     start: usize,
     eligible: &[Vec<usize>],
@@ -69,12 +71,12 @@ fn relieve(
     true
 }
 
-/// Searches breadth-first for a chain of leadership transfers from the engine `start` that improves the balance. Each
-/// transfer is returned as (shard, old engine, new engine).
+/// Searches breadth-first for a chain of leadership transfers from the engine `start` that improves
+/// the balance. Each transfer is returned as (shard, old engine, new engine).
 ///
-/// Only the last engine of a chain gains a leadership. `floors[engine]` is a lower bound on the `Cost` of that gain,
-/// for any chain through `engine`. A failed search raises the bound of each engine that it visited, so that later
-/// searches can skip those engines.
+/// Only the last engine of a chain gains a leadership. `floors[engine]` is a lower bound on the
+/// `Cost` of that gain, for any chain through `engine`. A failed search raises the bound of each
+/// engine that it visited, so that later searches can skip those engines.
 fn search(
     start: usize,
     eligible: &[Vec<usize>],

@@ -1,24 +1,26 @@
 //! The load of each engine and node, counted in replicas or in leaders.
 //!
-//! Within a node, a shard's number determines which engine hosts it, so load is balanced between engines first. Moving
-//! a shard to another node is an improvement if it lowers the sum of the engines' squared loads. If that sum stays
-//! equal, the move must lower the sum of the nodes' squared loads, each divided by the node's number of engines. Both
-//! sums are bounded, so every sequence of improvements ends.
+//! Within a node, a shard's number determines which engine hosts it, so load is balanced between
+//! engines first. Moving a shard to another node is an improvement if it lowers the sum of the
+//! engines' squared loads. If that sum stays equal, the move must lower the sum of the nodes'
+//! squared loads, each divided by the node's number of engines. Both sums are bounded, so every
+//! sequence of improvements ends.
 
 use super::Candidate;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// The fixed-point multiplier that keeps precision when a node's load is divided by its number of engines.
+/// The fixed-point multiplier that keeps precision when a node's load is divided by its number of
+/// engines.
 const SCALE: u64 = 1 << 32;
 
-/// The cost of one shard on an engine. The first number ranks the shard's effect on the sum of squared engine loads.
-/// The second ranks its effect on the sum of squared node loads, and breaks ties. Moving a shard from a higher cost to
-/// a lower one improves the balance.
+/// The cost of one shard on an engine. The first number ranks the shard's effect on the sum of
+/// squared engine loads. The second ranks its effect on the sum of squared node loads, and breaks
+/// ties. Moving a shard from a higher cost to a lower one improves the balance.
 pub(super) type Cost = (u64, u64);
 
-/// The number of shards on each engine and node. Nodes are identified by their index in the list of candidates, and the
-/// engines of all nodes are numbered consecutively.
+/// The number of shards on each engine and node. Nodes are identified by their index in the list of
+/// candidates, and the engines of all nodes are numbered consecutively.
 pub(super) struct Loads {
     engines_of: Vec<Range<usize>>,
     node_of: Vec<usize>,
@@ -83,8 +85,9 @@ impl Loads {
         (self.of_engine[engine] + more, growth * SCALE / self.engines_of[node].len() as u64)
     }
 
-    /// Calls `relieve` for the most loaded engines first, until it returns false for all of them. `relieve` must move
-    /// one shard off the given engine if that improves the balance, and return whether it did.
+    /// Calls `relieve` for the most loaded engines first, until it returns false for all of them.
+    /// `relieve` must move one shard off the given engine if that improves the balance, and return
+    /// whether it did.
     pub fn balance(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
         let mut has_moved = true;
         while core::mem::take(&mut has_moved) {
@@ -92,8 +95,8 @@ impl Loads {
             let mut donors: alloc::collections::BinaryHeap<_> =
                 loaded.map(|engine| (self.last_cost(engine), engine)).collect();
             while let Some((cost, engine)) = donors.pop() {
-                // A move on another engine of the same node may have changed this engine's cost. If so, only requeue
-                // the engine with its current cost.
+                // A move on another engine of the same node may have changed this engine's cost. If
+                // so, only requeue the engine with its current cost.
                 let is_stale = cost != self.last_cost(engine);
                 if is_stale || relieve(self, engine) {
                     has_moved |= !is_stale;

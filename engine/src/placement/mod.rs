@@ -1,15 +1,17 @@
 //! Placement: the nodes that should have each group's replicas, and the one that should lead it.
 //!
-//! A new cluster is placed on a hash [`ring`](place), which every node computes from the node list. From
-//! [`Level::SCALING`](crate::level::Level::SCALING) on, the meta shard stores the placement, and [`rebalance`] derives the next one from
-//! it whenever nodes, shards or settings change. That moves far fewer replicas than computing it from scratch.
-//! If the target of a move is down, [`redirect()`] chooses another.
+//! A new cluster is placed on a hash [`ring`](place), which every node computes from the node list.
+//! From [`Level::SCALING`](crate::level::Level::SCALING) on, the meta shard stores the placement,
+//! and [`rebalance`] derives the next one from it whenever nodes, shards or settings change. That
+//! moves far fewer replicas than computing it from scratch. If the target of a move is down,
+//! [`redirect()`] chooses another.
 //!
 //! # Invariants
 //!
-//! - The result depends only on the arguments, because every replica of the meta shard computes it. A change of the algorithm needs
-//!   a feature level.
-//! - A group has a voter, its voters and observers are distinct nodes, and its preferred leader is a voter.
+//! - The result depends only on the arguments, because every replica of the meta shard computes it.
+//!   A change of the algorithm needs a feature level.
+//! - A group has a voter, its voters and observers are distinct nodes, and its preferred leader is
+//!   a voter.
 
 mod leaders;
 mod loads;
@@ -44,12 +46,15 @@ pub struct Replicas {
 /// A node that may get replicas.
 pub type Candidate<'a> = (NodeId, &'a Profile);
 
-/// The minimum number of voters for the meta shard. It applies even when data shards are configured with fewer.
+/// The minimum number of voters for the meta shard. It applies even when data shards are configured
+/// with fewer.
 const META_VOTERS_MIN: usize = 3;
 
-/// Derives the placement for these nodes and settings from the previous one, with few moves. `nodes` is sorted by id.
+/// Derives the placement for these nodes and settings from the previous one, with few moves.
+/// `nodes` is sorted by id.
 ///
-/// Each zone with non-voting nodes gets one observer of each data shard. If no node is voting, all count as voting.
+/// Each zone with non-voting nodes gets one observer of each data shard. If no node is voting, all
+/// count as voting.
 pub fn rebalance(
     before: &[Replicas],
     nodes: &[Candidate<'_>],
@@ -61,7 +66,8 @@ pub fn rebalance(
         nodes.iter().partition(|(_, profile)| profile.is_voting || !has_voters);
     let (replicas, home) = (settings.replicas as usize, settings.leader_zone.as_str());
 
-    // List each group's preferred leader first, because `spread` drops the first replica in a list last.
+    // List each group's preferred leader first, because `spread` drops the first replica in a list
+    // last.
     let voters_of = |group: &Replicas| {
         let others = group.nodes.iter().filter(|id| **id != group.preferred);
         indexes(&voting, core::iter::once(&group.preferred).chain(others))
@@ -83,8 +89,8 @@ pub fn rebalance(
     after
 }
 
-/// Extends `placement` to `shards` shards, with the groups that splits create. Each new group starts on the nodes of
-/// the shard that it was split from.
+/// Extends `placement` to `shards` shards, with the groups that splits create. Each new group
+/// starts on the nodes of the shard that it was split from.
 pub fn inherit(placement: &mut Vec<Replicas>, shards: u32) {
     while placement.len() <= shards as usize {
         placement.extend_from_within(1..);
@@ -92,21 +98,23 @@ pub fn inherit(placement: &mut Vec<Replicas>, shards: u32) {
     assert_eq!(placement.len(), shards as usize + 1, "the number of shards doubles");
 }
 
-/// The number of failure domains among the voting nodes. A node without a zone is a domain of its own.
+/// The number of failure domains among the voting nodes. A node without a zone is a domain of its
+/// own.
 pub fn zone_count(nodes: &[Candidate<'_>]) -> usize {
     let voting = nodes.iter().filter(|(_, profile)| profile.is_voting);
     let zone = |&(id, profile): &Candidate<'_>| profile.zone.is_empty().then_some(id);
     voting.map(|node| (&node.1.zone, zone(node))).collect::<BTreeSet<_>>().len()
 }
 
-/// True if a shard with `replicas` voters, placed on `nodes`, keeps its majority after the loss of any one zone.
+/// True if a shard with `replicas` voters, placed on `nodes`, keeps its majority after the loss of
+/// any one zone.
 pub fn survives_a_zone(nodes: &[Candidate<'_>], replicas: usize) -> bool {
     let voting: Vec<_> = nodes.iter().copied().filter(|(_, profile)| profile.is_voting).collect();
     !voting.is_empty() && Rules::new(&voting, replicas, "").survives_a_zone()
 }
 
-/// Returns the placement rules of the meta group. A larger cluster gives the group more voters. Fewer voters are used
-/// if that lets a majority survive the loss of any one zone.
+/// Returns the placement rules of the meta group. A larger cluster gives the group more voters.
+/// Fewer voters are used if that lets a majority survive the loss of any one zone.
 fn meta_rules<'a>(voting: &'a [Candidate<'a>], replicas: usize, home: &str) -> Rules<'a> {
     let most = meta_voters(Level::SCALING, voting.len(), replicas.max(META_VOTERS_MIN));
     let mut counts = (META_VOTERS_MIN..=most).rev().step_by(2);

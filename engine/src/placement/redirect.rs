@@ -1,7 +1,7 @@
 //! Chooses another target for a replica move whose target node is down.
 //!
-//! Only replicas that the down node has not received yet are redirected. It keeps the voting replicas that it already
-//! has, so an outage alone moves nothing.
+//! Only replicas that the down node has not received yet are redirected. It keeps the voting
+//! replicas that it already has, so an outage alone moves nothing.
 
 use super::{Candidate, META_VOTERS_MIN, Replicas};
 use crate::ids::{GroupId, NodeId};
@@ -20,12 +20,12 @@ pub struct Blocked {
     pub down: Vec<NodeId>,
 }
 
-/// Redirects the group's pending replica moves whose target node is down, each to a running node. Returns the group's
-/// new placement, or `None` if nothing can change.
+/// Redirects the group's pending replica moves whose target node is down, each to a running node.
+/// Returns the group's new placement, or `None` if nothing can change.
 ///
-/// A down target with no substitute stays in the placement, so its move keeps waiting. The exception is the meta group,
-/// which drops the target if enough running voters remain: at least `META_VOTERS_MIN`, and at least
-/// `settings.replicas`.
+/// A down target with no substitute stays in the placement, so its move keeps waiting. The
+/// exception is the meta group, which drops the target if enough running voters remain: at least
+/// `META_VOTERS_MIN`, and at least `settings.replicas`.
 pub fn redirect(
     placement: &[Replicas],
     nodes: &[Candidate<'_>],
@@ -49,9 +49,9 @@ pub fn redirect(
     if before.nodes.iter().all(|node| chosen.contains(node)) {
         return None;
     }
-    // Choose the preferred leader. Keep the old one if it is still in `chosen`. Otherwise prefer a running node, and
-    // then one in the leader zone. On a tie, `max_by_key` picks the last node, which favours the replacement nodes
-    // pushed above.
+    // Choose the preferred leader. Keep the old one if it is still in `chosen`. Otherwise prefer a
+    // running node, and then one in the leader zone. On a tie, `max_by_key` picks the last node,
+    // which favours the replacement nodes pushed above.
     let home = Some(settings.leader_zone.as_str());
     let rank = |it: &NodeId| (*it == before.preferred, is_up(it), zone_of(nodes, *it) == home);
     let preferred = chosen.iter().copied().max_by_key(rank)?;
@@ -59,8 +59,8 @@ pub fn redirect(
     Some(Replicas { nodes: chosen, observers: before.observers.clone(), preferred })
 }
 
-/// The best running node to add to `chosen`. Prefers the zone with the fewest replicas, then a node that already has
-/// the data, then the lowest load.
+/// The best running node to add to `chosen`. Prefers the zone with the fewest replicas, then a node
+/// that already has the data, then the lowest load.
 fn substitute(
     placement: &[Replicas],
     nodes: &[Candidate<'_>],
@@ -75,9 +75,9 @@ fn substitute(
     let free = nodes.iter().filter(|(id, profile)| {
         profile.is_voting && !chosen.contains(id) && !blocked.down.contains(id)
     });
-    // Exclude the group's observers, so that no node is both voter and observer. The `is_voting` filter above is not
-    // enough: the placement is not recomputed during a shard split, so a node that became voting meanwhile is still
-    // listed as an observer.
+    // Exclude the group's observers, so that no node is both voter and observer. The `is_voting`
+    // filter above is not enough: the placement is not recomputed during a shard split, so a node
+    // that became voting meanwhile is still listed as an observer.
     let observers = &placement[blocked.group.0 as usize].observers;
     let best = free.filter(|(id, _)| !observers.contains(id)).min_by_key(|(id, profile)| {
         let in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();

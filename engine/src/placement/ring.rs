@@ -1,13 +1,14 @@
 //! The placement of a new cluster: consistent hashing with bounded load.
 //!
-//! Each node has [`VIRTUAL_NODES`] points on a hash ring. A shard's replicas are the first distinct nodes that follow
-//! the shard's point on the ring and are not full. A node is full at 1.1 times the mean load, rounded up (Mirrokni,
-//! Thorup and Zadimoghaddam, Consistent Hashing with Bounded Loads, 2016). The same members give the same placement, in
-//! whatever order they are listed.
+//! Each node has [`VIRTUAL_NODES`] points on a hash ring. A shard's replicas are the first distinct
+//! nodes that follow the shard's point on the ring and are not full. A node is full at 1.1 times
+//! the mean load, rounded up (Mirrokni, Thorup and Zadimoghaddam, Consistent Hashing with Bounded
+//! Loads, 2016). The same members give the same placement, in whatever order they are listed.
 //!
-//! From [`Level::META_VOTERS`] on, the meta group has more voters in a larger cluster, because no node can join or
-//! leave while a majority of the meta group is unavailable. The additional voters are the next nodes on the ring, full
-//! or not, since the group has almost no load. They do not affect the placement of the shards.
+//! From [`Level::META_VOTERS`] on, the meta group has more voters in a larger cluster, because no
+//! node can join or leave while a majority of the meta group is unavailable. The additional voters
+//! are the next nodes on the ring, full or not, since the group has almost no load. They do not
+//! affect the placement of the shards.
 
 use super::Replicas;
 use crate::ids::{GroupId, NodeId};
@@ -23,14 +24,15 @@ const VIRTUAL_NODES: u32 = 150;
 const META_VOTERS: [(usize, usize); 2] = [(9, 7), (5, 5)];
 const _: () = assert!(META_VOTERS[0].1 <= VOTERS_MAX && META_VOTERS[1].1 <= META_VOTERS[1].0);
 
-/// The number of voters of the meta group in a cluster of `nodes` nodes whose data shards have `replication` voters.
+/// The number of voters of the meta group in a cluster of `nodes` nodes whose data shards have
+/// `replication` voters.
 pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
     let more = META_VOTERS.iter().find(|(from, _)| level >= Level::META_VOTERS && nodes >= *from);
     more.map_or(replication, |(_, voters)| replication.max(*voters))
 }
 
-/// Assigns `groups` Raft groups to `nodes`, starting with the meta group. Each group gets `replication` nodes, or all
-/// nodes if there are fewer. `level` is the cluster's feature level.
+/// Assigns `groups` Raft groups to `nodes`, starting with the meta group. Each group gets
+/// `replication` nodes, or all nodes if there are fewer. `level` is the cluster's feature level.
 pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) -> Vec<Replicas> {
     assert!(!nodes.is_empty(), "a cluster has at least one node");
     assert!(replication > 0, "a group has at least one replica");
@@ -46,7 +48,8 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         let point = hash(b"group", group, 0);
         let start = ring.partition_point(|(at, _)| *at < point);
         let mut chosen: Vec<usize> = Vec::with_capacity(replication);
-        // First take only nodes below the load limit. If there are too few of those, ignore the limit.
+        // First take only nodes below the load limit. If there are too few of those, ignore the
+        // limit.
         for bounded in [load_max, usize::MAX] {
             for step in 0..ring.len() {
                 if chosen.len() == replication {
@@ -62,7 +65,8 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
         chosen.iter().for_each(|node| load[*node] += 1);
         let preferred = chosen.iter().copied().min_by_key(|node| leads[*node]);
         let preferred = preferred.expect("a group has at least one replica");
-        // The meta group has almost no load, so it does not count when leaders are balanced across nodes.
+        // The meta group has almost no load, so it does not count when leaders are balanced across
+        // nodes.
         leads[preferred] += usize::from(group != GroupId::META.0);
         assert!(chosen.contains(&preferred), "the preferred leader has a replica");
         let replicas = chosen.iter().map(|node| nodes[*node]).collect();
@@ -191,8 +195,8 @@ mod tests {
             .zip(&after)
             .map(|(b, a)| b.nodes.iter().filter(|n| !a.nodes.contains(n)).count())
             .sum();
-        // Require that fewer than two fifths of the replicas move. The ideal is a sixth, the new node's share, but the
-        // limit on each node's load moves some more.
+        // Require that fewer than two fifths of the replicas move. The ideal is a sixth, the new
+        // node's share, but the limit on each node's load moves some more.
         assert!(moved * 5 < 96 * 3 * 2, "{moved} of {} moved", 96 * 3);
     }
 }

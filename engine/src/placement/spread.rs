@@ -14,17 +14,19 @@ pub(super) struct Rules<'a> {
     nodes: &'a [Candidate<'a>],
     /// The number of replicas.
     count: usize,
-    /// The zone of each node, identified by the index of the zone's first node. A node without a zone is a zone of its
-    /// own.
+    /// The zone of each node, identified by the index of the zone's first node. A node without a
+    /// zone is a zone of its own.
     zones: Vec<usize>,
-    /// The maximum number of replicas in one zone. It is the lowest limit with which all replicas can be placed.
+    /// The maximum number of replicas in one zone. It is the lowest limit with which all replicas
+    /// can be placed.
     per_zone: usize,
     /// The configured leader zone, which must have a replica.
     home: Option<usize>,
 }
 
 impl<'a> Rules<'a> {
-    /// Creates the placement rules for `count` replicas, or for one replica per node if there are fewer nodes.
+    /// Creates the placement rules for `count` replicas, or for one replica per node if there are
+    /// fewer nodes.
     pub fn new(nodes: &'a [Candidate<'a>], count: usize, home: &str) -> Rules<'a> {
         assert!(!nodes.is_empty() && count > 0, "a group has a replica");
         let (mut named, mut sizes) = (BTreeMap::new(), alloc::vec![0; nodes.len()]);
@@ -46,8 +48,9 @@ impl<'a> Rules<'a> {
         2 * self.per_zone < self.count
     }
 
-    /// Reassigns each shard's replicas so that they obey the placement rules and the nodes' loads are balanced. When
-    /// replicas are dropped for breaking a rule, the first node in a shard's list has priority to keep its replica.
+    /// Reassigns each shard's replicas so that they obey the placement rules and the nodes' loads
+    /// are balanced. When replicas are dropped for breaking a rule, the first node in a shard's
+    /// list has priority to keep its replica.
     pub fn spread(&self, shards: &mut [Vec<usize>]) {
         let mut loads = Loads::new(self.nodes);
         for (shard, nodes) in shards.iter().enumerate() {
@@ -69,8 +72,8 @@ impl<'a> Rules<'a> {
         loads.balance(|loads, engine| self.relieve(engine, shards, &mut hosted, loads));
     }
 
-    /// Removes from `nodes` the replicas of a shard that exceed the replica count or break a zone rule. It prefers to
-    /// keep the first node, and then the least loaded ones.
+    /// Removes from `nodes` the replicas of a shard that exceed the replica count or break a zone
+    /// rule. It prefers to keep the first node, and then the least loaded ones.
     fn trim(&self, shard: usize, nodes: &mut Vec<usize>, loads: &mut Loads) {
         let mut before = core::mem::take(nodes);
         if let Some(others) = before.get_mut(1..) {
@@ -95,10 +98,12 @@ impl<'a> Rules<'a> {
             && !self.home.is_some_and(lacks_home)
     }
 
-    /// The least loaded node on which the rules allow a replica of `shard` in addition to those on `others`. A node is
-    /// considered only if `wanted` accepts the engine that would host the shard.
+    /// The least loaded node on which the rules allow a replica of `shard` in addition to those on
+    /// `others`. A node is considered only if `wanted` accepts the engine that would host the
+    /// shard.
     ///
-    /// Ties are broken by a hash, so that the shards of one node have their other replicas on many different nodes.
+    /// Ties are broken by a hash, so that the shards of one node have their other replicas on many
+    /// different nodes.
     fn cheapest(
         &self,
         shard: usize,
@@ -114,8 +119,8 @@ impl<'a> Rules<'a> {
             .min_by_key(|node| (loads.next_cost(loads.engine(*node, shard)), lot(*node)))
     }
 
-    /// Moves one replica away from an engine, if the move improves the load balance. `hosted` lists the shards of each
-    /// engine.
+    /// Moves one replica away from an engine, if the move improves the load balance. `hosted` lists
+    /// the shards of each engine.
     fn relieve(
         &self,
         engine: usize,
@@ -125,8 +130,8 @@ impl<'a> Rules<'a> {
     ) -> bool {
         let (from, saved) = (loads.node(engine), loads.last_cost(engine));
         for _ in 0..hosted[engine].len() {
-            // A shard that cannot move goes to the back of the queue, so that the next call tries the untried shards
-            // first.
+            // A shard that cannot move goes to the back of the queue, so that the next call tries
+            // the untried shards first.
             let Some(shard) = hosted[engine].pop_front() else { break };
             shards[shard].retain(|node| *node != from);
             let to = self.cheapest(shard, &shards[shard], loads, |it| loads.next_cost(it) < saved);

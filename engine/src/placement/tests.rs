@@ -12,7 +12,8 @@ struct Fleet {
 }
 
 impl Fleet {
-    /// Creates a balanced cluster by growing it from one node. `nodes` gives each node's engine count and zone.
+    /// Creates a balanced cluster by growing it from one node. `nodes` gives each node's engine
+    /// count and zone.
     fn new(shards: u32, nodes: &[(u32, &str)]) -> Fleet {
         let placement = place(1 + shards, &[NodeId(1)], 3, Level::NEWEST);
         let settings = Settings { replicas: 3, ..Settings::default() };
@@ -27,7 +28,8 @@ impl Fleet {
         self.nodes.entry(id).or_insert(Profile { zone: zone.into(), ..Profile::plain(engines) })
     }
 
-    /// Rebalances the placement. Returns the number of data shard replicas that have to be copied to a new node.
+    /// Rebalances the placement. Returns the number of data shard replicas that have to be copied
+    /// to a new node.
     fn rebalance(&mut self) -> usize {
         let nodes: Vec<_> = self.nodes.iter().map(|(id, profile)| (*id, profile)).collect();
         let after = rebalance(&self.placement, &nodes, &self.settings);

@@ -1,32 +1,38 @@
 //! Changes of membership: one replica at a time.
 //!
-//! A change appends a configuration that differs from the previous one by one replica, so any majority of the old one overlaps any majority
-//! of the new one. That leaves one quorum to count and one safety argument. (Joint consensus can change many replicas at once, but needs
-//! two majorities for every decision.) A replica joins as a learner and is promoted only after it has caught up, so it never reduces fault
-//! tolerance. Replacing a node takes three entries: add, promote, remove.
+//! A change appends a configuration that differs from the previous one by one replica, so any
+//! majority of the old one overlaps any majority of the new one. That leaves one quorum to count
+//! and one safety argument. (Joint consensus can change many replicas at once, but needs two
+//! majorities for every decision.) A replica joins as a learner and is promoted only after it has
+//! caught up, so it never reduces fault tolerance. Replacing a node takes three entries: add,
+//! promote, remove.
 //!
-//! Only consecutive configurations are sure to have overlapping majorities, so [`Raft::change`] enforces two rules:
+//! Only consecutive configurations are sure to have overlapping majorities, so [`Raft::change`]
+//! enforces two rules:
 //!
 //! - One change at a time: the next one waits until the one before is committed.
 //! - A leader changes nothing before it has committed an entry of its own term. Otherwise:
 //!
-//! 1. Nodes 1 to 4 vote. Node 1 leads term 1 and adds node 5; only node 1 and node 5 have the entry.
-//! 2. Node 2 leads term 2, elected by 2, 3 and 4. Unaware of node 5, it removes node 4 and commits that on nodes 2 and 3, a majority of its
-//!    three voters.
-//! 3. Node 1 leads term 3, elected by 1, 4 and 5, a majority of its five voters. It overwrites the committed entry.
+//! 1. Nodes 1 to 4 vote. Node 1 leads term 1 and adds node 5; only node 1 and node 5 have the
+//!    entry.
+//! 2. Node 2 leads term 2, elected by 2, 3 and 4. Unaware of node 5, it removes node 4 and commits
+//!    that on nodes 2 and 3, a majority of its three voters.
+//! 3. Node 1 leads term 3, elected by 1, 4 and 5, a majority of its five voters. It overwrites the
+//!    committed entry.
 //!
-//! With the second rule, node 2 first commits an entry of term 2 on three of the four nodes. Node 1 lacks that entry,
-//! and cannot be elected.
+//! With the second rule, node 2 first commits an entry of term 2 on three of the four nodes. Node 1
+//! lacks that entry, and cannot be elected.
 //!
-//! A change that would leave no majority of reachable voters is refused, because it could be neither committed nor undone.
+//! A change that would leave no majority of reachable voters is refused, because it could be
+//! neither committed nor undone.
 //!
-//! A leader may remove itself. Until the removal is committed, it leads without counting towards the quorum. It then steps down and asks
-//! the most up-to-date voter to campaign immediately.
+//! A leader may remove itself. Until the removal is committed, it leads without counting towards
+//! the quorum. It then steps down and asks the most up-to-date voter to campaign immediately.
 //!
 //! # Sources
 //!
-//! Ongaro, Consensus: Bridging Theory and Practice, 2014, chapter 4; the same, "bug in single-server
-//! membership changes", raft-dev, 2015.
+//! Ongaro, Consensus: Bridging Theory and Practice, 2014, chapter 4; the same, "bug in
+//! single-server membership changes", raft-dev, 2015.
 
 use super::configuration::{Configuration, Member, Suffrage};
 use super::output::{Body, Hold, Output};
@@ -84,7 +90,8 @@ pub enum ChangeError {
         /// The log index of the uncommitted change.
         index: Index,
     },
-    /// The node to add is already a member, possibly under another incarnation, or the node to promote is already a voter.
+    /// The node to add is already a member, possibly under another incarnation, or the node to
+    /// promote is already a voter.
     #[error("node {node} already has that role, or is a member under another incarnation")]
     Known {
         /// The node that was to be added or promoted.
@@ -111,7 +118,8 @@ pub enum ChangeError {
     /// The group already has the maximum number of members or voters.
     #[error("a shard has at most {VOTERS_MAX} voters and {MEMBERS_MAX} members")]
     TooMany,
-    /// The new configuration could not commit entries, because too few of its voters have replied recently.
+    /// The new configuration could not commit entries, because too few of its voters have replied
+    /// recently.
     #[error(
         "too few voters would be reachable after the change; restart or remove the unreachable ones first"
     )]
@@ -125,8 +133,8 @@ pub enum ChangeError {
 }
 
 impl Raft {
-    /// Appends a membership change and returns its index. The change takes effect immediately and is sent by the next [`Raft::flush`]. It
-    /// is final once [`Raft::commit`] reaches the index.
+    /// Appends a membership change and returns its index. The change takes effect immediately and
+    /// is sent by the next [`Raft::flush`]. It is final once [`Raft::commit`] reaches the index.
     ///
     /// # Errors
     /// Returns a [`ChangeError`] and leaves the membership unchanged.
@@ -155,26 +163,28 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && was_sole_voter
         {
-            // Restart the quorum timeout. As the only voter, the leader needed no replies, so the time before this
-            // change must not count as time without a quorum.
+            // Restart the quorum timeout. As the only voter, the leader needed no replies, so the
+            // time before this change must not count as time without a quorum.
             leader.since = self.now;
         }
         Ok(index)
     }
 
-    /// True if this leader should call `propose_stickiness`: its configuration is committed, but the stickiness period
-    /// in it differs from the leader's minimum election timeout. That period is the time for which a follower refuses
-    /// votes after a leader's message.
+    /// True if this leader should call `propose_stickiness`: its configuration is committed, but
+    /// the stickiness period in it differs from the leader's minimum election timeout. That period
+    /// is the time for which a follower refuses votes after a leader's message.
     pub fn needs_stickiness_update(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let agreed = self.configuration().stickiness() == self.election_timeout_min;
         !agreed && self.is_configuration_committed(leader)
     }
 
-    /// Appends a configuration with the same members, and with this leader's minimum election timeout as the stickiness
-    /// period (the time for which a follower refuses votes after a leader's message).
+    /// Appends a configuration with the same members, and with this leader's minimum election
+    /// timeout as the stickiness period (the time for which a follower refuses votes after a
+    /// leader's message).
     ///
-    /// A follower's replies count towards a read lease of the new length only once the follower has that entry.
+    /// A follower's replies count towards a read lease of the new length only once the follower has
+    /// that entry.
     ///
     /// # Errors
     /// [`Refused`] if the entry cannot be proposed now. The caller should retry.
@@ -236,8 +246,8 @@ impl Raft {
         configuration.voters().filter(heard).count()
     }
 
-    /// A learner has caught up if it is in the `Replicate` state, lacks at most `learner_lag` entries, and has replied within two heartbeat
-    /// intervals.
+    /// A learner has caught up if it is in the `Replicate` state, lacks at most `learner_lag`
+    /// entries, and has replied within two heartbeat intervals.
     fn check_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
         let (last, timeout) = (self.log.last_index(), self.heartbeat * 2);
         let follower = self.progress().iter().find(|f| f.node == node);
@@ -258,7 +268,8 @@ impl Raft {
         self.append_internal(kind::MEMBERS, &payload)
     }
 
-    /// Rebuilds the list of followers from the current configuration, keeping the progress of existing members.
+    /// Rebuilds the list of followers from the current configuration, keeping the progress of
+    /// existing members.
     fn follow_members(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let next = self.log.last_index();
@@ -276,7 +287,8 @@ impl Raft {
             .collect();
     }
 
-    /// Handles a "no such replica" reply from `node`. `sent_at` is the timestamp that the reply echoes.
+    /// Handles a "no such replica" reply from `node`. `sent_at` is the timestamp that the reply
+    /// echoes.
     pub fn on_absent(&mut self, node: NodeId, sent_at: Time) {
         if let Role::Leader(leader) = &mut self.role
             && let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node)
@@ -285,11 +297,12 @@ impl Raft {
         }
     }
 
-    /// Handles a query from a replica that has no leader and asks whether it is still a member. If the committed
-    /// configuration excludes the replica, the leader sends it `Leave`.
+    /// Handles a query from a replica that has no leader and asks whether it is still a member. If
+    /// the committed configuration excludes the replica, the leader sends it `Leave`.
     ///
-    /// An excluded replica with a higher term would ignore `Leave`. In that case this leader adopts the higher term and
-    /// steps down instead. The next leader's term is then high enough for the replica to accept its `Leave`.
+    /// An excluded replica with a higher term would ignore `Leave`. In that case this leader adopts
+    /// the higher term and steps down instead. The next leader's term is then high enough for the
+    /// replica to accept its `Leave`.
     pub fn on_membership_query(
         &mut self,
         now: Time,
@@ -314,8 +327,8 @@ impl Raft {
         }
     }
 
-    /// True if this replica is the leader and knows that the replica (`node`, `incarnation`) is not a member: the
-    /// current configuration is committed and excludes that replica.
+    /// True if this replica is the leader and knows that the replica (`node`, `incarnation`) is not
+    /// a member: the current configuration is committed and excludes that replica.
     fn is_outside(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         self.is_configuration_committed(leader)

@@ -1,10 +1,13 @@
-//! One replica's estimate of its group's clock, which is replicated through the timestamps of log entries.
+//! One replica's estimate of its group's clock, which is replicated through the timestamps of log
+//! entries.
 //!
-//! The clock measures elapsed time, not wall-clock time. A replica extrapolates from the newest entry's time with its own monotonic clock.
-//! So a new leader's clock neither jumps back nor loses time, even if nothing was written for an hour.
+//! The clock measures elapsed time, not wall-clock time. A replica extrapolates from the newest
+//! entry's time with its own monotonic clock. So a new leader's clock neither jumps back nor loses
+//! time, even if nothing was written for an hour.
 //!
-//! Every entry carries its leader's current clock reading, including the first entry of a term. Followers set their clocks from the newest
-//! entry, so an entry with a stale time would set all of them back.
+//! Every entry carries its leader's current clock reading, including the first entry of a term.
+//! Followers set their clocks from the newest entry, so an entry with a stale time would set all of
+//! them back.
 
 use crate::time::{Elapsed, Time};
 
@@ -28,12 +31,14 @@ impl Clock {
         self.base + now.since(self.at)
     }
 
-    /// Sets the clock to the time of a leader's entry, even if that moves it back. So a replica that has an entry never runs ahead of the
-    /// leader that proposed it. Otherwise:
+    /// Sets the clock to the time of a leader's entry, even if that moves it back. So a replica
+    /// that has an entry never runs ahead of the leader that proposed it. Otherwise:
     ///
-    /// 1. Node 1 leads, then is partitioned. Node 2 restarts with its clock 1 s behind, and becomes leader.
+    /// 1. Node 1 leads, then is partitioned. Node 2 restarts with its clock 1 s behind, and becomes
+    ///    leader.
     /// 2. Node 2 renews a session, and computes the session's deadline from its own clock.
-    /// 3. Node 1 leads again. Its clock is still 1 s ahead of node 2's, so it expires the session 1 s early.
+    /// 3. Node 1 leads again. Its clock is still 1 s ahead of node 2's, so it expires the session
+    ///    1 s early.
     pub fn follow(&mut self, now: Time, elapsed: Elapsed) {
         *self = Clock::new(elapsed, now);
     }

@@ -1,9 +1,10 @@
 //! A group's configuration: its voters and learners.
 //!
-//! A configuration is a log entry ([`kind::MEMBERS`](crate::entry::kind::MEMBERS)). It takes effect when it is
-//! appended, committed or not, and truncating it restores the previous one. So configurations are stored only in the
-//! [`Log`](super::Log), beside their entries. The *stickiness period* in the encoding below is the time for which a
-//! replica refuses to vote after hearing from a leader.
+//! A configuration is a log entry ([`kind::MEMBERS`](crate::entry::kind::MEMBERS)). It takes effect
+//! when it is appended, committed or not, and truncating it restores the previous one. So
+//! configurations are stored only in the [`Log`](super::Log), beside their entries. The *stickiness
+//! period* in the encoding below is the time for which a replica refuses to vote after hearing from
+//! a leader.
 //!
 //! ```text
 //!  at  size  field
@@ -24,7 +25,8 @@ use wire::bytes::{Put, Reader};
 const COUNT_BYTES: usize = 4;
 const MEMBER_BYTES: usize = 24;
 const STICKINESS_BYTES: usize = 8;
-/// A flag bit in the encoded member count. If it is set, the stickiness period is encoded after the members.
+/// A flag bit in the encoded member count. If it is set, the stickiness period is encoded after the
+/// members.
 const STICKINESS_FOLLOWS: u32 = 1 << 31;
 /// The maximum payload of a configuration entry, in bytes.
 pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + STICKINESS_BYTES;
@@ -34,7 +36,8 @@ pub const MEMBERS_BYTES_MAX: usize = COUNT_BYTES + MEMBERS_MAX * MEMBER_BYTES + 
 pub struct Member {
     /// The id of the node that hosts this member.
     pub node: NodeId,
-    /// The incarnation with which the replica joined. A replica that loses its disk returns with a different one.
+    /// The incarnation with which the replica joined. A replica that loses its disk returns with a
+    /// different one.
     pub incarnation: Incarnation,
     /// Voter or learner.
     pub suffrage: Suffrage,
@@ -55,7 +58,8 @@ pub struct Configuration {
     all: Vec<Member>,
     /// The number of voters, precomputed because every read needs it.
     voters: usize,
-    /// The stickiness period: the time for which a replica refuses to vote after hearing from a leader. Zero if unset.
+    /// The stickiness period: the time for which a replica refuses to vote after hearing from a
+    /// leader. Zero if unset.
     stickiness: Duration,
 }
 
@@ -96,8 +100,8 @@ impl Configuration {
         Configuration { stickiness, ..self }
     }
 
-    /// Returns the stickiness period: the time for which a replica refuses to vote after hearing from a leader. Zero if
-    /// unset.
+    /// Returns the stickiness period: the time for which a replica refuses to vote after hearing
+    /// from a leader. Zero if unset.
     pub fn stickiness(&self) -> Duration {
         self.stickiness
     }
@@ -122,8 +126,8 @@ impl Configuration {
         }
     }
 
-    /// Decodes the configuration at the start of `bytes`, and returns it with the remaining bytes. The result may be
-    /// [`Configuration::UNKNOWN`].
+    /// Decodes the configuration at the start of `bytes`, and returns it with the remaining bytes.
+    /// The result may be [`Configuration::UNKNOWN`].
     pub fn split(bytes: &[u8]) -> Option<(Configuration, &[u8])> {
         let mut bytes = Reader::new(bytes);
         let prefix = bytes.u32().ok()?;
@@ -158,8 +162,8 @@ impl Configuration {
         self.all.iter().find(|m| m.node == node)
     }
 
-    /// Whether this incarnation of `node` is a voter. A node whose disk was wiped has a new incarnation, and must not count as the old
-    /// voter because it has lost its log and its vote.
+    /// Whether this incarnation of `node` is a voter. A node whose disk was wiped has a new
+    /// incarnation, and must not count as the old voter because it has lost its log and its vote.
     pub fn is_voter(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.voters().any(|m| m.node == node && m.incarnation == incarnation)
     }
@@ -181,7 +185,8 @@ impl Configuration {
         self.voters / 2 + 1
     }
 
-    /// Returns the highest value that a majority of voters has reached. `values` has one value for each voter.
+    /// Returns the highest value that a majority of voters has reached. `values` has one value for
+    /// each voter.
     pub(super) fn majority_reaches<T: Copy + Ord>(&self, values: impl Iterator<Item = T>) -> T {
         let mut sorted: [Option<T>; MEMBERS_MAX] = [None; MEMBERS_MAX];
         let mut count = 0;
@@ -224,8 +229,8 @@ fn read_member(bytes: &[u8]) -> Option<Member> {
 /// Invariant: the indexes ascend, and none is above the log's last index.
 #[derive(Clone, Debug)]
 pub(super) struct Configurations {
-    /// The configuration in effect just before the first entry in memory. The index is that of the entry that set it,
-    /// or of a snapshot that includes that entry.
+    /// The configuration in effect just before the first entry in memory. The index is that of the
+    /// entry that set it, or of a snapshot that includes that entry.
     base: (Index, Configuration),
     /// The configurations set by log entries that are still in memory, each with its entry's index.
     later: Vec<(Index, Configuration)>,
@@ -261,8 +266,8 @@ impl Configurations {
         self.later.retain(|(at, _)| *at < from);
     }
 
-    /// Makes the last configuration at or before `upto` the new `base`, and discards earlier ones. Called when the log
-    /// entries up to `upto` are dropped from memory.
+    /// Makes the last configuration at or before `upto` the new `base`, and discards earlier ones.
+    /// Called when the log entries up to `upto` are dropped from memory.
     pub fn drop_to(&mut self, upto: Index) {
         let gone = self.later.partition_point(|(at, _)| *at <= upto);
         if let Some(last) = self.later.drain(..gone).next_back() {

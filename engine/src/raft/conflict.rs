@@ -1,19 +1,21 @@
 //! A leader whose log contradicts this replica's committed entries.
 //!
-//! Raft rules that out, unless a majority has lost what it stored, or copies of the nodes run beside them. Both histories
-//! may then have acknowledged writes, so only an operator can choose between them. Until then the replica keeps its own:
+//! Raft rules that out, unless a majority has lost what it stored, or copies of the nodes run
+//! beside them. Both histories may then have acknowledged writes, so only an operator can choose
+//! between them. Until then the replica keeps its own:
 //!
 //! - It ignores that leader, and takes no snapshot from any other.
-//! - The conflict ends once another leader is found to have its committed entries, or once it commits an entry itself.
+//! - The conflict ends once another leader is found to have its committed entries, or once it
+//!   commits an entry itself.
 //!
-//! Reverted nodes can repeat a term, so equal terms do not prove that two entries are equal. After a rejection, and when a
-//! link to a silent follower comes up, the leader therefore sends the last entry that seems to match once more, and the
-//! replica compares it with its own.
+//! Reverted nodes can repeat a term, so equal terms do not prove that two entries are equal. After
+//! a rejection, and when a link to a silent follower comes up, the leader therefore sends the last
+//! entry that seems to match once more, and the replica compares it with its own.
 //!
-//! A snapshot shows only its last term. So a conflict goes unnoticed if the leader's log in memory begins after this
-//! replica's commit index. With equal terms, it also does if the repeated entry is lost or no longer in memory, or if
-//! a leader's first append begins exactly at the end of this log. The next state check then finds that the replica has
-//! diverged, and its files are set aside.
+//! A snapshot shows only its last term. So a conflict goes unnoticed if the leader's log in memory
+//! begins after this replica's commit index. With equal terms, it also does if the repeated entry
+//! is lost or no longer in memory, or if a leader's first append begins exactly at the end of this
+//! log. The next state check then finds that the replica has diverged, and its files are set aside.
 
 use super::Raft;
 use super::output::{Event, Output};
@@ -22,7 +24,8 @@ use crate::ids::{Index, NodeId, Term};
 use wire::peer;
 
 impl Raft {
-    /// The leader that was last found to lack committed entries of this replica, until the conflict has ended.
+    /// The leader that was last found to lack committed entries of this replica, until the conflict
+    /// has ended.
     pub fn conflict(&self) -> Option<NodeId> {
         self.conflict
     }
@@ -71,7 +74,8 @@ impl Raft {
         self.conflict.is_some()
     }
 
-    /// True if a log whose entry at `index` has this term must lack one of this replica's committed entries.
+    /// True if a log whose entry at `index` has this term must lack one of this replica's committed
+    /// entries.
     fn contradicts(&self, index: Index, term: Term) -> bool {
         // Terms never decrease along a log, so the nearest known term is a bound.
         let nearest = index.clamp(self.log.first_index().prev(), self.commit);
@@ -79,7 +83,8 @@ impl Raft {
         (index <= nearest && term > own) || (index >= nearest && term < own)
     }
 
-    /// True if one of the verified entries in `run` contradicts a committed entry, or differs from an entry of its term.
+    /// True if one of the verified entries in `run` contradicts a committed entry, or differs from
+    /// an entry of its term.
     fn contradicts_entries(&self, mut run: &[u8]) -> bool {
         while let Ok(theirs) = entry::read_unchecked(run)
             && theirs.header.index <= self.log.last_index()
@@ -97,7 +102,8 @@ impl Raft {
     }
 
     fn begin_conflict(&mut self, leader: NodeId, out: &mut Output) {
-        // While another leader is active, the sender is more likely a copy of a member, and the group is intact.
+        // While another leader is active, the sender is more likely a copy of a member, and the
+        // group is intact.
         if self.is_sticky() && self.leader().is_some_and(|active| active != leader) {
             return self.report_second_leader(leader, out);
         }

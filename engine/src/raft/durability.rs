@@ -1,23 +1,26 @@
 //! Tracks how much of the log is durable, and whether the term and vote are.
 //!
-//! Each append is recorded as a pair (WAL position, last index). When the WAL is synced up to a position, the pairs up to it are removed,
-//! and the log is durable up to their index. Syncs are identified by position because an index can be reused:
+//! Each append is recorded as a pair (WAL position, last index). When the WAL is synced up to a
+//! position, the pairs up to it are removed, and the log is durable up to their index. Syncs are
+//! identified by position because an index can be reused:
 //!
 //! 1. Follower A appends 5..9 at position 70, and the sync of 70 is slow.
 //! 2. A new leader truncates 7..9 and writes another 7 at position 71.
-//! 3. The sync of 70 completes. It does not cover the new entry 7, so step 2 must lower the pair (70, 9) to (70, 6).
-//!    Had A kept "index 9 is durable after this sync", it would acknowledge an entry 7 that a power failure could still
-//!    lose.
+//! 3. The sync of 70 completes. It does not cover the new entry 7, so step 2 must lower the pair
+//!    (70, 9) to (70, 6). Had A kept "index 9 is durable after this sync", it would acknowledge an
+//!    entry 7 that a power failure could still lose.
 
 use crate::ids::{Index, Position};
 use alloc::collections::VecDeque;
 
-/// Tracks entries and votes through three stages: emitted to the caller, appended to the WAL, and durable.
+/// Tracks entries and votes through three stages: emitted to the caller, appended to the WAL, and
+/// durable.
 #[cfg_attr(test, derive(Clone, Debug))]
 pub(super) struct Durability {
     /// The last index emitted for the caller to append to the WAL.
     emitted: Index,
-    /// The last emitted index, while the caller has not yet reported its WAL position with `on_appended`.
+    /// The last emitted index, while the caller has not yet reported its WAL position with
+    /// `on_appended`.
     waiting: Option<Index>,
     /// The WAL position and last index of each unsynced append, in order of position.
     marks: VecDeque<(Position, Index)>,
@@ -74,23 +77,24 @@ impl Durability {
         self.vote = VoteState::Emitted;
     }
 
-    /// Reports that the entries at and after `from` were truncated. Pending syncs no longer make those indexes durable.
+    /// Reports that the entries at and after `from` were truncated. Pending syncs no longer make
+    /// those indexes durable.
     pub fn on_truncated(&mut self, from: Index) {
         let last = from.prev();
         self.emitted = self.emitted.min(last);
         self.durable = self.durable.min(last);
         self.waiting = self.waiting.map(|w| w.min(last));
-        // Lower the index of each pending sync, so that its completion does not mark the replacement entries as
-        // durable.
+        // Lower the index of each pending sync, so that its completion does not mark the
+        // replacement entries as durable.
         for (_, index) in &mut self.marks {
             *index = (*index).min(last);
         }
         assert!(self.durable <= self.emitted, "durable entries were emitted");
     }
 
-    /// Notes that the WAL record for a snapshot installed at `index` was handed to the caller for writing. Until that
-    /// record is synced, the log counts as durable only up to `commit` at most, because later entries on disk may
-    /// conflict with the snapshot.
+    /// Notes that the WAL record for a snapshot installed at `index` was handed to the caller for
+    /// writing. Until that record is synced, the log counts as durable only up to `commit` at most,
+    /// because later entries on disk may conflict with the snapshot.
     pub fn on_snapshot(&mut self, index: Index, commit: Index) {
         assert!(commit < index, "a snapshot is installed to get ahead");
         self.marks.clear();
@@ -133,7 +137,8 @@ impl Durability {
         assert!(self.durable <= self.emitted, "durable entries were emitted");
     }
 
-    /// Makes positions relative to the last sync, so that equivalent states reached by different histories compare equal.
+    /// Makes positions relative to the last sync, so that equivalent states reached by different
+    /// histories compare equal.
     #[cfg(test)]
     pub fn rebase(&mut self) {
         let by = core::mem::replace(&mut self.synced, Position::ZERO).0;

@@ -27,9 +27,9 @@ impl Raft {
         self.suspect_pause(self.now.saturating_sub(silence));
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
-            // The preferred leader of a new group retries after one heartbeat interval, so that it wins before another
-            // node's election timeout expires. Its first request may be dropped, because at bootstrap one end of a
-            // connection comes up before the other.
+            // The preferred leader of a new group retries after one heartbeat interval, so that it
+            // wins before another node's election timeout expires. Its first request may be
+            // dropped, because at bootstrap one end of a connection comes up before the other.
             self.campaign_at = self.now + self.heartbeat;
         }
         self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
@@ -40,7 +40,8 @@ impl Raft {
         self.ask_for_votes(self.term.next(), 1, Asked::No, out);
     }
 
-    /// Starts an election without a pre-vote, because the leader gave up its lease to transfer leadership to this node.
+    /// Starts an election without a pre-vote, because the leader gave up its lease to transfer
+    /// leadership to this node.
     pub(super) fn campaign_as_transferee(&mut self, out: &mut Output) {
         self.campaign(Asked::ByLeader, out);
     }
@@ -48,7 +49,8 @@ impl Raft {
     fn campaign(&mut self, asked: Asked, out: &mut Output) {
         self.draw_timeout();
         self.set_vote(self.term.next(), Some(self.node), out);
-        // Start with no votes. The candidate's own vote, like any other, counts only once it is durable.
+        // Start with no votes. The candidate's own vote, like any other, counts only once it is
+        // durable.
         self.role = Role::Candidate(Candidate { tally: Tally::default() });
         out.events.push(Event::Campaign { term: self.term });
         self.ask_for_votes(self.term, 0, asked, out);
@@ -70,28 +72,31 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
-        // `known` is `None` for a candidate outside this replica's configuration, which may still get a vote. It may
-        // have been added while this replica lagged, and may be the only survivor with the full log. Voting for it is
-        // safe, because the candidate's configuration decides which votes count. A vote only promises that this replica
-        // grants no other vote in the term.
+        // `known` is `None` for a candidate outside this replica's configuration, which may still
+        // get a vote. It may have been added while this replica lagged, and may be the only
+        // survivor with the full log. Voting for it is safe, because the candidate's configuration
+        // decides which votes count. A vote only promises that this replica grants no other vote in
+        // the term.
         //
-        // The stored vote names a node but no incarnation, so it could be granted to two incarnations of one node. Once
-        // this replica has voted in a term, it therefore refuses any incarnation but the configured one. This check is
-        // only a precaution. A new incarnation campaigns only after the entry that added it is committed, and the old
-        // incarnation lacks that entry and so cannot win.
+        // The stored vote names a node but no incarnation, so it could be granted to two
+        // incarnations of one node. Once this replica has voted in a term, it therefore refuses any
+        // incarnation but the configured one. This check is only a precaution. A new incarnation
+        // campaigns only after the entry that added it is committed, and the old incarnation lacks
+        // that entry and so cannot win.
         let known = self.configuration().member(from);
         let other_incarnation =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
         let term = Term(m.term);
-        // Send a refusal instead of ignoring the request, because the refusal carries the current term. A candidate
-        // that is one term behind would otherwise never learn it, and would repeat the same pre-vote for ever.
+        // Send a refusal instead of ignoring the request, because the refusal carries the current
+        // term. A candidate that is one term behind would otherwise never learn it, and would
+        // repeat the same pre-vote for ever.
         if term < self.term || other_incarnation && term == self.term && self.vote.is_some() {
             self.refuse_vote(from, m.pre, out);
             return;
         }
-        // Ignore the request if a leader was active recently, because its read lease relies on this node not voting. A
-        // request caused by a leadership transfer is exempt: that leader has given up its lease for the rest of its
-        // term.
+        // Ignore the request if a leader was active recently, because its read lease relies on this
+        // node not voting. A request caused by a leadership transfer is exempt: that leader has
+        // given up its lease for the rest of its term.
         if m.transfer == 0 && self.is_sticky() {
             return;
         }
@@ -129,42 +134,47 @@ impl Raft {
         out.send(from, Hold::AfterSync, Body::VoteReply(body));
     }
 
-    /// True if the candidate's log is at least as new as this replica's, which is required for a vote (section 5.4.1 of
-    /// the Raft paper).
+    /// True if the candidate's log is at least as new as this replica's, which is required for a
+    /// vote (section 5.4.1 of the Raft paper).
     fn is_up_to_date(&self, m: &peer::Vote) -> bool {
         let theirs = (Term(m.last_term), m.last_index);
         let ours = (self.log.last_term(), self.log.last_index().0);
         theirs >= ours
     }
 
-    /// True if this replica is a learner that must campaign, after it has refused the pre-vote `m` because the
-    /// candidate's log is older.
+    /// True if this replica is a learner that must campaign, after it has refused the pre-vote `m`
+    /// because the candidate's log is older.
     ///
-    /// Only voters are asked for votes. So the candidate's log has an entry that promotes this learner, and the learner
-    /// lacks that entry. In that situation, the learner may be the only replica that can be elected:
+    /// Only voters are asked for votes. So the candidate's log has an entry that promotes this
+    /// learner, and the learner lacks that entry. In that situation, the learner may be the only
+    /// replica that can be elected:
     ///
-    /// 1. Nodes 1, 2 and 3 vote. Node 2 leads term 1 and appends the promotion of node 4. Nobody else gets it.
+    /// 1. Nodes 1, 2 and 3 vote. Node 2 leads term 1 and appends the promotion of node 4. Nobody
+    ///    else gets it.
     /// 2. Node 3 leads term 2. Only node 4 gets its first entry. Then node 3 is lost for good.
-    /// 3. Node 2 needs node 4's vote, and node 1 needs node 2's. Both are refused, because the voter has the newer log.
-    /// 4. Node 4 is elected by nodes 1 and 2. It commits an entry, which overwrites the promotion, and steps down.
+    /// 3. Node 2 needs node 4's vote, and node 1 needs node 2's. Both are refused, because the
+    ///    voter has the newer log.
+    /// 4. Node 4 is elected by nodes 1 and 2. It commits an entry, which overwrites the promotion,
+    ///    and steps down.
     ///
-    /// This is safe like any election: it takes a majority of the voters in the candidate's own log, and the learner
-    /// does not count itself. A voter needs no knowledge of this rule.
+    /// This is safe like any election: it takes a majority of the voters in the candidate's own
+    /// log, and the learner does not count itself. A voter needs no knowledge of this rule.
     fn must_campaign_as_learner(&self, m: &peer::Vote) -> bool {
         let idle = matches!(self.role, Role::Follower(_)) && self.installing.is_none();
         idle && !self.is_barred && self.is_learner() && self.is_admission_committed(m)
     }
 
-    /// True if the entry that added this learner is known to be committed. Until then, the learner must not campaign.
-    /// An earlier incarnation of this node may already have won the term in which the learner would campaign. A stored
-    /// vote names only the node, so the same voters could elect the learner too, giving that term two leaders.
+    /// True if the entry that added this learner is known to be committed. Until then, the learner
+    /// must not campaign. An earlier incarnation of this node may already have won the term in
+    /// which the learner would campaign. A stored vote names only the node, so the same voters
+    /// could elect the learner too, giving that term two leaders.
     ///
-    /// A configuration is appended only after the previous one is committed. So any of these proves that the entry is
-    /// committed:
+    /// A configuration is appended only after the previous one is committed. So any of these proves
+    /// that the entry is committed:
     /// - The newest configuration is committed.
     /// - The previous configuration already lists this replica.
-    /// - The log of the candidate that sent `m`, which has this learner's promotion, goes past the entry that added the
-    ///   learner.
+    /// - The log of the candidate that sent `m`, which has this learner's promotion, goes past the
+    ///   entry that added the learner.
     fn is_admission_committed(&self, m: &peer::Vote) -> bool {
         let at = self.log.configuration_index();
         let is_passed = |term| (Term(m.last_term), m.last_index) > (term, at.0);
@@ -182,8 +192,8 @@ impl Raft {
         self.vote == Some(candidate)
     }
 
-    /// Returns true while this node must ignore vote requests (leader stickiness), because a leader's lease may depend
-    /// on it not voting.
+    /// Returns true while this node must ignore vote requests (leader stickiness), because a
+    /// leader's lease may depend on it not voting.
     pub(super) fn is_sticky(&self) -> bool {
         match &self.role {
             Role::Leader(leader) => self.heard_majority_at(leader) + self.stickiness() > self.now,
@@ -210,7 +220,8 @@ impl Raft {
     }
 
     pub(super) fn on_vote_reply(&mut self, from: NodeId, m: &peer::VoteReply, out: &mut Output) {
-        // Count only the incarnation in the configuration. Otherwise one node could vote once per incarnation.
+        // Count only the incarnation in the configuration. Otherwise one node could vote once per
+        // incarnation.
         let incarnation = Incarnation(m.incarnation);
         let Some(slot) = self.configuration().slot_of(from, incarnation) else { return };
         let (term, majority) = (Term(m.term), self.configuration().majority());
@@ -251,8 +262,9 @@ impl Raft {
         let Role::Candidate(candidate) = &self.role else { return };
         let votes = candidate.tally.granted.count();
         assert!(votes <= self.configuration().voters().count(), "only voters are counted");
-        // Even with a majority of other votes, wait until the candidate's own term and vote are durable. Otherwise it
-        // could lead, forget the term in a crash, and be elected in the same term again.
+        // Even with a majority of other votes, wait until the candidate's own term and vote are
+        // durable. Otherwise it could lead, forget the term in a crash, and be elected in the same
+        // term again.
         if votes >= self.configuration().majority() && self.durability.vote_is_durable() {
             self.become_leader();
         }
@@ -309,15 +321,17 @@ impl Raft {
         slots
     }
 
-    /// Whether this replica may campaign: it is a voter, or was one before a change that is still uncommitted. The
-    /// second case is needed because it may be the only replica that has the change, and thus the only one that can be
-    /// elected:
+    /// Whether this replica may campaign: it is a voter, or was one before a change that is still
+    /// uncommitted. The second case is needed because it may be the only replica that has the
+    /// change, and thus the only one that can be elected:
     ///
-    /// 1. Nodes 1 and 2 are voters. Node 1 leads, appends its own removal, and crashes before node 2 receives the entry.
+    /// 1. Nodes 1 and 2 are voters. Node 1 leads, appends its own removal, and crashes before node
+    ///    2 receives the entry.
     /// 2. Node 2 asks node 1 for a vote, and does not get it: node 1's log is longer.
     /// 3. So node 1 must campaign. In its configuration, only node 2's vote counts.
     ///
-    /// A learner never campaigns because of its election timeout: see [`Raft::must_campaign_as_learner`].
+    /// A learner never campaigns because of its election timeout: see
+    /// [`Raft::must_campaign_as_learner`].
     pub(super) fn may_campaign(&self) -> bool {
         let open = self.log.configuration_index() > self.commit;
         let (node, incarnation) = (self.node, self.incarnation);

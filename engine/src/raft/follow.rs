@@ -38,7 +38,8 @@ impl Raft {
         let agreed = Index(m.prev_index + u64::from(m.count));
         let follower = self.follower();
         follower.agreed = follower.agreed.max(agreed);
-        // Heartbeats and duplicates are acknowledged immediately, and new entries once they are durable.
+        // Heartbeats and duplicates are acknowledged immediately, and new entries once they are
+        // durable.
         follower.due.acknowledge |= !appended;
         let agreed = follower.agreed;
         // Commit only entries known to match the leader's log. Later ones may still be truncated.
@@ -46,8 +47,8 @@ impl Raft {
         assert!(self.commit <= self.log.last_index(), "committed entries are in the log");
     }
 
-    /// Validates a message's entries. They must be complete, intact, in order and of this group, and must not raise the feature level above
-    /// what this build supports.
+    /// Validates a message's entries. They must be complete, intact, in order and of this group,
+    /// and must not raise the feature level above what this build supports.
     fn validate(&self, m: &peer::Append<'_>) -> bool {
         let Some(last) = m.prev_index.checked_add(u64::from(m.count)) else { return false };
         let (mut bytes, mut index, mut term) = (m.entries, m.prev_index, Term(m.prev_term));
@@ -68,8 +69,9 @@ impl Raft {
         index == last && term <= Term(m.term)
     }
 
-    /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a higher one. Returns
-    /// false if the term has another leader, which takes a node that has forgotten its vote.
+    /// Becomes a follower of `from`, after a message shows that `from` leads the current term or a
+    /// higher one. Returns false if the term has another leader, which takes a node that has
+    /// forgotten its vote.
     pub(super) fn follow_leader(
         &mut self,
         from: NodeId,
@@ -97,16 +99,16 @@ impl Raft {
         true
     }
 
-    /// Restarts the election timer and the stickiness period, during which this replica ignores vote requests. Called
-    /// for each message from the leader. Called again after appending entries, because a new configuration may set
-    /// another stickiness period.
+    /// Restarts the election timer and the stickiness period, during which this replica ignores
+    /// vote requests. Called for each message from the leader. Called again after appending
+    /// entries, because a new configuration may set another stickiness period.
     fn renew_stickiness(&mut self) {
         self.sticky_until = self.now + self.stickiness();
         self.campaign_at = self.now + self.campaign_delay();
     }
 
-    /// Returns the index and term that the leader should probe next, or `None` if this log matches the leader's at
-    /// `prev`.
+    /// Returns the index and term that the leader should probe next, or `None` if this log matches
+    /// the leader's at `prev`.
     fn conflict_hint(&self, prev: Index, prev_term: Term) -> Option<(Index, Term)> {
         if self.matches_at(prev, prev_term) {
             return None;
@@ -118,17 +120,17 @@ impl Raft {
         Some((probe, term))
     }
 
-    /// Raft's consistency check: returns true if the entry at `prev` matches the leader's entry. Committed entries
-    /// match, because `conflict.rs` has found no contradiction.
+    /// Raft's consistency check: returns true if the entry at `prev` matches the leader's entry.
+    /// Committed entries match, because `conflict.rs` has found no contradiction.
     pub(super) fn matches_at(&self, prev: Index, prev_term: Term) -> bool {
         prev <= self.commit || self.log.term_at(prev) == Some(prev_term)
     }
 
-    /// Appends the entries of `run` that the log lacks, and returns true if there were any. `run` must have passed
-    /// validation and the consistency check.
+    /// Appends the entries of `run` that the log lacks, and returns true if there were any. `run`
+    /// must have passed validation and the consistency check.
     ///
-    /// The log is truncated only at a conflicting entry. For example, a delayed message with entries 5 and 6 must not
-    /// remove entry 7, which a later message has already delivered.
+    /// The log is truncated only at a conflicting entry. For example, a delayed message with
+    /// entries 5 and 6 must not remove entry 7, which a later message has already delivered.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");
@@ -151,7 +153,8 @@ impl Raft {
         true
     }
 
-    /// Sets the follower's replicated clock to the time of the newest entry, which has just arrived.
+    /// Sets the follower's replicated clock to the time of the newest entry, which has just
+    /// arrived.
     pub(super) fn follow_newest_time(&mut self) {
         self.clock.follow(self.now, self.log.last_time());
     }
@@ -180,8 +183,8 @@ impl Raft {
 
     pub(super) fn flush_follower(&mut self, out: &mut Output) {
         let durable = self.durability.durable();
-        // Hold replies back until the current term is durable, so that they never reveal a term that this node could
-        // lose in a crash.
+        // Hold replies back until the current term is durable, so that they never reveal a term
+        // that this node could lose in a crash.
         let hold = if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync };
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };

@@ -1,16 +1,17 @@
 //! A log that begins as a copy of another group's: the Raft side of a shard split.
 //!
-//! The shard that splits is the *parent*, and the new shard is the *child*. Each replica of the child *adopts* (copies)
-//! a snapshot and committed entries of the parent, with their indexes, terms and times. No configuration in them lists
-//! the child's replica, so it does not campaign yet. The copy ends at the *cut*, which is the parent's `SPLIT` entry.
-//! The child's replica then appends one entry that names the child's members.
+//! The shard that splits is the *parent*, and the new shard is the *child*. Each replica of the
+//! child *adopts* (copies) a snapshot and committed entries of the parent, with their indexes,
+//! terms and times. No configuration in them lists the child's replica, so it does not campaign
+//! yet. The copy ends at the *cut*, which is the parent's `SPLIT` entry. The child's replica then
+//! appends one entry that names the child's members.
 //!
 //! # Safety
 //!
-//! Every replica of the child builds this same log prefix independently, and treats it as committed. Only a replica
-//! with the whole prefix is a member, so every leader of the child has all of it, and leads a later term. Adopted
-//! entries therefore never conflict with a leader's, and a replica may get the prefix from the parent and from the
-//! child's leader at the same time.
+//! Every replica of the child builds this same log prefix independently, and treats it as
+//! committed. Only a replica with the whole prefix is a member, so every leader of the child has
+//! all of it, and leads a later term. Adopted entries therefore never conflict with a leader's, and
+//! a replica may get the prefix from the parent and from the child's leader at the same time.
 
 use super::output::{Install, Output};
 use super::role::Role;
@@ -26,13 +27,14 @@ impl Raft {
         self.configuration().has_replica(self.node, self.incarnation)
     }
 
-    /// Whether a snapshot is fully received but not yet installed. The log accepts no entries meanwhile.
+    /// Whether a snapshot is fully received but not yet installed. The log accepts no entries
+    /// meanwhile.
     pub fn is_installing(&self) -> bool {
         self.installing.is_some()
     }
 
-    /// Returns the number of bytes received of the incomplete incoming snapshot ([`Raft::receiving`]), or 0 if there is
-    /// none.
+    /// Returns the number of bytes received of the incomplete incoming snapshot
+    /// ([`Raft::receiving`]), or 0 if there is none.
     pub fn received(&self) -> u64 {
         match &self.role {
             Role::Follower(follower) => follower.receiving.map_or(0, |it| it.received),
@@ -40,8 +42,8 @@ impl Raft {
         }
     }
 
-    /// Keeps the entries after the index `after` in memory, so that a shard split can still copy them to the new shard.
-    /// The pin is honoured only while the in-memory log fits in
+    /// Keeps the entries after the index `after` in memory, so that a shard split can still copy
+    /// them to the new shard. The pin is honoured only while the in-memory log fits in
     /// [`LOG_FORKED_BYTES_MAX`](crate::limits::LOG_FORKED_BYTES_MAX). `None` removes the pin.
     pub fn pin_log(&mut self, after: Option<Index>) {
         self.pinned = after;
@@ -52,7 +54,8 @@ impl Raft {
         self.pinned = Some(self.log.kept_from(bytes));
     }
 
-    /// Accepts the next piece of the parent shard's snapshot, and returns the request to store it. Returns `None` if:
+    /// Accepts the next piece of the parent shard's snapshot, and returns the request to store it.
+    /// Returns `None` if:
     /// - this replica is already a member, is not a follower, or is installing a snapshot;
     /// - this group has a known leader, which may be sending a snapshot of its own;
     /// - the log already reaches the snapshot's index;
@@ -77,7 +80,8 @@ impl Raft {
         Some(install)
     }
 
-    /// Appends the parent shard's committed entries that follow this log's last entry, and commits them.
+    /// Appends the parent shard's committed entries that follow this log's last entry, and commits
+    /// them.
     pub fn adopt_entries(&mut self, now: Time, mut run: &[u8], out: &mut Output) {
         self.advance(now);
         if !self.may_adopt() {
@@ -96,7 +100,8 @@ impl Raft {
         }
     }
 
-    /// Appends the entry that lists the child's members. The log must end with the parent's `SPLIT` entry.
+    /// Appends the entry that lists the child's members. The log must end with the parent's `SPLIT`
+    /// entry.
     pub fn adopt_members(&mut self, now: Time, time: Elapsed, members: &[u8], out: &mut Output) {
         self.advance(now);
         assert!(self.may_adopt(), "a child that waits for its members follows");
@@ -108,15 +113,16 @@ impl Raft {
         self.commit_adopted(out);
     }
 
-    /// Starts an election at the next tick instead of waiting for the election timeout, unless a leader is known.
+    /// Starts an election at the next tick instead of waiting for the election timeout, unless a
+    /// leader is known.
     pub fn campaign_soon(&mut self) {
         if self.leader().is_none() {
             self.campaign_at = self.now;
         }
     }
 
-    /// Steps down and immediately campaigns for the next term. Stepping down ends the leader's lease, so voters may
-    /// vote at once even if they have recently heard from this leader.
+    /// Steps down and immediately campaigns for the next term. Stepping down ends the leader's
+    /// lease, so voters may vote at once even if they have recently heard from this leader.
     pub fn renew_term(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         assert!(self.is_leader(), "only a leader can give its lease up");
@@ -146,8 +152,9 @@ impl Raft {
         self.reach_term(self.log.last_term(), out);
         self.emit_entries(out);
         self.commit = self.log.last_index();
-        // Mark the entries copied from the parent as matching the leader's log, because every leader of the child shard
-        // has them. The follower then acknowledges them, which tells the leader that no snapshot is needed.
+        // Mark the entries copied from the parent as matching the leader's log, because every
+        // leader of the child shard has them. The follower then acknowledges them, which tells the
+        // leader that no snapshot is needed.
         self.follower().agreed = self.commit;
         self.check();
     }

@@ -16,20 +16,24 @@ const LOG_SLACK_DIVISOR: usize = 16;
 
 /// The time for which a long log is kept for a follower that does not answer.
 const LONG_LOG_SILENCE_MAX: core::time::Duration = core::time::Duration::from_secs(30);
-/// The most entries in the tail of a long log. It is kept only if it has a large request, so that a log of small ones stays
-/// within the CPU's cache.
+/// The most entries in the tail of a long log. It is kept only if it has a large request, so that a
+/// log of small ones stays within the CPU's cache.
 const TAIL_ENTRIES_MAX: u64 = 2_048;
-/// The silence after which a connected follower no longer slows writes. An overloaded node can pause for seconds.
+/// The silence after which a connected follower no longer slows writes. An overloaded node can
+/// pause for seconds.
 const PAUSE_MAX: core::time::Duration = core::time::Duration::from_secs(5);
-/// The time after which a follower that answers, but stores no entry, no longer slows writes. Its disk may hang.
+/// The time after which a follower that answers, but stores no entry, no longer slows writes. Its
+/// disk may hang.
 const STUCK_AFTER: core::time::Duration = core::time::Duration::from_secs(180);
 
 impl Raft {
-    /// Appends an entry to the in-memory log, to be sent by the next [`Raft::flush`]. `time` is a reading of the group's replicated clock.
-    /// It is raised to the last entry's time if it is lower, so entry times never decrease.
+    /// Appends an entry to the in-memory log, to be sent by the next [`Raft::flush`]. `time` is a
+    /// reading of the group's replicated clock. It is raised to the last entry's time if it is
+    /// lower, so entry times never decrease.
     ///
     /// # Errors
-    /// [`Refused::NotLeader`], or [`Refused::Busy`] at the limit on uncommitted bytes or during a leadership transfer.
+    /// [`Refused::NotLeader`], or [`Refused::Busy`] at the limit on uncommitted bytes or during a
+    /// leadership transfer.
     #[inline]
     pub fn propose(
         &mut self,
@@ -42,8 +46,9 @@ impl Raft {
         Ok(self.append(kind, principal, time, payload))
     }
 
-    /// Proposes an empty entry that is open until the next proposal or flush. Returns the bytes that [`Raft::grow`] may add to
-    /// it: at least `bytes`, and more only while the entry stays within `bytes_max`.
+    /// Proposes an empty entry that is open until the next proposal or flush. Returns the bytes
+    /// that [`Raft::grow`] may add to it: at least `bytes`, and more only while the entry stays
+    /// within `bytes_max`.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -67,14 +72,15 @@ impl Raft {
         self.log.is_open() && !self.is_transferring()
     }
 
-    /// Lets `write` append to the payload of the open entry. Returns the number of bytes that it added.
+    /// Lets `write` append to the payload of the open entry. Returns the number of bytes that it
+    /// added.
     #[inline]
     pub fn grow(&mut self, write: impl FnOnce(&mut Vec<u8>)) -> usize {
         self.log.grow(write)
     }
 
-    /// Proposes an internal entry at the current replicated time. Internal entries have reserved space, so they are accepted when client
-    /// entries are at their limit.
+    /// Proposes an internal entry at the current replicated time. Internal entries have reserved
+    /// space, so they are accepted when client entries are at their limit.
     ///
     /// # Errors
     /// As [`Raft::propose`].
@@ -88,7 +94,8 @@ impl Raft {
         Ok(self.append(kind, 0, self.clock.read(now), payload))
     }
 
-    /// Whether client proposals are refused as busy: the limit on uncommitted bytes is reached, or a transfer is in progress.
+    /// Whether client proposals are refused as busy: the limit on uncommitted bytes is reached, or
+    /// a transfer is in progress.
     pub fn is_full(&self) -> bool {
         self.check_room(ENTRY_HEADER_BYTES, self.limits.uncommitted) == Err(Refused::Busy)
     }
@@ -97,11 +104,11 @@ impl Raft {
         self.check_room(0, self.limits.uncommitted + self.limits.uncommitted_own)
     }
 
-    /// Checks that an entry of size `bytes` may be proposed: this replica leads, no leadership transfer is in progress,
-    /// and the uncommitted bytes stay within `limit`.
+    /// Checks that an entry of size `bytes` may be proposed: this replica leads, no leadership
+    /// transfer is in progress, and the uncommitted bytes stay within `limit`.
     ///
-    /// The new entry's own size counts, so that a large client entry cannot use the space reserved for internal
-    /// entries. If nothing is uncommitted, an entry of any size is accepted.
+    /// The new entry's own size counts, so that a large client entry cannot use the space reserved
+    /// for internal entries. If nothing is uncommitted, an entry of any size is accepted.
     fn check_room(&self, bytes: usize, limit: usize) -> Result<(), Refused> {
         let Role::Leader(leader) = &self.role else { return Err(Refused::NotLeader) };
         let held = self.log.bytes_after(self.commit);
@@ -166,8 +173,8 @@ impl Raft {
             // Record the initial members, so that replicas that join later learn them from the log.
             self.append_members(&self.configuration().clone());
         } else if self.has_unrecorded_loss() {
-            // This entry can be lost too, with the calls after it. The vote for each term is durable before its entries,
-            // so the next start then counts one term more.
+            // This entry can be lost too, with the calls after it. The vote for each term is
+            // durable before its entries, so the next start then counts one term more.
             self.append_noop(self.term.0 - self.log.last_term().0, paused);
         } else {
             self.append_noop(0, paused);
@@ -183,7 +190,8 @@ impl Raft {
         let (now, next_beat) = (self.now, self.next_beat());
         let Role::Leader(leader) = &self.role else { return };
         if !self.is_sole_voter() && now >= self.quorum_lost_at(leader) {
-            // The quorum is lost, and a new leader may be elected. Step down so that clients look for it.
+            // The quorum is lost, and a new leader may be elected. Step down so that clients look
+            // for it.
             self.suspect_pause(self.heard_majority_at(leader));
             self.become_follower(self.term, None);
             self.report_leader(out);
@@ -219,9 +227,9 @@ impl Raft {
         out: &mut Output,
     ) {
         if !self.configuration().has_replica(from, Incarnation(m.incarnation)) {
-            // The sender's incarnation is not a member. A node has at most one replica per group, so if the
-            // configuration lists another incarnation on that node, the listed replica no longer exists. Treat this
-            // reply as a "no such replica" reply about the listed one.
+            // The sender's incarnation is not a member. A node has at most one replica per group,
+            // so if the configuration lists another incarnation on that node, the listed replica no
+            // longer exists. Treat this reply as a "no such replica" reply about the listed one.
             self.on_absent(from, Time(m.sent_at));
             return self.dismiss(from, Incarnation(m.incarnation), out);
         }
@@ -268,7 +276,8 @@ impl Raft {
         self.confirm();
     }
 
-    /// Commits up to the highest index that is durable on a majority, if that entry is of the current term.
+    /// Commits up to the highest index that is durable on a majority, if that entry is of the
+    /// current term.
     pub(super) fn advance_commit(&mut self, out: &mut Output) {
         let Role::Leader(leader) = &self.role else { return };
         let index = self.majority_matched(leader);
@@ -285,14 +294,14 @@ impl Raft {
     /// Returns the highest log index that is durable on a majority of voters.
     fn majority_matched(&self, leader: &Leader) -> Index {
         let others = leader.followers.iter().filter(|f| f.counts());
-        // As with followers, only the leader's durable entries count towards the majority. A leader that is not a
-        // voter, for example after removing itself, is left out.
+        // As with followers, only the leader's durable entries count towards the majority. A leader
+        // that is not a voter, for example after removing itself, is left out.
         let own = self.is_voter().then(|| self.durability.durable());
         self.configuration().majority_reaches(others.map(|f| f.matched).chain(own))
     }
 
-    /// True if the entry at `index` was appended in the leader's current term. Only such an entry is committed by
-    /// counting replicas (figure 8 of the Raft paper).
+    /// True if the entry at `index` was appended in the leader's current term. Only such an entry
+    /// is committed by counting replicas (figure 8 of the Raft paper).
     fn is_of_own_term(&self, leader: &Leader, index: Index) -> bool {
         let own = index >= leader.opened;
         assert_eq!(
@@ -303,13 +312,14 @@ impl Raft {
         own
     }
 
-    /// Whether this leader has committed an entry of its own term. Only then is its commit index known to be current.
+    /// Whether this leader has committed an entry of its own term. Only then is its commit index
+    /// known to be current.
     pub(super) fn has_committed_in_term(&self, leader: &Leader) -> bool {
         self.commit >= leader.opened
     }
 
-    /// Tells Raft that the entries up to `index` are applied. Raft may then drop them from memory, but keeps the newest
-    /// for lagging followers.
+    /// Tells Raft that the entries up to `index` are applied. Raft may then drop them from memory,
+    /// but keeps the newest for lagging followers.
     pub fn on_applied(&mut self, index: Index) {
         assert!(index <= self.commit, "only what is committed is applied");
         if index <= self.applied {
@@ -336,7 +346,8 @@ impl Raft {
         self.log.drop_to(upto);
     }
 
-    /// Returns the index after which the log must stay in memory, so that responsive followers can catch up.
+    /// Returns the index after which the log must stay in memory, so that responsive followers can
+    /// catch up.
     fn pinned_from(&self) -> Index {
         self.needed_after(|f| match self.limits.log_tail.is_some() {
             true => f.heard_at.is_none() || f.is_heard(self.now, LONG_LOG_SILENCE_MAX),
@@ -344,7 +355,8 @@ impl Raft {
         })
     }
 
-    /// The index after which the chosen followers need the log. Those that it can no longer help do not count.
+    /// The index after which the chosen followers need the log. Those that it can no longer help do
+    /// not count.
     fn needed_after(&self, is_chosen: impl Fn(&Progress) -> bool) -> Index {
         let Role::Leader(leader) = &self.role else { return self.applied };
         let is_kept = |index: &Index| index.next() >= self.log.first_index();
@@ -367,7 +379,8 @@ impl Raft {
             .unwrap_or(self.applied)
     }
 
-    /// The bytes of applied entries that are kept for followers that run and make progress, among those that `counts` accepts.
+    /// The bytes of applied entries that are kept for followers that run and make progress, among
+    /// those that `counts` accepts.
     pub fn lag_bytes(&self, counts: impl Fn(NodeId) -> bool) -> u64 {
         let needed = self.needed_after(|f| {
             counts(f.node)
@@ -377,8 +390,9 @@ impl Raft {
         self.log.bytes_after(needed).saturating_sub(self.log.bytes_after(self.applied))
     }
 
-    /// Starts a leadership transfer. Once `to` has the whole log, it is sent `TimeoutNow`. Proposals are refused until this leader steps
-    /// down or the maximum election timeout has passed.
+    /// Starts a leadership transfer. Once `to` has the whole log, it is sent `TimeoutNow`.
+    /// Proposals are refused until this leader steps down or the maximum election timeout has
+    /// passed.
     pub fn transfer(&mut self, now: Time, to: NodeId, out: &mut Output) {
         self.advance(now);
         let until = now + self.election_timeout_max;
@@ -391,8 +405,8 @@ impl Raft {
         self.report_leader(out);
     }
 
-    /// Bars this replica from leading, or lifts the bar. A barred leader steps down. The replica still stores entries and
-    /// votes.
+    /// Bars this replica from leading, or lifts the bar. A barred leader steps down. The replica
+    /// still stores entries and votes.
     pub fn set_barred(&mut self, is_barred: bool, out: &mut Output) {
         self.is_barred = is_barred;
         match self.role {
@@ -418,8 +432,8 @@ impl Raft {
         }
     }
 
-    /// Steps down, and asks the most up-to-date voter to campaign immediately. That is safe, because stepping down ends
-    /// the lease.
+    /// Steps down, and asks the most up-to-date voter to campaign immediately. That is safe,
+    /// because stepping down ends the lease.
     pub(super) fn hand_over(&mut self, out: &mut Output) {
         let voters = self.progress().iter().filter(|f| f.counts());
         let successor = voters.max_by_key(|f| f.matched).map(|f| f.node);
@@ -435,8 +449,8 @@ impl Raft {
         matches!(&self.role, Role::Leader(leader) if leader.transfer.is_some())
     }
 
-    /// The possible targets of a leadership transfer: voters in the `Replicate` state that have replied recently and lag by at most
-    /// `lag_max` bytes.
+    /// The possible targets of a leadership transfer: voters in the `Replicate` state that have
+    /// replied recently and lag by at most `lag_max` bytes.
     pub fn successors(&self, now: Time, lag_max: u64) -> impl Iterator<Item = &Progress> {
         self.progress().iter().filter(move |follower| {
             follower.counts()
@@ -448,8 +462,8 @@ impl Raft {
     }
 }
 
-/// The time of the next heartbeat. It is a multiple of the interval, so that the heartbeats of all groups of an engine share one network
-/// write.
+/// The time of the next heartbeat. It is a multiple of the interval, so that the heartbeats of all
+/// groups of an engine share one network write.
 pub(super) fn next_beat(now: Time, heartbeat: Duration) -> Time {
     let every = u64::try_from(heartbeat.as_nanos()).expect("a heartbeat is short");
     assert!(every > 0, "the heartbeat interval is positive");
@@ -460,8 +474,9 @@ impl Progress {
     fn on_agreed(&mut self, index: Index, echo: Time, first: Index) {
         self.on_matched(index);
         match self.state {
-            // Leave the `Probe` state only on a reply to the probe itself. `echo` is the send time of the message being
-            // answered. If it is before `floor`, that message was sent before the probe.
+            // Leave the `Probe` state only on a reply to the probe itself. `echo` is the send time
+            // of the message being answered. If it is before `floor`, that message was sent before
+            // the probe.
             ProgressState::Probe(_) if echo >= self.floor => self.replicate(),
             ProgressState::Snapshot(_) if self.matched.next() >= first => {
                 self.probe(self.matched.next(), Due::Now);
@@ -470,8 +485,8 @@ impl Progress {
         }
     }
 
-    /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has the whole snapshot but
-    /// has not reported installing it, resends the last byte to prompt a reply.
+    /// Resumes a stalled snapshot transfer from the last acknowledged byte. If the follower has the
+    /// whole snapshot but has not reported installing it, resends the last byte to prompt a reply.
     fn retry_snapshot(&mut self, now: Time, timeout: Duration, total: u64) {
         if let ProgressState::Snapshot(Sending::Pieces { received, sent, moved_at, .. }) =
             &mut self.state

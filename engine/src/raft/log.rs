@@ -1,4 +1,5 @@
-//! The in-memory log. Entries are stored back to back in pooled chunks, in their wire and disk format.
+//! The in-memory log. Entries are stored back to back in pooled chunks, in their wire and disk
+//! format.
 //!
 //! ```text
 //!  base            first                        last
@@ -7,15 +8,18 @@
 //!  [ gone           ][ chunk 7      ][ chunk 8      ][ chunk 9 ..... free ]
 //! ```
 //!
-//! `places` maps each index to a chunk and an offset, so finding an entry takes one lookup. A range of entries within one chunk
-//! is a single slice, which is copied unchanged into messages and WAL records. Applied entries are dropped from the front and their
-//! chunks are reused, so the steady state allocates nothing.
+//! `places` maps each index to a chunk and an offset, so finding an entry takes one lookup. A range
+//! of entries within one chunk is a single slice, which is copied unchanged into messages and WAL
+//! records. Applied entries are dropped from the front and their chunks are reused, so the steady
+//! state allocates nothing.
 //!
 //! # Invariants
 //!
-//! - Indexes are consecutive, and terms never decrease. The *base* is the entry just before the first one in memory.
+//! - Indexes are consecutive, and terms never decrease. The *base* is the entry just before the
+//!   first one in memory.
 //! - An entry never straddles two chunks. One larger than a chunk gets a chunk of its own.
-//! - Only the last entry can be *open*: it may still grow, and has no checksum. It is sealed before it is sent or stored.
+//! - Only the last entry can be *open*: it may still grow, and has no checksum. It is sealed before
+//!   it is sent or stored.
 //! - The configurations are those of the entries in memory, and the one in effect at the base.
 
 use super::configuration::{Configuration, Configurations};
@@ -41,8 +45,9 @@ pub struct Log {
     places: VecDeque<Location>,
     base: Mark,
     last: Mark,
-    /// The cumulative size of all entries before the first one in memory, in bytes. `last_end` is the cumulative size
-    /// up to the last entry, so their difference is the size of the entries in memory.
+    /// The cumulative size of all entries before the first one in memory, in bytes. `last_end` is
+    /// the cumulative size up to the last entry, so their difference is the size of the entries in
+    /// memory.
     base_end: u64,
     last_end: u64,
     /// The offset of the open entry in the last chunk.
@@ -106,7 +111,8 @@ impl Log {
         }
     }
 
-    /// The index of the first entry in memory. If no entry is in memory, this is the log's last index plus one.
+    /// The index of the first entry in memory. If no entry is in memory, this is the log's last
+    /// index plus one.
     pub fn first_index(&self) -> Index {
         self.base.index.next()
     }
@@ -121,8 +127,9 @@ impl Log {
         self.last.term
     }
 
-    /// The group clock's time in the last entry. After a snapshot is restored, that entry is not in the log, so the
-    /// caller supplies its time through [`Raft::raise_time`](super::Raft::raise_time).
+    /// The group clock's time in the last entry. After a snapshot is restored, that entry is not in
+    /// the log, so the caller supplies its time through
+    /// [`Raft::raise_time`](super::Raft::raise_time).
     pub fn last_time(&self) -> Elapsed {
         self.last.time
     }
@@ -132,13 +139,14 @@ impl Log {
         &self.configurations.newest().1
     }
 
-    /// The index of the entry that set [`Log::configuration`], or of a snapshot that includes that entry.
+    /// The index of the entry that set [`Log::configuration`], or of a snapshot that includes that
+    /// entry.
     pub fn configuration_index(&self) -> Index {
         self.configurations.newest().0
     }
 
-    /// Returns the configuration in effect at `index`. The entry at `index` must be in memory, or directly precede the
-    /// first entry in memory.
+    /// Returns the configuration in effect at `index`. The entry at `index` must be in memory, or
+    /// directly precede the first entry in memory.
     pub fn configuration_at(&self, index: Index) -> &Configuration {
         &self.configurations.at(index).1
     }
@@ -148,8 +156,8 @@ impl Log {
         self.configurations.before_newest()
     }
 
-    /// Sets the configuration in effect before the log's first entry. Does nothing if that configuration is already
-    /// known.
+    /// Sets the configuration in effect before the log's first entry. Does nothing if that
+    /// configuration is already known.
     pub(super) fn init_configuration(&mut self, configuration: Configuration) {
         self.configurations.init_base(self.base.index, configuration);
     }
@@ -162,8 +170,8 @@ impl Log {
         Some(entry::read_unchecked(bytes).expect("the log holds whole entries"))
     }
 
-    /// Returns the term of the entry at `index`. It is known only for the entries in memory and the entry just before
-    /// them.
+    /// Returns the term of the entry at `index`. It is known only for the entries in memory and the
+    /// entry just before them.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -174,8 +182,9 @@ impl Log {
         self.entry(index).map(|e| e.header.term)
     }
 
-    /// The bytes of the entries from `first` to `last`. They must lie in one of the log's buffers, or chunks (see
-    /// [`Log::run_end`]). Every range in an [`Output`](super::Output) meets that condition.
+    /// The bytes of the entries from `first` to `last`. They must lie in one of the log's buffers,
+    /// or chunks (see [`Log::run_end`]). Every range in an [`Output`](super::Output) meets that
+    /// condition.
     pub fn bytes(&self, first: Index, last: Index) -> &[u8] {
         let (Some(a), Some(b)) = (self.place(first), self.place(last)) else {
             panic!("entries {first} to {last} are not in memory");
@@ -188,9 +197,9 @@ impl Log {
         &self.chunk(a.chunk).bytes[start..start + length]
     }
 
-    /// Returns the last index of the longest range of entries from `first` that can be read as one slice, because it
-    /// lies in one buffer (chunk). The range is also limited by `last` and `bytes_max`, but always has at least one
-    /// entry.
+    /// Returns the last index of the longest range of entries from `first` that can be read as one
+    /// slice, because it lies in one buffer (chunk). The range is also limited by `last` and
+    /// `bytes_max`, but always has at least one entry.
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
         let start = self.place(first).expect("a range begins in memory");
         assert!(first <= last && last <= self.last.index, "a range ends in memory");
@@ -201,7 +210,8 @@ impl Log {
         if fits(last) {
             return last;
         }
-        // Binary search: the range that ends at `low` fits, and the range that ends at `high` does not.
+        // Binary search: the range that ends at `low` fits, and the range that ends at `high` does
+        // not.
         let (mut low, mut high) = (first.0, last.0);
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -223,13 +233,14 @@ impl Log {
         self.bytes_after(after).saturating_sub(self.bytes_after(upto))
     }
 
-    /// Returns the highest index up to which entries can be dropped while at least `bytes` bytes stay in memory. If the
-    /// log is smaller than `bytes`, returns the index before its first entry.
+    /// Returns the highest index up to which entries can be dropped while at least `bytes` bytes
+    /// stay in memory. If the log is smaller than `bytes`, returns the index before its first
+    /// entry.
     pub(super) fn kept_from(&self, bytes: usize) -> Index {
         let keep = self.last_end.saturating_sub(bytes as u64);
         let count = self.places.partition_point(|p| p.begin <= keep);
-        // The first `count` entries in memory begin at or before byte `keep`. Keep the last of them, because it may
-        // extend past `keep`.
+        // The first `count` entries in memory begin at or before byte `keep`. Keep the last of
+        // them, because it may extend past `keep`.
         Index(self.base.index.0 + (count as u64).saturating_sub(1))
     }
 
@@ -250,14 +261,15 @@ impl Log {
         self.drop_to(upto);
     }
 
-    /// The last index up to `index` whose term is at most `term`. Returns `None` if the result would lie before
-    /// `self.base`, the oldest entry whose term is still known.
+    /// The last index up to `index` whose term is at most `term`. Returns `None` if the result
+    /// would lie before `self.base`, the oldest entry whose term is still known.
     pub(super) fn last_with_term_at_most(&self, index: Index, term: Term) -> Option<Index> {
         let index = index.min(self.last.index);
         if index < self.base.index || self.base.term > term {
             return None;
         }
-        // Terms never decrease. The term at `low` is at most `term`; `high` has a higher term or is past `index`.
+        // Terms never decrease. The term at `low` is at most `term`; `high` has a higher term or is
+        // past `index`.
         let (mut low, mut high) = (self.base.index.0, index.0 + 1);
         while high - low > 1 {
             let middle = low + (high - low) / 2;
@@ -296,7 +308,8 @@ impl Log {
         self.open_at.is_some()
     }
 
-    /// The bytes by which the open entry can grow without exceeding `bytes_max`; 0 if no entry is open.
+    /// The bytes by which the open entry can grow without exceeding `bytes_max`; 0 if no entry is
+    /// open.
     #[inline]
     pub(super) fn open_room(&self, bytes_max: usize) -> usize {
         let (Some(at), Some(chunk)) = (self.open_at, self.chunks.back()) else { return 0 };
@@ -324,7 +337,8 @@ impl Log {
         }
     }
 
-    /// Appends encoded entries. They must already be verified, and must directly follow the log's last entry.
+    /// Appends encoded entries. They must already be verified, and must directly follow the log's
+    /// last entry.
     pub(super) fn extend(&mut self, mut entries: &[u8]) {
         assert!(self.open_at.is_none(), "only a leader has an open entry");
         while !entries.is_empty() {

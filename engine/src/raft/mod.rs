@@ -1,51 +1,60 @@
 //! Raft for one group: messages in, outputs out. Commands are opaque bytes.
 //!
-//! [`Raft`] owns the term, the vote, the log and the role. It does no I/O: each call fills an [`Output`] with records for the caller to
-//! append to the write-ahead log (WAL) and messages to send. It reads no clock: the caller passes `now`, and [`Raft::deadline`] says when
-//! the next tick is due. All randomness derives from one seed.
+//! [`Raft`] owns the term, the vote, the log and the role. It does no I/O: each call fills an
+//! [`Output`] with records for the caller to append to the write-ahead log (WAL) and messages to
+//! send. It reads no clock: the caller passes `now`, and [`Raft::deadline`] says when the next tick
+//! is due. All randomness derives from one seed.
 //!
 //! # How it works
 //!
-//! *Batching.* In each event loop iteration, the caller passes in its inputs ([`Raft::on_message`], [`Raft::propose`], ...) and then calls
-//! [`Raft::flush`], which batches the proposals into one WAL record and one message per follower. The leader writes to its disk in parallel
-//! with the followers, so only the durable part of its own log counts towards a commit.
+//! *Batching.* In each event loop iteration, the caller passes in its inputs ([`Raft::on_message`],
+//! [`Raft::propose`], ...) and then calls [`Raft::flush`], which batches the proposals into one WAL
+//! record and one message per follower. The leader writes to its disk in parallel with the
+//! followers, so only the durable part of its own log counts towards a commit.
 //!
-//! *Election.* When a follower's randomized election timeout expires, it runs a pre-vote before the real election, so
-//! that a partitioned node does not depose the leader when it returns. A replica neither votes nor campaigns during the
-//! *stickiness period* after a leader's last message. The same period follows a restart, because the replica may have
-//! heard from a leader just before it stopped. A leader that does not hear from a majority for the maximum election
-//! timeout steps down. A term and a vote are durable before they are announced.
+//! *Election.* When a follower's randomized election timeout expires, it runs a pre-vote before the
+//! real election, so that a partitioned node does not depose the leader when it returns. A replica
+//! neither votes nor campaigns during the *stickiness period* after a leader's last message. The
+//! same period follows a restart, because the replica may have heard from a leader just before it
+//! stopped. A leader that does not hear from a majority for the maximum election timeout steps
+//! down. A term and a vote are durable before they are announced.
 //!
-//! *Replication.* The leader probes each follower, streams entries to it, or sends it a snapshot: see [`progress`].
-//! Messages may be lost, duplicated and reordered. A heartbeat carries the index of the last entry sent. A follower
-//! that lacks that entry rejects the heartbeat, which reveals the loss. A rejection includes an index and a term, which
-//! let both sides skip entries that cannot match.
+//! *Replication.* The leader probes each follower, streams entries to it, or sends it a snapshot:
+//! see [`progress`]. Messages may be lost, duplicated and reordered. A heartbeat carries the index
+//! of the last entry sent. A follower that lacks that entry rejects the heartbeat, which reveals
+//! the loss. A rejection includes an index and a term, which let both sides skip entries that
+//! cannot match.
 //!
-//! *Commit.* A leader commits by counting replicas only for entries of its own term. Earlier entries are committed with them (figure 8 of
-//! the paper), so a new leader starts its term with an empty entry.
+//! *Commit.* A leader commits by counting replicas only for entries of its own term. Earlier
+//! entries are committed with them (figure 8 of the paper), so a new leader starts its term with an
+//! empty entry.
 //!
-//! *Membership.* A configuration is a log entry that takes effect when it is appended ([`configuration`]). Each change
-//! affects one replica ([`change`]). A learner receives the log but is not part of any quorum. Every replica answers a
-//! candidate, even an unknown one, because the replica may lack the change that added the candidate. The candidate
-//! decides which votes count, by node and incarnation. A learner campaigns in only one case: a candidate considers it a
-//! voter, and the learner refused the vote because its own log is newer. If elected, the learner leads only until its
-//! first entry is committed.
+//! *Membership.* A configuration is a log entry that takes effect when it is appended
+//! ([`configuration`]). Each change affects one replica ([`change`]). A learner receives the log
+//! but is not part of any quorum. Every replica answers a candidate, even an unknown one, because
+//! the replica may lack the change that added the candidate. The candidate decides which votes
+//! count, by node and incarnation. A learner campaigns in only one case: a candidate considers it a
+//! voter, and the learner refused the vote because its own log is newer. If elected, the learner
+//! leads only until its first entry is committed.
 //!
-//! *Reads.* A leader's messages carry a timestamp from its own clock, and each reply echoes the newest one. The newest timestamp that a
-//! majority has echoed, [`Raft::confirmed_at`], is the last time at which the leader is known to have led. The lease lasts from then for
-//! the stickiness period, less a margin for clock drift. ReadIndex waits until that timestamp reaches the read's arrival time. See
-//! [`Raft::read`].
+//! *Reads.* A leader's messages carry a timestamp from its own clock, and each reply echoes the
+//! newest one. The newest timestamp that a majority has echoed, [`Raft::confirmed_at`], is the last
+//! time at which the leader is known to have led. The lease lasts from then for the stickiness
+//! period, less a margin for clock drift. ReadIndex waits until that timestamp reaches the read's
+//! arrival time. See [`Raft::read`].
 //!
-//! *Leader stickiness.* Nodes may have different election timeouts, so the stickiness period is replicated in the
-//! configuration entry. It is the minimum election timeout of the leader that set it. A replica with that entry honours the period, even
-//! after a restart, and only replicas known to have the entry count towards a lease. See [`reads`].
+//! *Leader stickiness.* Nodes may have different election timeouts, so the stickiness period is
+//! replicated in the configuration entry. It is the minimum election timeout of the leader that set
+//! it. A replica with that entry honours the period, even after a restart, and only replicas known
+//! to have the entry count towards a lease. See [`reads`].
 //!
 //! *Durability* is tracked by WAL position: see `durability.rs`.
 //!
 //! # Invariants
 //!
 //! - Election safety (at most one leader per term), log matching and leader completeness hold.
-//! - Committed entries are never truncated. A follower acknowledges an index only when it is durable and matches the leader's log.
+//! - Committed entries are never truncated. A follower acknowledges an index only when it is
+//!   durable and matches the leader's log.
 //! - A leader that has sent `TimeoutNow` serves no more lease reads in that term.
 //! - Each role owns its state: for example, only a leader has follower progress.
 //! - Every wait has a timeout.
@@ -53,17 +62,17 @@
 //!
 //! # Not implemented
 //!
-//! - Reading old entries back from the WAL. A follower that needs entries which are no longer in memory gets a snapshot, even if a few
-//!   megabytes of log would be enough.
-//! - Announcing a commit immediately. Followers learn the commit index from the next append or heartbeat. They apply entries later, but
-//!   each write saves a message.
+//! - Reading old entries back from the WAL. A follower that needs entries which are no longer in
+//!   memory gets a snapshot, even if a few megabytes of log would be enough.
+//! - Announcing a commit immediately. Followers learn the commit index from the next append or
+//!   heartbeat. They apply entries later, but each write saves a message.
 //! - Measuring clock drift. This module assumes that it is at most 10 %.
 //!
 //! # Sources
 //!
-//! Ongaro and Ousterhout, In Search of an Understandable Consensus Algorithm, 2014. Ongaro, Consensus:
-//! Bridging Theory and Practice, 2014: 3.10 (transfer), 4 (membership), 6.4 (reads), 9.6 (pre-vote).
-//! etcd-io/raft for the design of the interface and of follower progress.
+//! Ongaro and Ousterhout, In Search of an Understandable Consensus Algorithm, 2014. Ongaro,
+//! Consensus: Bridging Theory and Practice, 2014: 3.10 (transfer), 4 (membership), 6.4 (reads), 9.6
+//! (pre-vote). etcd-io/raft for the design of the interface and of follower progress.
 
 pub mod change;
 mod clock;
@@ -120,8 +129,9 @@ pub struct RaftConfig {
     pub group: GroupId,
     /// This node's id.
     pub node: NodeId,
-    /// The id that distinguishes this replica from earlier replicas of the group on the same node. It normally equals
-    /// the data directory's incarnation, but a replica created to join an existing group gets a new one.
+    /// The id that distinguishes this replica from earlier replicas of the group on the same node.
+    /// It normally equals the data directory's incarnation, but a replica created to join an
+    /// existing group gets a new one.
     pub incarnation: Incarnation,
     /// The group's initial members, or [`Configuration::UNKNOWN`] for a replica that joins later.
     pub initial_members: Configuration,
@@ -135,11 +145,13 @@ pub struct RaftConfig {
     pub reads: ReadMode,
     /// Whether this node is the group's preferred first leader.
     pub preference: Preference,
-    /// The maximum bytes of entries in one message. Every member's WAL must accept that much in one append.
+    /// The maximum bytes of entries in one message. Every member's WAL must accept that much in one
+    /// append.
     pub append_bytes_max: usize,
     /// The maximum bytes of uncommitted entries. A single entry may exceed it.
     pub uncommitted_bytes_max: usize,
-    /// The highest feature level that this build supports. The replica ignores an append that raises the group's level above it.
+    /// The highest feature level that this build supports. The replica ignores an append that
+    /// raises the group's level above it.
     pub level_max: Level,
     /// The random seed, which must differ at each start.
     pub seed: u64,
@@ -232,7 +244,8 @@ pub struct Raft {
     snapshot: Index,
     durability: Durability,
     role: Role,
-    /// The end of the stickiness period. Until then a leader's lease may depend on this replica not voting.
+    /// The end of the stickiness period. Until then a leader's lease may depend on this replica not
+    /// voting.
     sticky_until: Time,
     /// The current election timeout, randomized again for each campaign.
     timeout: Duration,
@@ -241,7 +254,8 @@ pub struct Raft {
     installing: Option<(Index, Term)>,
     /// The entries after this index stay in memory, because a shard split still needs them.
     pinned: Option<Index>,
-    /// True if the log may have lost its last entries, and no entry records that yet. See [`Raft::suspect_loss`].
+    /// True if the log may have lost its last entries, and no entry records that yet. See
+    /// [`Raft::suspect_loss`].
     may_have_lost: bool,
     /// The pause that this replica suspects, and that no entry records yet. See `pauses.rs`.
     pause: Option<Pause>,
@@ -260,14 +274,14 @@ pub struct Raft {
     limits: Limits,
 }
 
-/// Returns how long a replica refuses votes after a leader's message: the longer of the configuration's stickiness
-/// period and `own`, the replica's minimum election timeout.
+/// Returns how long a replica refuses votes after a leader's message: the longer of the
+/// configuration's stickiness period and `own`, the replica's minimum election timeout.
 fn stickiness(own: Duration, agreed: &Configuration) -> Duration {
     own.max(agreed.stickiness())
 }
 
-/// Returns the restored log. If the log starts at index 1, `initial_members` becomes the configuration before its first
-/// entry.
+/// Returns the restored log. If the log starts at index 1, `initial_members` becomes the
+/// configuration before its first entry.
 fn restored_log(restored: PersistentState, initial_members: Configuration) -> Log {
     let mut log = restored.log;
     if log.first_index() == Index::ZERO.next() {
@@ -276,17 +290,19 @@ fn restored_log(restored: PersistentState, initial_members: Configuration) -> Lo
     log
 }
 
-/// Returns true if a restarted node may vote immediately: its term is zero and its log is empty, so it has never
-/// followed a leader. Any other node must wait, because a leader's lease may still rely on it not voting.
+/// Returns true if a restarted node may vote immediately: its term is zero and its log is empty, so
+/// it has never followed a leader. Any other node must wait, because a leader's lease may still
+/// rely on it not voting.
 fn may_vote_at_once(term: Term, last: Index) -> bool {
     term == Term::ZERO && last == Index::ZERO
 }
 
-/// The per-group limits from [`crate::limits`], in bytes except for `learner_lag`, which counts entries. Tests use smaller values.
+/// The per-group limits from [`crate::limits`], in bytes except for `learner_lag`, which counts
+/// entries. Tests use smaller values.
 #[derive(Clone, Copy)]
 struct Limits {
-    /// The maximum bytes of uncommitted client entries. The leader's internal entries may use `uncommitted_own` bytes
-    /// more.
+    /// The maximum bytes of uncommitted client entries. The leader's internal entries may use
+    /// `uncommitted_own` bytes more.
     uncommitted: usize,
     uncommitted_own: usize,
     log_kept: usize,
@@ -299,7 +315,8 @@ struct Limits {
     learner_lag: u64,
 }
 
-/// At most `1 / OWN_SHARE_DIVISOR` of the limit on uncommitted bytes is reserved for the leader's internal entries.
+/// At most `1 / OWN_SHARE_DIVISOR` of the limit on uncommitted bytes is reserved for the leader's
+/// internal entries.
 const OWN_SHARE_DIVISOR: usize = 8;
 
 const LIMITS: Limits = Limits {
@@ -316,7 +333,8 @@ const LIMITS: Limits = Limits {
 };
 
 impl Limits {
-    /// The limits for a group whose WALs accept `append_max` bytes per append and `uncommitted_max` uncommitted bytes.
+    /// The limits for a group whose WALs accept `append_max` bytes per append and `uncommitted_max`
+    /// uncommitted bytes.
     fn of(append_max: usize, uncommitted_max: usize) -> Limits {
         let most = (LIMITS.uncommitted + LIMITS.uncommitted_own).min(uncommitted_max);
         let own = LIMITS.uncommitted_own.min(most / OWN_SHARE_DIVISOR);
@@ -332,9 +350,10 @@ impl Limits {
 impl Raft {
     /// Creates a replica from its restored state.
     ///
-    /// A replica that has never known a leader (term zero, empty log) may vote immediately. Any other replica first
-    /// refuses votes for one stickiness period, as if it had just heard from a leader. It may have replied to a leader
-    /// just before the restart, and that leader's read lease relies on it not voting.
+    /// A replica that has never known a leader (term zero, empty log) may vote immediately. Any
+    /// other replica first refuses votes for one stickiness period, as if it had just heard from a
+    /// leader. It may have replied to a leader just before the restart, and that leader's read
+    /// lease relies on it not voting.
     pub fn new(config: RaftConfig, restored: PersistentState, now: Time) -> Raft {
         assert!(config.election_timeout_min <= config.election_timeout_max);
         assert!(config.heartbeat > Duration::ZERO);
@@ -360,7 +379,8 @@ impl Raft {
         let last = log.last_index();
         let clock = Clock::new(log.last_time(), now);
         let term = restored_term.max(log.last_term());
-        // If a log entry has a later term than the stored one, the stored vote does not apply to that term.
+        // If a log entry has a later term than the stored one, the stored vote does not apply to
+        // that term.
         let vote = restored_vote.filter(|_| term == restored_term);
         let stickiness = stickiness(config.election_timeout_min, configuration);
         let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
@@ -387,8 +407,8 @@ impl Raft {
             role: Role::Follower(Follower::new(None, commit)),
             sticky_until: now + silence,
             timeout,
-            // Even a sole voter waits for `silence` before it campaigns. The previous leader may have just removed
-            // itself from the group, and may still serve reads under its lease.
+            // Even a sole voter waits for `silence` before it campaigns. The previous leader may
+            // have just removed itself from the group, and may still serve reads under its lease.
             campaign_at: now + if is_sole_voter { silence } else { campaign_delay },
             installing: None,
             pinned: None,
@@ -404,8 +424,9 @@ impl Raft {
         }
     }
 
-    /// Reports that the restored log may lack its last entries, although they were durable. If this replica next leads as the
-    /// sole voter, its first entry records that, because no other replica is sure to have them.
+    /// Reports that the restored log may lack its last entries, although they were durable. If this
+    /// replica next leads as the sole voter, its first entry records that, because no other replica
+    /// is sure to have them.
     pub fn suspect_loss(&mut self) {
         self.may_have_lost = true;
     }
@@ -422,16 +443,19 @@ impl Raft {
             Limits { log_pinned, log_tail, ..Limits::of(append_bytes_max, uncommitted_bytes_max) };
     }
 
-    /// Limits the log that a leader keeps in memory for a responsive follower. A follower that lags further gets a snapshot.
+    /// Limits the log that a leader keeps in memory for a responsive follower. A follower that lags
+    /// further gets a snapshot.
     ///
-    /// With a `tail`, the log is *long*: it is also kept for a follower that is silent for as long as a restart takes.
-    /// Any replica then keeps that many bytes of large entries, so that a change of leader causes no snapshot.
+    /// With a `tail`, the log is *long*: it is also kept for a follower that is silent for as long
+    /// as a restart takes. Any replica then keeps that many bytes of large entries, so that a
+    /// change of leader causes no snapshot.
     pub fn set_log_limit(&mut self, bytes: u64, tail: Option<usize>) {
         self.limits.log_tail = tail;
         self.limits.log_pinned = (bytes as usize).max(limits::LOG_PINNED_BYTES_MIN);
     }
 
-    /// Handles expired timers. Call it no later than [`Raft::deadline`], and then call [`Raft::flush`] to send the resulting messages.
+    /// Handles expired timers. Call it no later than [`Raft::deadline`], and then call
+    /// [`Raft::flush`] to send the resulting messages.
     pub fn on_tick(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         match &self.role {
@@ -441,8 +465,8 @@ impl Raft {
                 self.campaign_at = now + self.timeout;
                 match &mut self.role {
                     Role::Follower(follower) => follower.leader = None,
-                    // This is a learner whose campaign (see `must_campaign_as_learner`) has timed out. A learner does
-                    // not retry by itself, so become a follower again.
+                    // This is a learner whose campaign (see `must_campaign_as_learner`) has timed
+                    // out. A learner does not retry by itself, so become a follower again.
                     _ => self.become_follower(self.term, None),
                 }
             }
@@ -462,7 +486,8 @@ impl Raft {
         }
     }
 
-    /// Handles a peer's message. Messages may be delayed, lost or duplicated, but must be authentic.
+    /// Handles a peer's message. Messages may be delayed, lost or duplicated, but must be
+    /// authentic.
     pub fn on_message(&mut self, now: Time, from: NodeId, message: Message<'_>, out: &mut Output) {
         self.advance(now);
         assert!(from != self.node, "nobody sends to itself");
@@ -505,8 +530,9 @@ impl Raft {
         self.reprobe(peer);
     }
 
-    /// Returns the stickiness period: how long this replica refuses votes after a leader's message. It is the longer of
-    /// the period in the group's configuration and this replica's minimum election timeout.
+    /// Returns the stickiness period: how long this replica refuses votes after a leader's message.
+    /// It is the longer of the period in the group's configuration and this replica's minimum
+    /// election timeout.
     fn stickiness(&self) -> Duration {
         stickiness(self.election_timeout_min, self.configuration())
     }
@@ -521,8 +547,8 @@ impl Raft {
         self.campaign_at.max(self.sticky_until)
     }
 
-    /// Ends a loop iteration. A leader emits new entries to the WAL and to each follower that can accept them. A follower emits its pending
-    /// replies.
+    /// Ends a loop iteration. A leader emits new entries to the WAL and to each follower that can
+    /// accept them. A follower emits its pending replies.
     pub fn flush(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         match self.role {
@@ -540,7 +566,8 @@ impl Raft {
         self.check();
     }
 
-    /// Reports that all records of the last [`Output::persist`] are in WAL batches up to `position`.
+    /// Reports that all records of the last [`Output::persist`] are in WAL batches up to
+    /// `position`.
     pub fn on_appended(&mut self, position: Position) {
         assert!(position > Position::ZERO, "what is appended is in a batch");
         self.durability.on_appended(position);
@@ -568,7 +595,8 @@ impl Raft {
         self.durability.awaits_sync()
     }
 
-    /// Reports that a local snapshot at `index` and its WAL record are durable. The WAL no longer needs the entries up to `index`.
+    /// Reports that a local snapshot at `index` and its WAL record are durable. The WAL no longer
+    /// needs the entries up to `index`.
     pub fn snapshot_made(&mut self, index: Index, term: Term) {
         assert!(index <= self.applied, "a snapshot has only applied entries");
         if let Some(there) = self.log.term_at(index) {
@@ -577,7 +605,8 @@ impl Raft {
         self.snapshot = self.snapshot.max(index);
     }
 
-    /// Raises the group's replicated clock to at least `time`, which comes from the snapshot just restored.
+    /// Raises the group's replicated clock to at least `time`, which comes from the snapshot just
+    /// restored.
     pub fn raise_time(&mut self, time: Elapsed) {
         self.log.raise_time(time);
         self.clock.follow(self.now, self.log.last_time());
@@ -618,12 +647,14 @@ impl Raft {
         self.incarnation
     }
 
-    /// The newest configuration in the log. [`Raft::change_in_flight`] says whether it is committed.
+    /// The newest configuration in the log. [`Raft::change_in_flight`] says whether it is
+    /// committed.
     pub fn configuration(&self) -> &Configuration {
         self.log.configuration()
     }
 
-    /// Returns the log index of the newest configuration entry, or `None` once that entry is known to be committed.
+    /// Returns the log index of the newest configuration entry, or `None` once that entry is known
+    /// to be committed.
     pub fn change_in_flight(&self) -> Option<Index> {
         Some(self.log.configuration_index()).filter(|index| *index > self.commit)
     }
@@ -662,7 +693,8 @@ impl Raft {
         self.log.first_index()
     }
 
-    /// The last index of the log. It decreases when a leader steps down with unflushed proposals, and when a follower truncates its log.
+    /// The last index of the log. It decreases when a leader steps down with unflushed proposals,
+    /// and when a follower truncates its log.
     pub fn last_index(&self) -> Index {
         self.log.last_index()
     }

@@ -5,11 +5,12 @@ use crate::ids::{Index, NodeId, Term};
 use alloc::vec::Vec;
 use wire::peer;
 
-/// The effects for the caller to carry out. The caller must drain them after **every** call into Raft, because their log ranges are valid
-/// only until the next call.
+/// The effects for the caller to carry out. The caller must drain them after **every** call into
+/// Raft, because their log ranges are valid only until the next call.
 ///
-/// **Order**: append the `persist` records to the WAL in order, call [`Raft::on_appended`](super::Raft::on_appended) once with the position
-/// of the last, then handle the other fields.
+/// **Order**: append the `persist` records to the WAL in order, call
+/// [`Raft::on_appended`](super::Raft::on_appended) once with the position of the last, then handle
+/// the other fields.
 #[derive(Default)]
 pub struct Output {
     /// Records to append to the WAL.
@@ -18,8 +19,9 @@ pub struct Output {
     pub messages: Vec<Outgoing>,
     /// A snapshot piece from the message just handled. The caller must store its bytes.
     pub install: Option<Install>,
-    /// A follower that needs entries which are no longer in memory. The caller must create a snapshot and call
-    /// [`Raft::on_snapshot_ready`](super::Raft::on_snapshot_ready). The request is repeated after a timeout.
+    /// A follower that needs entries which are no longer in memory. The caller must create a
+    /// snapshot and call [`Raft::on_snapshot_ready`](super::Raft::on_snapshot_ready). The request
+    /// is repeated after a timeout.
     pub snapshot_wanted: Option<NodeId>,
     /// Events to report.
     pub events: Vec<Event>,
@@ -84,7 +86,8 @@ pub enum Event {
     },
     /// A conflict with a leader's log has begun or ended. The caller must store that.
     Conflict {
-        /// The leader that lacks committed entries of this replica, or `None` once the conflict has ended.
+        /// The leader that lacks committed entries of this replica, or `None` once the conflict has
+        /// ended.
         leader: Option<NodeId>,
     },
     /// Another node claims to lead beside this replica's leader, and is ignored.
@@ -120,7 +123,8 @@ pub enum Persist {
         /// The candidate voted for, if any.
         vote: Option<NodeId>,
     },
-    /// Records that an installed snapshot replaces the log up to `index`. The snapshot's file is already durable.
+    /// Records that an installed snapshot replaces the log up to `index`. The snapshot's file is
+    /// already durable.
     Snapshot {
         /// The last index included in the snapshot.
         index: Index,
@@ -134,8 +138,8 @@ pub enum Persist {
 pub enum Hold {
     /// Send the message immediately.
     Now,
-    /// Send the message only after all WAL records emitted so far are synced, including those from the current call
-    /// into Raft.
+    /// Send the message only after all WAL records emitted so far are synced, including those from
+    /// the current call into Raft.
     AfterSync,
 }
 
@@ -171,8 +175,8 @@ pub enum Body {
     Leave(peer::Leave),
 }
 
-/// An `Append` message that refers to its entries by log index instead of containing them. The entries are contiguous
-/// in memory, from `prev_index + 1` through `last`.
+/// An `Append` message that refers to its entries by log index instead of containing them. The
+/// entries are contiguous in memory, from `prev_index + 1` through `last`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AppendRange {
     /// The leader's term.
@@ -233,7 +237,8 @@ impl SnapshotPiece {
         start..start + self.length
     }
 
-    /// Builds the wire message. `bytes` must be the part of the snapshot at [`SnapshotPiece::range`].
+    /// Builds the wire message. `bytes` must be the part of the snapshot at
+    /// [`SnapshotPiece::range`].
     pub fn message<'a>(&self, bytes: &'a [u8]) -> peer::Snapshot<'a> {
         assert_eq!(bytes.len(), self.length, "the bytes are those of the piece");
         peer::Snapshot {
@@ -250,8 +255,9 @@ impl SnapshotPiece {
 
 /// A request to store the snapshot piece in the message just handled.
 ///
-/// A piece at `offset` 0 starts a new snapshot, and earlier pieces are discarded. After the piece that ends at `total`, the caller makes
-/// the snapshot durable, restores its state from it, and calls [`Raft::on_snapshot_installed`](super::Raft::on_snapshot_installed).
+/// A piece at `offset` 0 starts a new snapshot, and earlier pieces are discarded. After the piece
+/// that ends at `total`, the caller makes the snapshot durable, restores its state from it, and
+/// calls [`Raft::on_snapshot_installed`](super::Raft::on_snapshot_installed).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Install {
     /// The last index included in the snapshot.

@@ -1,10 +1,12 @@
 //! Measures the time for which the group could not serve, although its clock ran.
 //!
-//! Clients cannot renew anything during such a *pause*. So the leader's first entry after it is a [`kind::NOOP`] with the
-//! pause's length, by which the state machine extends sessions and deliveries before any timer fires.
+//! Clients cannot renew anything during such a *pause*. So the leader's first entry after it is a
+//! [`kind::NOOP`] with the pause's length, by which the state machine extends sessions and
+//! deliveries before any timer fires.
 //!
-//! A replica suspects a pause when its process did not run, when it starts, and when it loses its leader or its majority.
-//! It drops that suspicion when another leader turns out to work. A pause never reaches back beyond the last log entry.
+//! A replica suspects a pause when its process did not run, when it starts, and when it loses its
+//! leader or its majority. It drops that suspicion when another leader turns out to work. A pause
+//! never reaches back beyond the last log entry.
 
 use super::Raft;
 use crate::entry::kind;
@@ -27,8 +29,8 @@ impl Pause {
 }
 
 impl Raft {
-    /// Reports that the process did not run from `since` until `now`. A leader records that, if `has_room` says that the WAL
-    /// takes another entry.
+    /// Reports that the process did not run from `since` until `now`. A leader records that, if
+    /// `has_room` says that the WAL takes another entry.
     pub fn on_resumed(&mut self, now: Time, since: Time, has_room: bool) {
         self.advance(now);
         self.suspect_pause(since);
@@ -46,7 +48,8 @@ impl Raft {
         self.pause = Some(Pause { since, noticed_at: self.now });
     }
 
-    /// Drops the suspicion once a leader's message is too late to have waited in a socket during the pause.
+    /// Drops the suspicion once a leader's message is too late to have waited in a socket during
+    /// the pause.
     #[inline]
     pub(super) fn review_pause(&mut self) {
         let now = self.now;

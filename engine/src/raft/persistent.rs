@@ -84,8 +84,8 @@ impl PersistentState {
         self.term
     }
 
-    /// Replays a log entry. An identical duplicate is ignored, because reclaiming WAL space can copy an entry into a
-    /// newer segment.
+    /// Replays a log entry. An identical duplicate is ignored, because reclaiming WAL space can
+    /// copy an entry into a newer segment.
     ///
     /// # Errors
     /// - [`RestoreError::Gap`] if earlier entries are missing.
@@ -139,13 +139,14 @@ impl PersistentState {
         if self.log.term_at(index) == Some(term) {
             self.log.drop_to(index);
         } else if index >= self.log.first_index() {
-            // The log ends before `index`, or has an entry of another term there. The snapshot is committed, so it
-            // replaces the whole log.
+            // The log ends before `index`, or has an entry of another term there. The snapshot is
+            // committed, so it replaces the whole log.
             self.log.reset(index, term, Configuration::UNKNOWN);
         }
     }
 
-    /// Sets the membership before the log's first entry: that of the newest snapshot, or the group's initial one.
+    /// Sets the membership before the log's first entry: that of the newest snapshot, or the
+    /// group's initial one.
     pub fn on_configuration(&mut self, configuration: Configuration) {
         self.log.init_configuration(configuration);
     }
@@ -160,7 +161,8 @@ impl PersistentState {
         self.commit
     }
 
-    /// Notes that the next entry was applied during the replay. Only the newest applied entries stay in memory.
+    /// Notes that the next entry was applied during the replay. Only the newest applied entries
+    /// stay in memory.
     pub fn on_applied(&mut self, index: Index) {
         assert!(index == self.applied.next(), "entries are applied in order");
         assert!(index <= self.commit, "only what is committed is applied");

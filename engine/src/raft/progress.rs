@@ -9,19 +9,21 @@
 //!                      +----------------------------------------+
 //! ```
 //!
-//! A new leader optimistically starts each follower in `Replicate`. A newly added member starts in `Probe`.
+//! A new leader optimistically starts each follower in `Replicate`. A newly added member starts in
+//! `Probe`.
 
 use super::configuration::{Member, Suffrage};
 use crate::ids::{Incarnation, Index, NodeId};
 use crate::time::{Duration, Time};
 
-/// The number of consecutive "no such replica" replies after which the leader believes them. The first probe can arrive before the replica
-/// is created.
+/// The number of consecutive "no such replica" replies after which the leader believes them. The
+/// first probe can arrive before the replica is created.
 const ABSENT_AFTER: u8 = 3;
 
 /// The replication progress of one follower.
 ///
-/// Invariant: `matched < next`, and `matched` never falls, unless the follower has lost entries (`reverted.rs`).
+/// Invariant: `matched < next`, and `matched` never falls, unless the follower has lost entries
+/// (`reverted.rs`).
 #[derive(Clone, Copy, Debug)]
 pub struct Progress {
     /// The follower.
@@ -36,21 +38,24 @@ pub struct Progress {
     pub next: Index,
     /// The replication state.
     pub state: ProgressState,
-    /// In the `Replicate` state, the entries in flight are those after index `max(sent_after, matched)`.
+    /// In the `Replicate` state, the entries in flight are those after index
+    /// `max(sent_after, matched)`.
     pub(super) sent_after: Index,
     /// The newest leader timestamp that the follower has echoed.
     pub echoed: Option<Time>,
     /// The time of the follower's last reply.
     pub heard_at: Option<Time>,
-    /// The time at which `matched` last rose, or else of the first reply over the current connection.
+    /// The time at which `matched` last rose, or else of the first reply over the current
+    /// connection.
     pub(super) advanced_at: Option<Time>,
-    /// A rejection from the follower is ignored if it answers a message sent before this time. The leader raises
-    /// `floor` when it changes what it sends, for example after a rejection. Messages already in flight will be
-    /// rejected for the same reason, and must not restart the probing.
+    /// A rejection from the follower is ignored if it answers a message sent before this time. The
+    /// leader raises `floor` when it changes what it sends, for example after a rejection. Messages
+    /// already in flight will be rejected for the same reason, and must not restart the probing.
     pub(super) floor: Time,
     /// The number of consecutive "no such replica" replies from the follower's node.
     pub(super) absences: u8,
-    /// The value of `matched` when a rejection last raised `floor`. Any later rejection must still have this index.
+    /// The value of `matched` when a rejection last raised `floor`. Any later rejection must still
+    /// have this index.
     pub(super) promised: Index,
     /// True if the follower has lost entries that it acknowledged, and is to be replaced.
     pub(super) is_reverted: bool,
@@ -74,8 +79,8 @@ pub enum ProgressState {
 pub enum Due {
     /// The message is sent at the next flush.
     Now,
-    /// The message is sent at the next flush. It repeats the entry at which the logs seem to match, so that the follower can
-    /// compare it (`conflict.rs`).
+    /// The message is sent at the next flush. It repeats the entry at which the logs seem to match,
+    /// so that the follower can compare it (`conflict.rs`).
     NowWithEntry,
     /// The message is sent with the next heartbeat.
     Later,
@@ -120,9 +125,9 @@ impl Progress {
         }
     }
 
-    /// The progress of a newly added member, which starts in `Probe`. `stamp` is the newest timestamp that the leader
-    /// has put in a message. A reply that echoes `stamp` or an older timestamp is stale: it answers a message sent to
-    /// an earlier replica on the same node.
+    /// The progress of a newly added member, which starts in `Probe`. `stamp` is the newest
+    /// timestamp that the leader has put in a message. A reply that echoes `stamp` or an older
+    /// timestamp is stale: it answers a message sent to an earlier replica on the same node.
     pub(super) fn joining(member: &Member, next: Index, stamp: Time) -> Progress {
         let floor = stamp + Duration::from_nanos(1);
         Progress { state: ProgressState::Probe(Due::Now), floor, ..Progress::new(member, next) }
@@ -135,8 +140,9 @@ impl Progress {
         }
     }
 
-    /// True if the follower's node has replied "no such replica" `ABSENT_AFTER` times in a row, or the follower is
-    /// reverted. The follower then no longer counts as reachable, however recently it acknowledged entries.
+    /// True if the follower's node has replied "no such replica" `ABSENT_AFTER` times in a row, or
+    /// the follower is reverted. The follower then no longer counts as reachable, however recently
+    /// it acknowledged entries.
     pub fn is_absent(&self) -> bool {
         self.absences >= ABSENT_AFTER || self.is_reverted
     }
@@ -156,8 +162,8 @@ impl Progress {
         self.suffrage == Suffrage::Voter
     }
 
-    /// Returns the time since the follower's last reply. If it has never replied, returns the time since `floor`, which
-    /// is set when the follower is added.
+    /// Returns the time since the follower's last reply. If it has never replied, returns the time
+    /// since `floor`, which is set when the follower is added.
     pub fn silence(&self, now: Time) -> Duration {
         now.since(self.heard_at.unwrap_or(self.floor))
     }
@@ -180,13 +186,13 @@ impl Progress {
         self.state = ProgressState::Replicate;
     }
 
-    /// Records a follower's reply. Its echoed timestamp is ignored if it is later than `stamp_last`, the latest
-    /// timestamp that the leader has issued.
+    /// Records a follower's reply. Its echoed timestamp is ignored if it is later than
+    /// `stamp_last`, the latest timestamp that the leader has issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
-        // Store the request's send time in `echoed`, and not `now`. The reply proves only that the follower still
-        // followed this leader when the request was sent. It may have moved on to another leader while the reply was in
-        // transit.
+        // Store the request's send time in `echoed`, and not `now`. The reply proves only that the
+        // follower still followed this leader when the request was sent. It may have moved on to
+        // another leader while the reply was in transit.
         let echo = Time(echo);
         if echo > Time::ZERO && echo <= stamp_last {
             self.echoed = self.echoed.max(Some(echo));

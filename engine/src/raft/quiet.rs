@@ -1,17 +1,18 @@
 //! A fast path for idle replicas, which exchange only heartbeats.
 //!
-//! Visiting 1,000 idle groups 20 times per second each is expensive. So an idle replica is *suspended*, and a small
-//! [`Quiet`] value sends heartbeats, answers them and counts the replies in its place. The `Quiet` values of all groups
-//! are stored next to each other.
+//! Visiting 1,000 idle groups 20 times per second each is expensive. So an idle replica is
+//! *suspended*, and a small [`Quiet`] value sends heartbeats, answers them and counts the replies
+//! in its place. The `Quiet` values of all groups are stored next to each other.
 //!
-//! Before the replica gets any other input, [`Raft::wake`] brings it up to date. A follower learns of the last
-//! heartbeat, and a leader of each follower's last reply. To the replica, that is as if the earlier messages had been
-//! lost.
+//! Before the replica gets any other input, [`Raft::wake`] brings it up to date. A follower learns
+//! of the last heartbeat, and a leader of each follower's last reply. To the replica, that is as if
+//! the earlier messages had been lost.
 //!
 //! # Invariants
 //!
 //! - The replica gets no requests or inputs between [`Raft::quiet`] and [`Raft::wake`].
-//! - The fast path replies exactly as the replica would, because the whole log is durable, committed and applied.
+//! - The fast path replies exactly as the replica would, because the whole log is durable,
+//!   committed and applied.
 
 use super::Raft;
 use super::progress::ProgressState;
@@ -57,7 +58,8 @@ pub struct QuietLeader {
     /// The leader steps down if a majority has not replied for this long.
     quorum_timeout: Duration,
     lost_at: Time,
-    /// The send time of the newest heartbeat that a majority has acknowledged while the replica was suspended.
+    /// The send time of the newest heartbeat that a majority has acknowledged while the replica was
+    /// suspended.
     pub(super) confirmed: Time,
 }
 
@@ -80,7 +82,8 @@ struct Echo {
 }
 
 impl Quiet {
-    /// The time by which the replica must be woken, because its election timeout or quorum timeout expires.
+    /// The time by which the replica must be woken, because its election timeout or quorum timeout
+    /// expires.
     pub fn deadline(&self) -> Time {
         match self {
             Quiet::Follows(quiet) => quiet.campaign_at,
@@ -90,7 +93,8 @@ impl Quiet {
 }
 
 impl QuietFollower {
-    /// Answers a heartbeat. Returns `None` for any other append, which the replica itself must handle.
+    /// Answers a heartbeat. Returns `None` for any other append, which the replica itself must
+    /// handle.
     pub fn on_append(&mut self, now: Time, from: NodeId, m: &Append<'_>) -> Option<AppendReply> {
         let End { term, index, index_term, .. } = self.log;
         let same = Term(m.term) == term
@@ -147,7 +151,8 @@ impl QuietLeader {
         (heartbeat, self.followers.iter().map(|follower| follower.node))
     }
 
-    /// Counts a heartbeat reply. Returns false for any other reply, which the replica itself must handle.
+    /// Counts a heartbeat reply. Returns false for any other reply, which the replica itself must
+    /// handle.
     pub fn on_reply(&mut self, now: Time, from: NodeId, m: &AppendReply) -> bool {
         let same = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
         let Some(follower) = self.followers.iter_mut().find(|it| it.node == from) else {
@@ -176,14 +181,15 @@ impl QuietLeader {
     }
 }
 
-/// Returns the time at which a leader must step down, given that a majority last confirmed its leadership at
-/// `confirmed`.
+/// Returns the time at which a leader must step down, given that a majority last confirmed its
+/// leadership at `confirmed`.
 pub(super) fn quorum_lost_at(confirmed: Time, quorum_timeout: Duration) -> Time {
     confirmed + quorum_timeout + Duration::from_nanos(1)
 }
 
 impl Raft {
-    /// Returns the heartbeat state with which this replica can be suspended, or `None` if it has work in progress.
+    /// Returns the heartbeat state with which this replica can be suspended, or `None` if it has
+    /// work in progress.
     pub fn quiet(&self) -> Option<Quiet> {
         let index = self.log.last_index();
         let log =
@@ -254,7 +260,8 @@ impl Raft {
         self.lease_from(self.leased_at().map(|at| at.max(quiet.confirmed)))
     }
 
-    /// Resumes the replica, updating it with the heartbeats or replies received during the suspension.
+    /// Resumes the replica, updating it with the heartbeats or replies received during the
+    /// suspension.
     pub fn wake(&mut self, quiet: Quiet) {
         match (quiet, &mut self.role) {
             (Quiet::Follows(quiet), Role::Follower(it)) => {

@@ -1,9 +1,10 @@
 //! Linearizable reads on the leader, by a lease or by ReadIndex.
 //!
-//! Each message from the leader carries a timestamp, which the reply echoes. A follower that echoes `s` received the
-//! message at or after the leader's time `s`. It then grants no vote for a fixed time, the *stickiness period*. So once
-//! a majority has echoed `s`, no other leader is elected before `s + period`, provided that clocks run at nearly the
-//! same rate. The lease is 10 % shorter than the period, to allow for drift.
+//! Each message from the leader carries a timestamp, which the reply echoes. A follower that echoes
+//! `s` received the message at or after the leader's time `s`. It then grants no vote for a fixed
+//! time, the *stickiness period*. So once a majority has echoed `s`, no other leader is elected
+//! before `s + period`, provided that clocks run at nearly the same rate. The lease is 10 % shorter
+//! than the period, to allow for drift.
 //!
 //! The leader cannot derive its followers' stickiness period from its own settings:
 //!
@@ -11,20 +12,21 @@
 //! 2. After 0.3 s node 2 is elected, and acknowledges a write.
 //! 3. Going by its own setting, node 1 would serve stale reads for another 2 s.
 //!
-//! So the period is replicated in the log ([`Configuration::stickiness`](super::Configuration)). Each leader sets it to
-//! its own minimum election timeout, if it differs. A follower counts towards the lease only once it has that
-//! configuration entry on disk, because it then honours the period even after a restart with other settings. A follower
-//! may lack the entry because it lags, is joining, or runs a build without the feature. Unless a majority has it, there
-//! is no lease and reads use ReadIndex. A later leader may safely shorten the period, because it is elected only after
-//! the previous lease has ended.
+//! So the period is replicated in the log ([`Configuration::stickiness`](super::Configuration)).
+//! Each leader sets it to its own minimum election timeout, if it differs. A follower counts
+//! towards the lease only once it has that configuration entry on disk, because it then honours the
+//! period even after a restart with other settings. A follower may lack the entry because it lags,
+//! is joining, or runs a build without the feature. Unless a majority has it, there is no lease and
+//! reads use ReadIndex. A later leader may safely shorten the period, because it is elected only
+//! after the previous lease has ended.
 
 use super::Raft;
 use super::quiet::{QuietLeader, quorum_lost_at};
 use super::role::{Leader, Role};
 use crate::time::{Duration, Time};
 
-/// The read lease is shorter than the stickiness period (the time for which followers refuse to vote) by `1 /
-/// LEASE_DRIFT_DIVISOR` of that period, to allow for clock drift.
+/// The read lease is shorter than the stickiness period (the time for which followers refuse to
+/// vote) by `1 / LEASE_DRIFT_DIVISOR` of that period, to allow for clock drift.
 const LEASE_DRIFT_DIVISOR: u32 = 10;
 
 /// The mechanism that makes reads linearizable.
@@ -32,7 +34,8 @@ const LEASE_DRIFT_DIVISOR: u32 = 10;
 pub enum ReadMode {
     /// The leader answers at once while its lease is valid.
     Lease,
-    /// The leader confirms its leadership with a majority before it answers (Raft thesis, section 6.4).
+    /// The leader confirms its leadership with a majority before it answers (Raft thesis, section
+    /// 6.4).
     ReadIndex,
 }
 
@@ -48,8 +51,9 @@ pub enum Read {
 }
 
 impl Raft {
-    /// The latest local time at which a majority is known to have followed this leader. It never decreases within a term. It is `None`
-    /// until an entry of the term is committed, because the leader's commit index may be stale until then.
+    /// The latest local time at which a majority is known to have followed this leader. It never
+    /// decreases within a term. It is `None` until an entry of the term is committed, because the
+    /// leader's commit index may be stale until then.
     pub fn confirmed_at(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if !self.has_committed_in_term(leader) {
@@ -58,7 +62,8 @@ impl Raft {
         if self.is_sole_voter() { Some(self.now) } else { leader.confirmed }
     }
 
-    /// The time since [`Raft::confirmed_at`], taking into account replies received while the leader is suspended.
+    /// The time since [`Raft::confirmed_at`], taking into account replies received while the leader
+    /// is suspended.
     pub fn confirmed_ago(&self, now: Time, quiet: Option<&QuietLeader>) -> Option<Duration> {
         let meanwhile = quiet.map_or(Time::ZERO, |quiet| quiet.confirmed);
         let at = self.confirmed_at()?.max(meanwhile);
@@ -75,14 +80,15 @@ impl Raft {
         self.lease_from(self.leased_at())
     }
 
-    /// True if this leader has committed an entry of its term, and a majority has confirmed its leadership within the
-    /// minimum election timeout.
+    /// True if this leader has committed an entry of its term, and a majority has confirmed its
+    /// leadership within the minimum election timeout.
     pub fn is_confirmed(&self, now: Time) -> bool {
         let recent = |at: Time| self.is_sole_voter() || now < at + self.election_timeout_min;
         self.confirmed_at().is_some_and(recent)
     }
 
-    /// Like [`Raft::confirmed_at`], but counts only voters known to have the entry that set the stickiness period.
+    /// Like [`Raft::confirmed_at`], but counts only voters known to have the entry that set the
+    /// stickiness period.
     pub(super) fn leased_at(&self) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
         if self.is_sole_voter() {
@@ -100,8 +106,8 @@ impl Raft {
         confirmed.map(|at| at + lasts)
     }
 
-    /// Returns the read lease's duration: the stickiness period (for which followers refuse to vote) minus a margin for
-    /// clock drift. Returns `None` if the log sets no stickiness period.
+    /// Returns the read lease's duration: the stickiness period (for which followers refuse to
+    /// vote) minus a margin for clock drift. Returns `None` if the log sets no stickiness period.
     fn lease_duration(&self) -> Option<Duration> {
         let stickiness = self.configuration().stickiness();
         let margin = stickiness / LEASE_DRIFT_DIVISOR;
@@ -109,9 +115,9 @@ impl Raft {
         (stickiness > Duration::ZERO).then(|| stickiness - margin)
     }
 
-    /// Decides when a read that arrived at `now` may be served. The lease is used only if `reads` allows it.
-    /// [`Read::After`] schedules a round of heartbeats for the next [`Raft::flush`], and that one round confirms all
-    /// reads of the loop iteration.
+    /// Decides when a read that arrived at `now` may be served. The lease is used only if `reads`
+    /// allows it. [`Read::After`] schedules a round of heartbeats for the next [`Raft::flush`], and
+    /// that one round confirms all reads of the loop iteration.
     pub fn read(&mut self, now: Time, reads: ReadMode) -> Read {
         self.advance(now);
         let valid = reads == ReadMode::Lease && self.lease_until().is_some_and(|until| now < until);
@@ -121,18 +127,20 @@ impl Raft {
         let is_sole_voter = self.is_sole_voter();
         let Role::Leader(leader) = &mut self.role else { return Read::NotLeader };
         leader.beat |= !is_sole_voter;
-        // A sole voter needs no confirmation. Other leaders need replies to a message sent after the read arrived.
+        // A sole voter needs no confirmation. Other leaders need replies to a message sent after
+        // the read arrived.
         Read::After(if is_sole_voter { now } else { leader.next_stamp(now) })
     }
 
-    /// True if reads need neither a lease nor a heartbeat round. This applies only to a sole voter that has committed
-    /// an entry of its term.
+    /// True if reads need neither a lease nor a heartbeat round. This applies only to a sole voter
+    /// that has committed an entry of its term.
     fn reads_without_quorum(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         self.is_sole_voter() && self.has_committed_in_term(leader)
     }
 
-    /// Returns the later of two times: when a majority last confirmed this leader, and when the leader was elected.
+    /// Returns the later of two times: when a majority last confirmed this leader, and when the
+    /// leader was elected.
     pub(super) fn heard_majority_at(&self, leader: &Leader) -> Time {
         if self.is_sole_voter() {
             self.now
@@ -141,11 +149,13 @@ impl Raft {
         }
     }
 
-    /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the lease.
+    /// Recomputes the newest timestamps that a majority has echoed, for ReadIndex and for the
+    /// lease.
     pub(super) fn confirm(&mut self) {
         if self.is_sole_voter() {
-            // A sole voter needs no replies, so leave `leader.confirmed` unchanged. The code below would store
-            // `Time::MAX`, and the leader would then stay confirmed even after another voter is added.
+            // A sole voter needs no replies, so leave `leader.confirmed` unchanged. The code below
+            // would store `Time::MAX`, and the leader would then stay confirmed even after another
+            // voter is added.
             return;
         }
         let own = self.is_voter().then_some(Some(Time::MAX));

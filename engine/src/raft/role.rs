@@ -20,7 +20,8 @@ pub(super) enum Role {
 #[cfg_attr(test, derive(Clone))]
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
-    /// The last index known to match the leader's log. It is at least the commit index, because every leader has the committed entries.
+    /// The last index known to match the leader's log. It is at least the commit index, because
+    /// every leader has the committed entries.
     pub agreed: Index,
     /// The newest timestamp received from this leader, which the follower echoes in its replies.
     pub echo: u64,
@@ -99,27 +100,29 @@ pub(super) struct Leader {
     pub since: Time,
     /// The newest leader timestamp that a majority has echoed in its replies.
     pub confirmed: Option<Time>,
-    /// A log index at or after the entry that set the stickiness period, for which followers refuse to vote. A
-    /// follower's replies count towards the lease only once its match index has reached this index, because it may use
-    /// a shorter period until then.
+    /// A log index at or after the entry that set the stickiness period, for which followers refuse
+    /// to vote. A follower's replies count towards the lease only once its match index has reached
+    /// this index, because it may use a shorter period until then.
     pub agreed: Index,
-    /// Like `confirmed`, but counts only the followers whose match index has reached `agreed`. The leader lease is
-    /// based on this time.
+    /// Like `confirmed`, but counts only the followers whose match index has reached `agreed`. The
+    /// leader lease is based on this time.
     pub leased: Option<Time>,
     /// The newest timestamp issued. Timestamps come from this node's clock, and strictly increase.
     pub stamp: Time,
     pub beat_at: Time,
     /// True if the next flush must send a round of heartbeats.
     pub beat: bool,
-    /// True once this leader has sent `TimeoutNow`. Voters may then elect the transfer's target even if they have just
-    /// heard from this leader. The messages may be delayed for any length of time, so the lease is unsafe for the rest
-    /// of the term.
+    /// True once this leader has sent `TimeoutNow`. Voters may then elect the transfer's target
+    /// even if they have just heard from this leader. The messages may be delayed for any length of
+    /// time, so the lease is unsafe for the rest of the term.
     pub lease_given_up: bool,
     pub transfer: Option<Transfer>,
     pub offer: Option<Offer>,
-    /// The time at which Raft asked its caller to create a snapshot. `None` if no such request is outstanding.
+    /// The time at which Raft asked its caller to create a snapshot. `None` if no such request is
+    /// outstanding.
     pub asked_at: Option<Time>,
-    /// The index of the snapshot being created. Its recipients will need the entries after that index.
+    /// The index of the snapshot being created. Its recipients will need the entries after that
+    /// index.
     pub making: Option<Index>,
 }
 

@@ -1,4 +1,5 @@
-//! The leader's flush, which sends entries, heartbeats and snapshot pieces at the end of a loop iteration.
+//! The leader's flush, which sends entries, heartbeats and snapshot pieces at the end of a loop
+//! iteration.
 
 use super::log::Log;
 use super::output::{AppendRange, Body, Event, Hold, Output, SnapshotPiece};
@@ -9,7 +10,8 @@ use crate::ids::{Index, Term};
 use crate::time::Time;
 use wire::peer;
 
-/// The values that a leader uses for all followers while it builds the outgoing messages of one flush.
+/// The values that a leader uses for all followers while it builds the outgoing messages of one
+/// flush.
 struct Round<'a> {
     log: &'a Log,
     term: Term,
@@ -57,7 +59,8 @@ impl Raft {
         self.send_timeout_now(out);
     }
 
-    /// Sends `TimeoutNow` to the target of a leadership transfer, once the target has the whole log.
+    /// Sends `TimeoutNow` to the target of a leadership transfer, once the target has the whole
+    /// log.
     fn send_timeout_now(&mut self, out: &mut Output) {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
@@ -65,7 +68,8 @@ impl Raft {
         let ready = leader.followers.iter().any(|f| f.node == transfer.to && f.matched == last);
         if ready && !transfer.asked {
             transfer.asked = true;
-            // Give up the read lease for the rest of the term: `TimeoutNow` may elect the target at any later time.
+            // Give up the read lease for the rest of the term: `TimeoutNow` may elect the target at
+            // any later time.
             leader.lease_given_up = true;
             let body = Body::TimeoutNow(peer::TimeoutNow { term: self.term.0 });
             out.send(transfer.to, Hold::Now, body);
@@ -138,7 +142,8 @@ impl Round<'_> {
         self.range(follower, prev_index, prev_term, last, out);
     }
 
-    /// Sends a heartbeat: an empty append whose previous index is zero, so that it matches any follower's log.
+    /// Sends a heartbeat: an empty append whose previous index is zero, so that it matches any
+    /// follower's log.
     fn heartbeat(&self, follower: &Progress, out: &mut Output) {
         self.range(follower, Index::ZERO, Term::ZERO, Index::ZERO, out);
     }
@@ -162,8 +167,8 @@ impl Round<'_> {
         out.send(to.node, Hold::Now, Body::Append(range));
     }
 
-    /// True if all log entries after `index` are still in memory, so that replication can continue from a snapshot at
-    /// that index.
+    /// True if all log entries after `index` are still in memory, so that replication can continue
+    /// from a snapshot at that index.
     fn continues(&self, index: Index) -> bool {
         index >= self.log.first_index().prev()
     }

@@ -13,8 +13,8 @@ use wire::peer;
 const IDLE_MAX: Duration = Duration::from_millis(SNAPSHOT_IDLE_MS_MAX);
 
 impl Raft {
-    /// Reports that the requested snapshot is being created at `index`. Later entries stay in memory, up to a limit, because followers will
-    /// need them after the snapshot.
+    /// Reports that the requested snapshot is being created at `index`. Later entries stay in
+    /// memory, up to a limit, because followers will need them after the snapshot.
     pub fn on_snapshot_begun(&mut self, index: Index) {
         assert!(index <= self.applied, "a snapshot holds what was applied");
         if let Role::Leader(leader) = &mut self.role {
@@ -22,8 +22,9 @@ impl Raft {
         }
     }
 
-    /// Reports that the requested snapshot is ready, at `index` and with `total` bytes. The caller must keep the
-    /// snapshot for as long as [`Raft::offered`] returns its index, in order to supply the bytes of each piece.
+    /// Reports that the requested snapshot is ready, at `index` and with `total` bytes. The caller
+    /// must keep the snapshot for as long as [`Raft::offered`] returns its index, in order to
+    /// supply the bytes of each piece.
     pub fn on_snapshot_ready(&mut self, now: Time, index: Index, term: Term, total: u64) {
         self.advance(now);
         assert!(index <= self.applied, "a snapshot holds what was applied");
@@ -60,8 +61,8 @@ impl Raft {
         self.installing.or(receiving)
     }
 
-    /// Drops the snapshot that this leader offers to followers, once no responsive follower has needed it for
-    /// `IDLE_MAX`. The leader requests a new snapshot if a follower needs one later.
+    /// Drops the snapshot that this leader offers to followers, once no responsive follower has
+    /// needed it for `IDLE_MAX`. The leader requests a new snapshot if a follower needs one later.
     pub(super) fn expire_offer(&mut self) {
         let (now, timeout) = (self.now, self.election_timeout_max);
         let Role::Leader(leader) = &mut self.role else { return };
@@ -73,7 +74,8 @@ impl Raft {
         }
     }
 
-    /// Reports that the offered snapshot is no longer available. Followers that need one wait for the next.
+    /// Reports that the offered snapshot is no longer available. Followers that need one wait for
+    /// the next.
     pub fn withdraw_offer(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.offer = None;
@@ -111,9 +113,9 @@ impl Raft {
         }
         let stamp = leader.stamp;
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
-        // Unlike an append reply, this reply does not confirm leadership. It does not name the sender's incarnation, so
-        // it could come from a replica that is not a member. Heartbeats continue during the snapshot transfer, and
-        // their replies provide the confirmation.
+        // Unlike an append reply, this reply does not confirm leadership. It does not name the
+        // sender's incarnation, so it could come from a replica that is not a member. Heartbeats
+        // continue during the snapshot transfer, and their replies provide the confirmation.
         let floor = follower.floor;
         let total = leader.offer.map_or(0, |o| o.total);
         if let ProgressState::Snapshot(Sending::Pieces { index, received, sent, moved_at }) =
@@ -126,9 +128,10 @@ impl Raft {
                 *sent = (*sent).max(m.received);
                 *moved_at = now;
             } else if m.received < *sent && Time(m.sent_at) >= floor {
-                // A piece was lost, or the follower discarded its pieces, so resume from the offset that it reports.
-                // Replies to pieces still in flight will report the same offset. Raise `floor` so that those replies
-                // are ignored and do not rewind the transfer again.
+                // A piece was lost, or the follower discarded its pieces, so resume from the offset
+                // that it reports. Replies to pieces still in flight will report the same offset.
+                // Raise `floor` so that those replies are ignored and do not rewind the transfer
+                // again.
                 *received = m.received;
                 *sent = m.received;
                 follower.floor = stamp + core::time::Duration::from_nanos(1);
@@ -176,7 +179,8 @@ impl Raft {
         }
     }
 
-    /// Reports that the fully received snapshot is unusable. The log is unchanged, and the leader will restart the transfer.
+    /// Reports that the fully received snapshot is unusable. The log is unchanged, and the leader
+    /// will restart the transfer.
     pub fn on_snapshot_refused(&mut self) {
         self.installing = None;
         if let Role::Follower(follower) = &mut self.role {
@@ -184,8 +188,8 @@ impl Raft {
         }
     }
 
-    /// Reports that the fully received snapshot is durable and restored. The log continues after the snapshot's index,
-    /// and the replica adopts the snapshot's membership.
+    /// Reports that the fully received snapshot is durable and restored. The log continues after
+    /// the snapshot's index, and the replica adopts the snapshot's membership.
     pub fn on_snapshot_installed(
         &mut self,
         now: Time,
@@ -200,8 +204,9 @@ impl Raft {
         assert!(index > self.commit, "nothing was committed meanwhile");
         assert!(!self.is_leader(), "a leader installs no snapshot");
         if index < self.log.last_index() {
-            // Remove the entries after `index` too. A snapshot is installed only if the log does not match it at
-            // `index`, so those entries come after a conflicting entry and cannot be in the leader's log.
+            // Remove the entries after `index` too. A snapshot is installed only if the log does
+            // not match it at `index`, so those entries come after a conflicting entry and cannot
+            // be in the leader's log.
             self.truncate(index.next(), out);
         }
         self.durability.on_snapshot(index, self.commit);
@@ -250,13 +255,15 @@ impl Follower {
 }
 
 impl Raft {
-    /// Probes a follower again after a disconnect or reconnect, because messages in flight may have been lost.
+    /// Probes a follower again after a disconnect or reconnect, because messages in flight may have
+    /// been lost.
     pub(super) fn reprobe(&mut self, node: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         let stamp = leader.stamp;
         if let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node) {
             follower.floor = stamp + core::time::Duration::from_nanos(1);
-            // Entries may have been lost with the link. A follower that has acknowledged none gets one to compare.
+            // Entries may have been lost with the link. A follower that has acknowledged none gets
+            // one to compare.
             let due = if follower.matched == Index::ZERO { Due::NowWithEntry } else { Due::Now };
             follower.probe(follower.next, due);
             follower.advanced_at = None;

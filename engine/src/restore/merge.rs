@@ -1,18 +1,21 @@
-//! Rebuilds one shard of a lost cluster from several surviving nodes: the newest state, with message bodies from any node that has them.
+//! Rebuilds one shard of a lost cluster from several surviving nodes: the newest state, with
+//! message bodies from any node that has them.
 //!
-//! A *survivor* is one node's copy of the shard. The bodies of its queue messages are stored in numbered page files.
-//! Its state may include entries that were never committed, so two survivors can have different pages with the same
-//! number:
+//! A *survivor* is one node's copy of the shard. The bodies of its queue messages are stored in
+//! numbered page files. Its state may include entries that were never committed, so two survivors
+//! can have different pages with the same number:
 //!
-//! 1. Node 1 leads, is partitioned away, and accepts pushes that fill page 7. No other node receives them.
+//! 1. Node 1 leads, is partitioned away, and accepts pushes that fill page 7. No other node
+//!    receives them.
 //! 2. Node 2 is elected, and fills page 7 with other messages.
 //! 3. Node 2's file of page 7 is damaged. Node 1's copy is intact, but has the wrong bodies.
 //!
-//! A body is therefore taken from another survivor only if the entry that wrote it is certain to be in both logs.
+//! A body is therefore taken from another survivor only if the entry that wrote it is certain to be
+//! in both logs.
 //!
-//! A shard that a split created (the child) continues the log of the shard that was split (the parent). So a copy of
-//! the parent that still has the child's data counts as a survivor too. It may even be the newest, because the child's
-//! replica on the same node can lag behind it.
+//! A shard that a split created (the child) continues the log of the shard that was split (the
+//! parent). So a copy of the parent that still has the child's data counts as a survivor too. It
+//! may even be the newest, because the child's replica on the same node can lag behind it.
 
 use crate::ids::{GroupId, Index, Term};
 use crate::level::Level;
@@ -25,7 +28,8 @@ use alloc::vec::Vec;
 /// A group's state as recovered from one surviving node.
 #[derive(Clone, Copy, Debug)]
 pub struct SurvivorState<'a> {
-    /// The group to which this state's page files belong: the shard being rebuilt, or a shard from which it was split.
+    /// The group to which this state's page files belong: the shard being rebuilt, or a shard from
+    /// which it was split.
     pub group: GroupId,
     /// The term and the index of the state's last entry.
     pub last: (Term, Index),
@@ -48,25 +52,26 @@ pub struct Merged {
     pub lost: Vec<LostMessages>,
 }
 
-/// Reads a page file of message bodies, given the survivor's index and the page number. Returns `None` if the file is
-/// missing or unreadable.
+/// Reads a page file of message bodies, given the survivor's index and the page number. Returns
+/// `None` if the file is missing or unreadable.
 pub type LoadPage<'a> = dyn FnMut(usize, u64) -> Option<Vec<u8>> + 'a;
 
 /// A survivor with an older state, which may supply message bodies that the newest survivor lacks.
 struct Donor {
     position: usize,
     machine: Machine,
-    /// True if this donor's last entry has the same term as the newest survivor's, so that its log is a prefix of the
-    /// newest log.
+    /// True if this donor's last entry has the same term as the newest survivor's, so that its log
+    /// is a prefix of the newest log.
     is_prefix: bool,
     shared: Option<BodyAt>,
 }
 
 impl Donor {
-    /// True if this donor's message body in slot `place` of `page` is certain to equal the newest survivor's. That
-    /// holds in two cases:
-    /// - The donor's log is a prefix of the newest log, and the donor has sealed the page. An open page does not
-    ///   qualify, because it is emptied and refilled when its last message is removed.
+    /// True if this donor's message body in slot `place` of `page` is certain to equal the newest
+    /// survivor's. That holds in two cases:
+    /// - The donor's log is a prefix of the newest log, and the donor has sealed the page. An open
+    ///   page does not qualify, because it is emptied and refilled when its last message is
+    ///   removed.
     /// - The slot is at or before `shared`, the last body that both states have in common.
     fn agrees(&self, page: u64, place: usize) -> bool {
         (self.is_prefix && page < self.machine.bodies().open_page())
@@ -74,8 +79,9 @@ impl Donor {
     }
 }
 
-/// Chooses the newest of a group's surviving states (the first, on a tie), and passes its page files of message bodies
-/// to `each`, one at a time. Bodies that it lacks are taken from the other survivors where that is safe.
+/// Chooses the newest of a group's surviving states (the first, on a tie), and passes its page
+/// files of message bodies to `each`, one at a time. Bodies that it lacks are taken from the other
+/// survivors where that is safe.
 ///
 /// # Errors
 /// [`Corrupt`] when a snapshot can't be read.
@@ -89,9 +95,10 @@ pub fn merge(
     load: &mut LoadPage<'_>,
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
-    // Rank the survivors by the number of splits that they have applied, and only then by their last entry. The last
-    // entry alone would mislead: a parent shard's log keeps growing while the parent is frozen for a split, so a state
-    // from before the split can have a longer log than one from after it.
+    // Rank the survivors by the number of splits that they have applied, and only then by their
+    // last entry. The last entry alone would mislead: a parent shard's log keeps growing while the
+    // parent is frozen for a split, so a state from before the split can have a longer log than one
+    // from after it.
     let halvings = |it: &SurvivorState<'_>| match group {
         GroupId::META => Ok(0),
         _ => Machine::of_head(config, state_of(it)?).map(|head| head.halvings()),
@@ -149,7 +156,8 @@ pub fn merge(
     Ok(merged)
 }
 
-/// Loads the states of all survivors except the newest. Called only once a message body is found to be missing.
+/// Loads the states of all survivors except the newest. Called only once a message body is found to
+/// be missing.
 fn open_donors(
     config: MachineConfig,
     survivors: &[SurvivorState<'_>],

@@ -1,9 +1,9 @@
 //! Restores a backup as a new cluster, by converting each shard's snapshot.
 //!
-//! The new cluster has a new id, one node, and a multiple of the old number of shards. Each new shard takes its locks,
-//! queues and cache keys from the snapshot of the one old shard that had them. Its log continues at that snapshot's
-//! index and term, with the new node as its only voter. [`crate::machine`] and [`crate::machine::meta`] convert the
-//! state itself.
+//! The new cluster has a new id, one node, and a multiple of the old number of shards. Each new
+//! shard takes its locks, queues and cache keys from the snapshot of the one old shard that had
+//! them. Its log continues at that snapshot's index and term, with the new node as its only voter.
+//! [`crate::machine`] and [`crate::machine::meta`] convert the state itself.
 
 pub mod merge;
 
@@ -47,15 +47,16 @@ pub struct Source {
     pub bootstrap_shards: u32,
     /// The cache budget of each shard at bootstrap, in bytes.
     pub bootstrap_cache_bytes: u64,
-    /// The shard layout of the backup. A shard's state may still contain names that this layout assigns to another
-    /// shard.
+    /// The shard layout of the backup. A shard's state may still contain names that this layout
+    /// assigns to another shard.
     pub layout: Layout,
     /// The cache budget of all shards together, in bytes.
     pub cache_total_bytes: u64,
 }
 
 impl Source {
-    /// Reads a backup's shard layout and cache budgets from its header and its meta group's snapshot.
+    /// Reads a backup's shard layout and cache budgets from its header and its meta group's
+    /// snapshot.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -80,14 +81,14 @@ impl Source {
         })
     }
 
-    /// Returns the minimum number of shards in a restored cluster. If the shard count was being doubled when the backup
-    /// was taken, this is the doubled count.
+    /// Returns the minimum number of shards in a restored cluster. If the shard count was being
+    /// doubled when the backup was taken, this is the doubled count.
     pub fn shards_min(&self) -> u32 {
         self.layout.range(0).modulus
     }
 
-    /// True if the backup can be restored into `shards` shards. Each new shard must take all its data from a single old
-    /// shard.
+    /// True if the backup can be restored into `shards` shards. Each new shard must take all its
+    /// data from a single old shard.
     pub fn can_become(&self, shards: u32) -> bool {
         (1..=SHARDS_MAX).contains(&shards) && shards.is_multiple_of(self.shards_min())
     }
@@ -102,7 +103,8 @@ pub struct RestoredGroup {
     pub level: Level,
     /// The sealed pages of message bodies that the group uses, by page number.
     pub pages: BTreeMap<u64, PageUse>,
-    /// The messages whose bodies are missing from the backup. Only a backup written by `tercetd recover` can have any.
+    /// The messages whose bodies are missing from the backup. Only a backup written by
+    /// `tercetd recover` can have any.
     pub lost: Vec<LostMessages>,
 }
 
@@ -111,8 +113,8 @@ pub struct RestoredGroup {
 pub struct BackupPages(BTreeMap<u64, PageUse>);
 
 impl BackupPages {
-    /// Records the page file at the start of `bytes`, and returns its page number and length. `None` if the file is
-    /// incomplete.
+    /// Records the page file at the start of `bytes`, and returns its page number and length.
+    /// `None` if the file is incomplete.
     ///
     /// # Errors
     /// [`Corrupt`] if the file is damaged, or has a newer format version.
@@ -132,16 +134,16 @@ impl BackupPages {
 }
 
 impl Restoration {
-    /// Returns the new groups into which the backup's group `source` is restored. The last one has the same id as
-    /// `source`.
+    /// Returns the new groups into which the backup's group `source` is restored. The last one has
+    /// the same id as `source`.
     pub fn successors(&self, source: GroupId) -> Vec<GroupId> {
         let Some(shard) = source.shard() else { return alloc::vec![source] };
         let range = self.source.layout.range(shard);
         (0..self.shards).rev().filter(|it| range.leads_to(*it)).map(GroupId::of_shard).collect()
     }
 
-    /// Builds the new `group` from `bytes`, the snapshot of an old group. `group` must be one of that old group's
-    /// [successors](Restoration::successors).
+    /// Builds the new `group` from `bytes`, the snapshot of an old group. `group` must be one of
+    /// that old group's [successors](Restoration::successors).
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -183,8 +185,9 @@ impl Restoration {
         machine_config(self.to, self.cache_bytes_max, self.secret)
     }
 
-    /// Returns the state machine's bytes, which follow the Raft configuration in a snapshot. For the meta group, they
-    /// include the cluster's member list. Returns `None` if the configuration cannot be decoded.
+    /// Returns the state machine's bytes, which follow the Raft configuration in a snapshot. For
+    /// the meta group, they include the cluster's member list. Returns `None` if the configuration
+    /// cannot be decoded.
     pub fn state(snapshot: &[u8]) -> Option<&[u8]> {
         Configuration::split(snapshot).map(|(_, state)| state)
     }

@@ -1,5 +1,5 @@
-//! Peer messages, such as votes, that may be sent only after a WAL sync. They are added to the engine's output only
-//! once the sync has completed, so the node cannot send them early.
+//! Peer messages, such as votes, that may be sent only after a WAL sync. They are added to the
+//! engine's output only once the sync has completed, so the node cannot send them early.
 
 use crate::effects::PeerOutbox;
 use crate::ids::{NodeId, Position};
@@ -21,7 +21,8 @@ impl Held {
         self.frames.push_back((after, to, frame));
     }
 
-    /// Sends the frames that were held back until a WAL sync, now that the WAL is durable up to `synced`.
+    /// Sends the frames that were held back until a WAL sync, now that the WAL is durable up to
+    /// `synced`.
     pub fn release(&mut self, synced: Position, peers: &mut PeerOutbox) {
         while let Some((after, to, frame)) = self.frames.pop_front() {
             if after > synced {

@@ -28,13 +28,14 @@ impl Shard {
         self.replica.moves.is_done(&self.replica.raft)
     }
 
-    /// Returns the size of the snapshots kept in memory, in bytes, excluding the snapshot for a backup.
+    /// Returns the size of the snapshots kept in memory, in bytes, excluding the snapshot for a
+    /// backup.
     pub fn snapshot_bytes(&self) -> u64 {
         self.replica.snapshots.kept_bytes()
     }
 
-    /// Returns the staged calls, which the leader has not proposed yet. They are grouped by the condition that they
-    /// wait for, and each group is in arrival order.
+    /// Returns the staged calls, which the leader has not proposed yet. They are grouped by the
+    /// condition that they wait for, and each group is in arrival order.
     pub fn staged(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.leader.iter().flat_map(|leader| leader.base.stage.calls())
     }

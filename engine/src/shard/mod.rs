@@ -2,16 +2,18 @@
 //!
 //! # How it works
 //!
-//! Every input runs one step of Raft. The shard then carries out Raft's output, and creates or drops the leader state
-//! if the role has changed. Writes are proposed as they arrive. At the end of a loop iteration, [`Shard::end_turn`]
-//! flushes them as one batch, applies the committed entries, and answers their callers.
+//! Every input runs one step of Raft. The shard then carries out Raft's output, and creates or
+//! drops the leader state if the role has changed. Writes are proposed as they arrive. At the end
+//! of a loop iteration, [`Shard::end_turn`] flushes them as one batch, applies the committed
+//! entries, and answers their callers.
 //!
-//! Imports go one way: [`leader`] uses [`replica`], and both use [`step`] and [`clients`], which have the state that
-//! all shards of an engine share.
+//! Imports go one way: [`leader`] uses [`replica`], and both use [`step`] and [`clients`], which
+//! have the state that all shards of an engine share.
 //!
 //! # Invariants
 //!
-//! - The leader state exists exactly while Raft leads and no [`split`] pauses the shard. It belongs to Raft's current term.
+//! - The leader state exists exactly while Raft leads and no [`split`] pauses the shard. It belongs
+//!   to Raft's current term.
 //! - An entry's time is never earlier than that of the entry before it.
 
 pub mod clients;
@@ -61,8 +63,8 @@ use wire::{Code, Request};
 
 /// One shard on this node.
 pub struct Shard {
-    /// The state that exists in every Raft role. Inputs that step Raft must go through `Shard`, which tracks role
-    /// changes.
+    /// The state that exists in every Raft role. Inputs that step Raft must go through `Shard`,
+    /// which tracks role changes.
     pub(crate) replica: Replica,
     leader: Option<Box<Leader>>,
     /// The current term, if this replica was the Raft leader after the last Raft step.
@@ -73,7 +75,8 @@ pub struct Shard {
     stage: (Option<Range>, Phase),
     /// The leader's service counters, as they were when this replica last stopped leading.
     counters: Counters,
-    /// Received cross-shard probes that no service recognized, each with its sender. Only tests send such probes.
+    /// Received cross-shard probes that no service recognized, each with its sender. Only tests
+    /// send such probes.
     #[cfg(any(test, feature = "simulator"))]
     probes: Vec<(GroupId, Box<[u8]>)>,
 }
@@ -107,7 +110,8 @@ impl Shard {
         self.replica.group
     }
 
-    /// Returns the log index of the last durable snapshot. WAL entries up to that index are no longer needed.
+    /// Returns the log index of the last durable snapshot. WAL entries up to that index are no
+    /// longer needed.
     pub fn snapshot_index(&self) -> Index {
         self.replica.snapshots.durable()
     }
@@ -146,7 +150,8 @@ impl Shard {
         }
     }
 
-    /// Returns a context with the replica and its leader state, or `None` if there is no leader state.
+    /// Returns a context with the replica and its leader state, or `None` if there is no leader
+    /// state.
     #[inline]
     fn leading(&mut self) -> Option<Context<'_>> {
         Some(self.leader.as_mut()?.base.with(&mut self.replica))
@@ -170,8 +175,8 @@ impl Shard {
         }
     }
 
-    /// Handles a read, which is linearizable unless it asks for weaker consistency. `request` is the decoded body of
-    /// `query`.
+    /// Handles a read, which is linearizable unless it asks for weaker consistency. `request` is
+    /// the decoded body of `query`.
     pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, request: &Request<'_>) {
         if let Request::Cache(CacheRequest::CacheRead(read)) = request
             && !self.is_unloaded()
@@ -186,7 +191,8 @@ impl Shard {
         }
     }
 
-    /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from now.
+    /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from
+    /// now.
     pub fn on_heartbeat(&mut self, now: Time, session: SessionId) -> bool {
         self.leading().is_some_and(|mut cx| cx.on_heartbeat(now, session))
     }
@@ -218,7 +224,8 @@ impl Shard {
         }
     }
 
-    /// Resumes deferred replies, because the total unsent output of all connections has fallen below its limit.
+    /// Resumes deferred replies, because the total unsent output of all connections has fallen
+    /// below its limit.
     pub fn on_congestion_eased(&mut self, step: &mut Step<'_>) {
         if let Some(leader) = &mut self.leader {
             leader.base.deferred.mark_all_ready(&mut step.shared.conns);
@@ -241,7 +248,8 @@ impl Shard {
         self.process_output(step);
     }
 
-    /// Answers a replica that has lost contact with the leader and asks whether it is still a member.
+    /// Answers a replica that has lost contact with the leader and asks whether it is still a
+    /// member.
     pub fn on_orphan(&mut self, step: &mut Step<'_>, from: NodeId, orphan: &Stray) {
         self.replica.raft.on_membership_query(step.now, from, orphan, &mut step.shared.out);
         self.process_output(step);
@@ -292,15 +300,16 @@ impl Shard {
         if step.now >= self.replica.raft.deadline() {
             self.replica.raft.on_tick(step.now, &mut step.shared.out);
             self.process_output(step);
-            // A leadership transfer may just have timed out. Propose the writes that waited for it now, so that new
-            // writes do not overtake them.
+            // A leadership transfer may just have timed out. Propose the writes that waited for it
+            // now, so that new writes do not overtake them.
             if let Some(leader) = &mut self.leader {
                 leader.maintain_stage(&mut self.replica, step);
             }
         }
     }
 
-    /// Carries out the output of Raft's last step, and creates or drops the leader state if Raft's role has changed.
+    /// Carries out the output of Raft's last step, and creates or drops the leader state if Raft's
+    /// role has changed.
     #[inline]
     fn process_output(&mut self, step: &mut Step<'_>) {
         self.replica.process_output(step);
@@ -335,8 +344,8 @@ impl Shard {
         assert!(!self.replica.is_backup_asked(), "no backup waits for a deposed leader");
     }
 
-    /// Removes the replica from this node. Returns its snapshot's index and the numbers of its pages of message bodies,
-    /// so that the caller can delete their files.
+    /// Removes the replica from this node. Returns its snapshot's index and the numbers of its
+    /// pages of message bodies, so that the caller can delete their files.
     pub fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         self.depose(step);
         self.replica.end(step)
@@ -344,16 +353,16 @@ impl Shard {
 
     // ---- Inputs that only a leader acts on ----
 
-    /// Proposes to raise the shard's feature level to `level`, unless a raise is already in progress. A failure is not
-    /// reported, so the caller must retry until the level is applied.
+    /// Proposes to raise the shard's feature level to `level`, unless a raise is already in
+    /// progress. A failure is not reported, so the caller must retry until the level is applied.
     pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
         if let Some(mut cx) = self.leading() {
             cx.raise_level(step, level);
         }
     }
 
-    /// Proposes an entry with the shard's hash range or the cluster's settings, unless such an entry is still
-    /// unapplied. The caller must retry until the value is applied.
+    /// Proposes an entry with the shard's hash range or the cluster's settings, unless such an
+    /// entry is still unapplied. The caller must retry until the value is applied.
     pub(crate) fn propose_setting(
         &mut self,
         step: &mut Step<'_>,
@@ -367,8 +376,8 @@ impl Shard {
         }
     }
 
-    /// Proposes a meta shard entry that records a node's profile, a finished split, or a redirected replica move. A
-    /// refused proposal is ignored, because the report that caused it is repeated.
+    /// Proposes a meta shard entry that records a node's profile, a finished split, or a redirected
+    /// replica move. A refused proposal is ignored, because the report that caused it is repeated.
     pub(crate) fn propose_report(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
         self.leading().and_then(|mut cx| cx.propose_own(step, kind, payload));
     }
@@ -392,8 +401,9 @@ impl Shard {
         self.replica.moves.has_voters(&self.replica.raft)
     }
 
-    /// Returns the leader's term and the reading of the expiry clock, which measures TTLs. Returns `None` unless this
-    /// replica leads a data shard and has added every outage so far to that clock.
+    /// Returns the leader's term and the reading of the expiry clock, which measures TTLs. Returns
+    /// `None` unless this replica leads a data shard and has added every outage so far to that
+    /// clock.
     pub(crate) fn expiry_report(&self, now: Time) -> Option<(Term, Elapsed)> {
         let Base { term, outage, .. } = &self.leader.as_ref()?.base;
         let reports = matches!(outage, Outage::Counted) && self.group().shard().is_some();
@@ -440,7 +450,8 @@ impl Shard {
 
     // ---- The end of a loop iteration ----
 
-    /// Flushes the loop iteration's proposals as one batch, applies the committed entries, and replies to clients.
+    /// Flushes the loop iteration's proposals as one batch, applies the committed entries, and
+    /// replies to clients.
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
         assert!(self.led.is_some() == self.raft().is_leader(), "the role was followed");
         if let Some(leader) = &mut self.leader {
@@ -508,8 +519,8 @@ impl Shard {
         }
     }
 
-    /// Returns Raft's quiescent state if the shard is idle, or `None` if it has work. The engine skips a quiescent
-    /// shard in its loop iterations, and exchanges heartbeats on its behalf.
+    /// Returns Raft's quiescent state if the shard is idle, or `None` if it has work. The engine
+    /// skips a quiescent shard in its loop iterations, and exchanges heartbeats on its behalf.
     pub fn quiet(&self) -> Option<Quiet> {
         let is_busy = self.leader.as_ref().is_some_and(|leader| leader.is_busy(&self.replica));
         if is_busy
@@ -522,7 +533,8 @@ impl Shard {
         self.raft().quiet()
     }
 
-    /// Ends quiescence. `quiet` includes the results of the heartbeats that the engine exchanged on the shard's behalf.
+    /// Ends quiescence. `quiet` includes the results of the heartbeats that the engine exchanged on
+    /// the shard's behalf.
     pub fn wake(&mut self, quiet: Quiet) {
         self.replica.raft.wake(quiet);
     }
@@ -532,7 +544,8 @@ impl Shard {
         self.quiet_until().min(self.raft().deadline())
     }
 
-    /// Returns the time at which a quiescent shard next has work. Unlike [`Shard::wake_at`], it ignores Raft's timers.
+    /// Returns the time at which a quiescent shard next has work. Unlike [`Shard::wake_at`], it
+    /// ignores Raft's timers.
     #[inline]
     pub fn quiet_until(&self) -> Time {
         let replica = &self.replica;

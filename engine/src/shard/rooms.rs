@@ -6,7 +6,8 @@ use crate::time::{Duration, Time};
 use alloc::collections::BTreeMap;
 use wire::peer::NodeRoom;
 
-/// If resident memory stays critical for this long, no burst is the cause, and the cache shrinks by an eighth.
+/// If resident memory stays critical for this long, no burst is the cause, and the cache shrinks by
+/// an eighth.
 const SHRINK_AFTER: Duration = Duration::from_secs(3);
 /// The time after which a cache that was shrunk may grow again.
 const SHRUNK_FOR: Duration = Duration::from_secs(600);
@@ -14,7 +15,8 @@ const SHRUNK_FOR: Duration = Duration::from_secs(600);
 /// The time for which a snapshot that did not fit counts towards the disk's reserve.
 const AWAITED_FOR: Duration = Duration::from_secs(1);
 
-/// The time for which a split waits for memory, while nothing is being compacted, before the node frees some.
+/// The time for which a split waits for memory, while nothing is being compacted, before the node
+/// frees some.
 const RECLAIM_AFTER: Duration = Duration::from_secs(3);
 /// The shortest interval between two compactions for a split that waits.
 const COMPACT_EVERY: Duration = Duration::from_secs(30);
@@ -24,7 +26,8 @@ const COMPACT_EVERY: Duration = Duration::from_secs(30);
 pub(crate) struct Rooms {
     /// This node's room.
     pub own: Room,
-    /// The last report of each node, including this one. A node that is down keeps its budgets, and has no shortage.
+    /// The last report of each node, including this one. A node that is down keeps its budgets, and
+    /// has no shortage.
     pub reports: BTreeMap<NodeId, NodeRoom>,
     /// The bytes of snapshots and pages that this engine has written since the last measurement.
     pub written_bytes: u64,
@@ -61,7 +64,8 @@ impl Rooms {
         self.reclaim_at.is_some_and(|at| now >= at)
     }
 
-    /// True if the caches may be compacted for that split now, in which case the next time is postponed.
+    /// True if the caches may be compacted for that split now, in which case the next time is
+    /// postponed.
     pub fn admits_compaction(&mut self, now: Time) -> bool {
         let is_due = now >= self.compact_at;
         if is_due {
@@ -75,8 +79,9 @@ impl Rooms {
         self.own.fits_on_disk(bytes.saturating_add(self.written_bytes))
     }
 
-    /// True if the disk can take a snapshot of `bytes` from another replica. The state may have grown past the reserve while
-    /// this node was away. The reserve then grows too, so that the node reports the space to free.
+    /// True if the disk can take a snapshot of `bytes` from another replica. The state may have
+    /// grown past the reserve while this node was away. The reserve then grows too, so that the
+    /// node reports the space to free.
     pub fn admits_snapshot(&mut self, now: Time, bytes: u64) -> bool {
         if !self.own.fits_on_disk(bytes) {
             self.awaited = Some((bytes.min(self.own.host.disk), now));
@@ -105,7 +110,8 @@ impl Rooms {
         self.reports.get(&node).is_some_and(|it| it.is_critical != 0)
     }
 
-    /// Forgets the shortage of a node that cannot be reached, so that it does not stop the majority.
+    /// Forgets the shortage of a node that cannot be reached, so that it does not stop the
+    /// majority.
     pub fn on_down(&mut self, node: NodeId) {
         if let Some(report) = self.reports.get_mut(&node) {
             (report.shortage, report.is_critical, report.taken_bytes) = (0, 0, 0);

@@ -1,4 +1,5 @@
-//! The context of one step of a shard: the time, the engine's shared state, and the effects to produce.
+//! The context of one step of a shard: the time, the engine's shared state, and the effects to
+//! produce.
 
 use super::clients::caller::Caller;
 use super::clients::connections::Conns;
@@ -34,14 +35,15 @@ pub struct Step<'a> {
     pub effects: &'a mut Effects,
 }
 
-/// State shared by all shards of an engine: the WAL, the client connections, the peers, and reusable scratch space.
+/// State shared by all shards of an engine: the WAL, the client connections, the peers, and
+/// reusable scratch space.
 pub struct Shared {
     /// The engine's index, which is the same on every node that has these shards.
     pub engine: u32,
     /// The number of shards at the cluster's bootstrap or restore.
     pub bootstrap_shards: u32,
-    /// The latest shard layout that the meta shard or a local replica has applied. Only [`Shared::raise_layout`]
-    /// changes it.
+    /// The latest shard layout that the meta shard or a local replica has applied. Only
+    /// [`Shared::raise_layout`] changes it.
     pub layout: Layout,
     /// The entry kinds that this build supports.
     pub kinds: Kinds,
@@ -71,16 +73,18 @@ pub struct Shared {
     pub wakes: Vec<Wake>,
     /// A reusable buffer for payloads and keys.
     pub scratch: Vec<u8>,
-    /// The total size of the log entries proposed in this event loop iteration, in bytes. They are appended to the WAL
-    /// when the iteration ends.
+    /// The total size of the log entries proposed in this event loop iteration, in bytes. They are
+    /// appended to the WAL when the iteration ends.
     pub proposed: usize,
-    /// True if a shard may add a learner in this loop iteration. Only one learner catches up at a time.
+    /// True if a shard may add a learner in this loop iteration. Only one learner catches up at a
+    /// time.
     pub may_add: bool,
     /// The memory and disk space for each shard's queues, in an even division.
     pub queue_share: QueueBudget,
     /// The interval at which a shard's replicas compare hashes of their state.
     pub check_every: crate::time::Duration,
-    /// The last wall clock reading: when it was taken, and its value in milliseconds since the Unix epoch.
+    /// The last wall clock reading: when it was taken, and its value in milliseconds since the Unix
+    /// epoch.
     pub wall_clock: Option<(Time, u64)>,
 }
 
@@ -99,7 +103,8 @@ impl QueueBudget {
     /// A budget that is larger than any test needs.
     pub const AMPLE: QueueBudget = QueueBudget::of(1 << 40, 1 << 50);
 
-    /// Creates a budget with `bytes` of memory in total, of which a quarter is for pages of message bodies.
+    /// Creates a budget with `bytes` of memory in total, of which a quarter is for pages of message
+    /// bodies.
     pub const fn of(bytes: u64, disk_bytes: u64) -> QueueBudget {
         QueueBudget { rows_bytes: bytes - bytes / 4, pages_bytes: bytes / 4, disk_bytes }
     }
@@ -145,8 +150,8 @@ impl Shared {
         }
     }
 
-    /// Adopts a shard layout and announces it to clients, if it is newer than the known one. Call it before any reply
-    /// that depends on that layout.
+    /// Adopts a shard layout and announces it to clients, if it is newer than the known one. Call
+    /// it before any reply that depends on that layout.
     pub fn raise_layout(&mut self, layout: Layout, effects: &mut Effects) {
         if layout > self.layout {
             self.layout = layout;
@@ -155,8 +160,8 @@ impl Shared {
         }
     }
 
-    /// Returns the wall clock time in milliseconds since the Unix epoch, or `None` before the engine's first wall clock
-    /// reading.
+    /// Returns the wall clock time in milliseconds since the Unix epoch, or `None` before the
+    /// engine's first wall clock reading.
     pub(crate) fn unix_ms(&self, now: Time) -> Option<u64> {
         self.wall_clock.map(|(at, unix_ms)| unix_ms + now.0.saturating_sub(at.0) / 1_000_000)
     }
@@ -166,14 +171,16 @@ impl Shared {
         Responder::new(&mut self.conns, &mut effects.clients)
     }
 
-    /// The read mode that is in effect now: the configured one, or `ReadIndex` while clock drift is detected.
+    /// The read mode that is in effect now: the configured one, or `ReadIndex` while clock drift is
+    /// detected.
     pub fn reads(&self, now: Time) -> ReadMode {
         self.peers.reads(now, self.reads)
     }
 }
 
 impl Step<'_> {
-    /// True if the WAL has room for one more entry, besides those already proposed in this loop iteration.
+    /// True if the WAL has room for one more entry, besides those already proposed in this loop
+    /// iteration.
     pub(super) fn has_room(&self, payload_bytes: usize) -> bool {
         self.shared.wal.has_room(self.shared.proposed + payload_bytes + ENTRY_ROOM_BYTES)
     }

@@ -147,7 +147,8 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     if !marked || offset == 0 {
         wal.needed = position;
     }
-    // Opening a segment raises the high-water mark, so that recovery detects the loss of that segment.
+    // Opening a segment raises the high-water mark, so that recovery detects the loss of that
+    // segment.
     let raises = core::mem::take(&mut wal.raises_high_water) || offset == 0;
     let high_water_mark = raises.then(|| {
         wal.high_water = wal.needed;
@@ -172,14 +173,15 @@ fn start_flight(wal: &mut Wal, segment: u64) {
     wal.next = Position(wal.next.0 + 1);
 }
 
-/// Starts an empty pending batch, and saves each group's current state in `wal.base`. If this batch becomes the first
-/// of a segment, it must begin with a checkpoint of the state before its own records. `wal.base` supplies that.
+/// Starts an empty pending batch, and saves each group's current state in `wal.base`. If this batch
+/// becomes the first of a segment, it must begin with a checkpoint of the state before its own
+/// records. `wal.base` supplies that.
 pub(super) fn begin(wal: &mut Wal) {
     wal.pending.clear();
     wal.pending.resize(BATCH_HEADER_BYTES, 0);
     wal.base.clear();
-    // Cap each saved commit index at the group's last index, because the commit index may be ahead of the entries
-    // appended so far.
+    // Cap each saved commit index at the group's last index, because the commit index may be ahead
+    // of the entries appended so far.
     let rows = wal.groups.rows.iter();
     wal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
     wal.base_first_live = wal.first_live;
@@ -209,16 +211,16 @@ fn is_needed(wal: &Wal, segment: u64) -> bool {
     wal.groups.spans.iter().any(lives)
 }
 
-/// Opens the next segment, and inserts a checkpoint at the front of the pending batch. Returns false if no segment can
-/// be opened.
+/// Opens the next segment, and inserts a checkpoint at the front of the pending batch. Returns
+/// false if no segment can be opened.
 fn open(wal: &mut Wal) -> bool {
     let mut rng = wal.rng.clone();
     if !wal.segments.open(rng.draw()) {
         return false;
     }
     wal.rng = rng;
-    // Make the next `seal` look for segments to free. The new checkpoint repeats every group's term and vote, so an
-    // older segment without live entries is no longer needed.
+    // Make the next `seal` look for segments to free. The new checkpoint repeats every group's term
+    // and vote, so an older segment without live entries is no longer needed.
     wal.freeing = true;
     let groups = wal.base.len();
     let bytes = record::checkpoint_bytes(groups);

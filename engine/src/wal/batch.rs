@@ -18,7 +18,8 @@
 //!  64        records, one after the other, see [`super::record`]
 //! ```
 //!
-//! The first 16 bytes are the same in every version, so that a batch of a newer version can be distinguished from a damaged one.
+//! The first 16 bytes are the same in every version, so that a batch of a newer version can be
+//! distinguished from a damaged one.
 
 use super::record::{self, RecordHeader};
 use crate::ids::Position;
@@ -33,8 +34,8 @@ pub const BATCH_HEADER_BYTES: usize = 64;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"TCWU");
 
-/// An upper bound that no real index, segment number or batch number approaches. A larger value is invalid even if its checksum matches, so
-/// valid values can be added without overflow.
+/// An upper bound that no real index, segment number or batch number approaches. A larger value is
+/// invalid even if its checksum matches, so valid values can be added without overflow.
 pub(super) const COUNTED_MAX: u64 = 1 << 62;
 
 const AT_CHECKSUM: usize = 0;
@@ -109,8 +110,8 @@ pub enum BatchError {
     /// A batch begins at this offset, but it is incomplete.
     #[error("the batch is torn")]
     Torn,
-    /// The checksum matches, but the header's page number differs from the batch's location, or another number in the
-    /// header is out of range.
+    /// The checksum matches, but the header's page number differs from the batch's location, or
+    /// another number in the header is out of range.
     #[error("the batch belongs to another place")]
     Misplaced,
     /// The batch is intact, but has a newer format version.
@@ -133,7 +134,8 @@ pub fn seal(batch: &mut [u8], header: &BatchHeader) {
     put_u32_at(batch, AT_CHECKSUM, sum);
 }
 
-/// Like [`seal`], for valid records whose entries have been verified. It reads neither their payloads nor the padding.
+/// Like [`seal`], for valid records whose entries have been verified. It reads neither their
+/// payloads nor the padding.
 pub(super) fn seal_verified(batch: &mut [u8], header: &BatchHeader) {
     put_header(batch, header);
     let (mut summed, mut at, mut sum) = (AT_MAGIC, BATCH_HEADER_BYTES, 0);
@@ -185,8 +187,8 @@ pub fn claim(segment: &[u8], offset: usize) -> Option<BatchHeader> {
 /// Reads the batch that begins at `offset` of a segment.
 ///
 /// # Errors
-/// [`BatchError`] if the batch is absent, torn or of another format version, or if its header does not match its
-/// location.
+/// [`BatchError`] if the batch is absent, torn or of another format version, or if its header does
+/// not match its location.
 pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     assert!(offset.is_multiple_of(PAGE_BYTES), "batches begin on pages");
     let header = claim(segment, offset).ok_or(BatchError::Absent)?;
@@ -237,7 +239,8 @@ impl Checksum {
     }
 }
 
-/// Whether a batch with a valid checksum starts at `offset`, even if it is misplaced or has a newer version.
+/// Whether a batch with a valid checksum starts at `offset`, even if it is misplaced or has a newer
+/// version.
 pub fn is_whole(segment: &[u8], offset: usize) -> bool {
     !matches!(read(segment, offset), Err(BatchError::Absent | BatchError::Torn))
 }

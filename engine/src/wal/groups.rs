@@ -1,6 +1,7 @@
 //! The WAL's state for each Raft group, and how each record changes it.
 //!
-//! Appending and recovery share [`Groups::apply`], so a record has the same meaning when it is read as when it was written.
+//! Appending and recovery share [`Groups::apply`], so a record has the same meaning when it is read
+//! as when it was written.
 
 use super::record::{RecordHeader, RecordKind};
 use super::spans::Spans;
@@ -70,8 +71,8 @@ impl<T: Copy + PartialEq> Groups<T> {
         self.ids.binary_search(&group).ok()
     }
 
-    /// Like [`Groups::find`], but inserts the group if it is unknown. An insertion increases the index of each later
-    /// group by one.
+    /// Like [`Groups::find`], but inserts the group if it is unknown. An insertion increases the
+    /// index of each later group by one.
     pub fn admit(&mut self, group: GroupId) -> usize {
         self.ids.binary_search(&group).unwrap_or_else(|at| {
             self.ids.insert(at, group);
@@ -84,7 +85,8 @@ impl<T: Copy + PartialEq> Groups<T> {
         })
     }
 
-    /// Applies a record to the group at position `at`. `place` is the location of the record's entries.
+    /// Applies a record to the group at position `at`. `place` is the location of the record's
+    /// entries.
     ///
     /// # Errors
     /// Returns a description of why the record is invalid, and changes nothing.

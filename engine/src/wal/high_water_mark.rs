@@ -37,7 +37,8 @@ const _: () = assert!(AT_POSITION + 8 == HIGH_WATER_MARK_BYTES);
 pub struct HighWaterMark {
     /// The WAL's id.
     pub wal: u64,
-    /// The number of a batch that is known to be synced, or [`Position::ZERO`] if there is none yet.
+    /// The number of a batch that is known to be synced, or [`Position::ZERO`] if there is none
+    /// yet.
     pub position: Position,
     /// True if the node stopped in order, and no batch after `position` has a record of any group.
     pub is_closed: bool,
@@ -78,12 +79,13 @@ impl HighWaterMark {
     }
 }
 
-/// Returns the newest intact copy of the high-water mark. The copies are written one after the other, so one may be
-/// torn or stale. Returns `None` if neither file exists, as in a directory from a build without a high-water mark.
+/// Returns the newest intact copy of the high-water mark. The copies are written one after the
+/// other, so one may be torn or stale. Returns `None` if neither file exists, as in a directory
+/// from a build without a high-water mark.
 ///
 /// # Errors
-/// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged. [`WalError::NewerFormat`] if a copy has an
-/// unknown format version.
+/// [`WalError::HighWaterMarkDamaged`] if every existing copy is damaged. [`WalError::NewerFormat`]
+/// if a copy has an unknown format version.
 pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
     // At the same position, a copy that says "closed" may be left over from before the last start.
     let rank = |mark: HighWaterMark| (mark.position, !mark.is_closed);

@@ -1,12 +1,13 @@
-//! Lists the batches in a WAL segment for diagnosis, including those left by earlier uses of the file.
+//! Lists the batches in a WAL segment for diagnosis, including those left by earlier uses of the
+//! file.
 
 use super::batch::{self, Batch, BatchError, PAGE_BYTES};
 
 /// A batch found in a segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Found<'a> {
-    /// An intact batch. It may be left over from an earlier use of the segment file. Each use has its own random `seed`
-    /// in the batch headers, which tells the uses apart.
+    /// An intact batch. It may be left over from an earlier use of the segment file. Each use has
+    /// its own random `seed` in the batch headers, which tells the uses apart.
     Batch(Batch<'a>),
     /// The start of an unreadable batch.
     Bad {
@@ -17,7 +18,8 @@ pub enum Found<'a> {
     },
 }
 
-/// Lists the batches in a segment's bytes, in page order. Pages on which no batch starts are skipped.
+/// Lists the batches in a segment's bytes, in page order. Pages on which no batch starts are
+/// skipped.
 ///
 /// ```
 /// assert_eq!(engine::wal::inspect(&[0; 65536]).count(), 0);

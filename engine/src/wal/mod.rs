@@ -1,133 +1,165 @@
-//! The write-ahead log (WAL) that all Raft groups of an engine share, over byte slices. Its type is [`Wal`].
+//! The write-ahead log (WAL) that all Raft groups of an engine share, over byte slices. Its type is
+//! [`Wal`].
 //!
-//! This module does no I/O. Its caller, a node or the simulator, owns the segment files. The WAL says which bytes go where
-//! ([`Wal::seal`], [`Wal::in_flight`]), and the caller reports completions ([`Wal::on_synced`],
-//! [`Wal::on_segment_ready`]).
+//! This module does no I/O. Its caller, a node or the simulator, owns the segment files. The WAL
+//! says which bytes go where ([`Wal::seal`], [`Wal::in_flight`]), and the caller reports
+//! completions ([`Wal::on_synced`], [`Wal::on_segment_ready`]).
 //!
 //! # How it works
 //!
-//! Records are appended to a pending *batch*. Sealing a batch assigns it whole pages of its own, after the last batch
-//! of the current *segment* or at the start of the next one. Each segment occupies a reusable file, called a *slot*. One batch is in flight
-//! at a time, and records appended meanwhile form the next. A batch's number is its *position*: a record is durable once the caller has
-//! synced up to its batch.
+//! Records are appended to a pending *batch*. Sealing a batch assigns it whole pages of its own,
+//! after the last batch of the current *segment* or at the start of the next one. Each segment
+//! occupies a reusable file, called a *slot*. One batch is in flight at a time, and records
+//! appended meanwhile form the next. A batch's number is its *position*: a record is durable once
+//! the caller has synced up to its batch.
 //!
-//! A segment's first batch opens with a *checkpoint* of every group's state before that batch. An older segment is then
-//! needed only for its log entries, and [`Wal::reclaim`] reports those entries. Their group either makes a snapshot,
-//! which is durable before its record is appended, or has them *carried*: rewritten at the end of the WAL. Once nothing
-//! in the oldest segment is live, the next batch includes a record that frees it. When that batch is synced, the
-//! segment is reused without being zeroed. A new WAL starts with sparse files, and requests zero-filled ones only after
-//! it has taken some writes (`segments.rs`).
+//! A segment's first batch opens with a *checkpoint* of every group's state before that batch. An
+//! older segment is then needed only for its log entries, and [`Wal::reclaim`] reports those
+//! entries. Their group either makes a snapshot, which is durable before its record is appended, or
+//! has them *carried*: rewritten at the end of the WAL. Once nothing in the oldest segment is live,
+//! the next batch includes a record that frees it. When that batch is synced, the segment is reused
+//! without being zeroed. A new WAL starts with sparse files, and requests zero-filled ones only
+//! after it has taken some writes (`segments.rs`).
 //!
 //! # Invariants
 //!
-//! - Only a truncate record shortens a log. A lower index or a higher term never implies truncation.
-//! - A group's replica may be recreated, as a new *incarnation*. All earlier records of that group are then void.
-//! - New entries follow the last index of their group's log. Carried entries are already in it, and do not change.
+//! - Only a truncate record shortens a log. A lower index or a higher term never implies
+//!   truncation.
+//! - A group's replica may be recreated, as a new *incarnation*. All earlier records of that group
+//!   are then void.
+//! - New entries follow the last index of their group's log. Carried entries are already in it, and
+//!   do not change.
 //! - A synced page is not written again before its segment is freed.
-//! - The high-water mark (see below) never exceeds what was synced. A batch that opens a segment is reported as synced
-//!   only after both copies of the mark include it.
-//! - A segment is freed only after the batch with its `Free` record is synced. By then, the snapshot records and
-//!   carried entries that replace the segment's entries are synced too. The last segment is never freed.
-//! - A batch's number is higher than that of any earlier batch, including torn batches and those of earlier runs.
+//! - The high-water mark (see below) never exceeds what was synced. A batch that opens a segment is
+//!   reported as synced only after both copies of the mark include it.
+//! - A segment is freed only after the batch with its `Free` record is synced. By then, the
+//!   snapshot records and carried entries that replace the segment's entries are synced too. The
+//!   last segment is never freed.
+//! - A batch's number is higher than that of any earlier batch, including torn batches and those of
+//!   earlier runs.
 //!
 //! # Recovery
 //!
-//! Recovery treats what it reads as durable, so **the caller must sync the segments first**. After a process is killed, the files'
-//! contents may not be on the disk yet.
+//! Recovery treats what it reads as durable, so **the caller must sync the segments first**. After
+//! a process is killed, the files' contents may not be on the disk yet.
 //!
-//! Batches follow each other without a gap, and each is written only after the previous one is synced. Each batch
-//! carries its segment's *seed*, a random number that changes whenever the file is reused. So recovery reads on while
-//! the next batch is intact, has the right seed, and has a higher number than the previous one. The log ends where that
-//! fails. Whatever is there is *torn*, and the next run overwrites it.
+//! Batches follow each other without a gap, and each is written only after the previous one is
+//! synced. Each batch carries its segment's *seed*, a random number that changes whenever the file
+//! is reused. So recovery reads on while the next batch is intact, has the right seed, and has a
+//! higher number than the previous one. The log ends where that fails. Whatever is there is *torn*,
+//! and the next run overwrites it.
 //!
-//! Each batch also records the lowest number that was not known to be synced when it was written. Recovery looks for later batches in the
-//! rest of that segment, in the next segment, and in segments whose first batch is unreadable. If a later batch says
-//! that a missing batch was synced, the hole is *damage*. The engine then does not open, because it could vote or
-//! answer as if it had never had the data:
+//! Each batch also records the lowest number that was not known to be synced when it was written.
+//! Recovery looks for later batches in the rest of that segment, in the next segment, and in
+//! segments whose first batch is unreadable. If a later batch says that a missing batch was synced,
+//! the hole is *damage*. The engine then does not open, because it could vote or answer as if it
+//! had never had the data:
 //!
-//! 1. Node 1 acknowledges an entry with batch 7, then writes batch 8, which says that everything below 8 is synced.
+//! 1. Node 1 acknowledges an entry with batch 7, then writes batch 8, which says that everything
+//!    below 8 is synced.
 //! 2. A bit of batch 7 flips. Node 1 restarts, and the log seems to end at batch 6.
-//! 3. Batch 8, after the hole, proves that 7 was synced. Node 1 stays down, and so cannot help to elect a leader that
-//!    lacks the acknowledged entry.
+//! 3. Batch 8, after the hole, proves that 7 was synced. Node 1 stays down, and so cannot help to
+//!    elect a leader that lacks the acknowledged entry.
 //!
-//! Only one batch is in flight, so the batches form one unbroken chain. If recovery stops at batch N, no intact batch
-//! with a higher number should exist anywhere. An unreachable batch is therefore damage too, even if every batch that
-//! it reports as synced was found:
+//! Only one batch is in flight, so the batches form one unbroken chain. If recovery stops at batch
+//! N, no intact batch with a higher number should exist anywhere. An unreachable batch is therefore
+//! damage too, even if every batch that it reports as synced was found:
 //!
-//! 1. Node 1 writes batch 41, which opens its third segment. The disk misdirects it to the start of a free slot.
+//! 1. Node 1 writes batch 41, which opens its third segment. The disk misdirects it to the start of
+//!    a free slot.
 //! 2. Node 1 writes batch 42 after the place where 41 should be, and acknowledges an entry.
-//! 3. Node 1 restarts. It finds 41 in the other slot, which satisfies the high-water mark, and nothing after it.
+//! 3. Node 1 restarts. It finds 41 in the other slot, which satisfies the high-water mark, and
+//!    nothing after it.
 //! 4. Batch 42 is intact but unreachable, which is damage.
 //!
-//! The last batch has no successor to prove that it was synced, so damage to it would look like a torn write. An idle
-//! engine therefore writes one empty batch after it (`Wal::mark`), and so does an engine that stops in order.
+//! The last batch has no successor to prove that it was synced, so damage to it would look like a
+//! torn write. An idle engine therefore writes one empty batch after it (`Wal::mark`), and so does
+//! an engine that stops in order.
 //!
-//! The records are then replayed in write order, noting only where each group's entries are. The entries that are still live at the end
-//! are returned, each group's in log order.
+//! The records are then replayed in write order, noting only where each group's entries are. The
+//! entries that are still live at the end are returned, each group's in log order.
 //!
 //! # Torn batches stay torn
 //!
-//! A torn batch leaves pages behind. The next run overwrites them, often with the same entries at the same offsets. If power fails
-//! again, pages of both writes may add up to the older batch:
+//! A torn batch leaves pages behind. The next run overwrites them, often with the same entries at
+//! the same offsets. If power fails again, pages of both writes may add up to the older batch:
 //!
-//! 1. Node 1 writes batch 11, which opens segment 5 in slot 4. Power fails, and its second page is missing.
-//! 2. Node 1 starts. The WAL ends at batch 10 in segment 4. Batch 20 is small, fits after it, and is synced.
-//! 3. Node 1 writes batch 21, which opens segment 5 in slot 4 again. Power fails, and its first page is missing.
-//! 4. The first page is batch 11's, and the others are the same in both. Batch 11 is now intact, and segment 5 seems older than batch 20.
+//! 1. Node 1 writes batch 11, which opens segment 5 in slot 4. Power fails, and its second page is
+//!    missing.
+//! 2. Node 1 starts. The WAL ends at batch 10 in segment 4. Batch 20 is small, fits after it, and
+//!    is synced.
+//! 3. Node 1 writes batch 21, which opens segment 5 in slot 4 again. Power fails, and its first
+//!    page is missing.
+//! 4. The first page is batch 11's, and the others are the same in both. Batch 11 is now intact,
+//!    and segment 5 seems older than batch 20.
 //!
-//! Batch 11 must not become intact even if there is no batch 20, because the start in step 2 may have deleted a
-//! snapshot that batch 11 refers to. So recovery lists the first page of each torn batch ([`Wal::torn`]). The caller
-//! zeroes these pages and syncs them before it writes anything else. Then no torn batch is ever found intact:
+//! Batch 11 must not become intact even if there is no batch 20, because the start in step 2 may
+//! have deleted a snapshot that batch 11 refers to. So recovery lists the first page of each torn
+//! batch ([`Wal::torn`]). The caller zeroes these pages and syncs them before it writes anything
+//! else. Then no torn batch is ever found intact:
 //!
-//! 1. A batch is intact only with its header. Only that batch's own write produces the header, because numbers are unique.
-//! 2. Node 1 starts and finds batch 11 torn. Its write is over, so no more of its pages will be written.
+//! 1. A batch is intact only with its header. Only that batch's own write produces the header,
+//!    because numbers are unique.
+//! 2. Node 1 starts and finds batch 11 torn. Its write is over, so no more of its pages will be
+//!    written.
 //! 3. If its header is not on the disk, then by 1 and 2 it never will be.
 //! 4. If its header is there, node 1 zeroes it, and 3 applies.
-//! 5. If power fails during 4, nothing was written that could complete batch 11. Node 1 starts again at 2.
+//! 5. If power fails during 4, nothing was written that could complete batch 11. Node 1 starts
+//!    again at 2.
 //!
 //! # The high-water mark
 //!
-//! Nothing in the segments proves that the newest one exists: without it, the WAL just looks shorter, or empty. So a high-water mark
-//! is stored in two files beside the segments. It says "batch P was synced". A batch that opens a segment comes
-//! with a new high-water mark ([`Write::high_water_mark`]). The caller writes the first copy, then the second, and only then reports the batch as
-//! synced.
+//! Nothing in the segments proves that the newest one exists: without it, the WAL just looks
+//! shorter, or empty. So a high-water mark is stored in two files beside the segments. It says
+//! "batch P was synced". A batch that opens a segment comes with a new high-water mark
+//! ([`Write::high_water_mark`]). The caller writes the first copy, then the second, and only then
+//! reports the batch as synced.
 //!
 //! 1. Node 1 writes batch 41, which opens its third segment, and syncs it.
 //! 2. It writes "41" to the first copy and syncs it, then does the same with the second.
-//! 3. Batch 41 counts as synced, and the votes and acknowledgements that wait for it are sent. Batch 42 follows in that segment.
-//! 4. The third segment is lost, zeroed, or reverted to an earlier use. Node 1 restarts, and the WAL ends below 41.
+//! 3. Batch 41 counts as synced, and the votes and acknowledgements that wait for it are sent.
+//!    Batch 42 follows in that segment.
+//! 4. The third segment is lost, zeroed, or reverted to an earlier use. Node 1 restarts, and the
+//!    WAL ends below 41.
 //! 5. The high-water mark says 41. The WAL is damaged, and node 1 neither votes nor answers.
 //!
 //! Power may fail at any step:
 //!
-//! - In 1: the high-water mark is lower, and the third segment is torn or intact. Nothing in it was acknowledged. Intact batches are kept.
-//! - In 2: one copy may be torn. The other is intact, and says 41 or the previous number. Both are true.
+//! - In 1: the high-water mark is lower, and the third segment is torn or intact. Nothing in it was
+//!   acknowledged. Intact batches are kept.
+//! - In 2: one copy may be torn. The other is intact, and says 41 or the previous number. Both are
+//!   true.
 //! - After 2: batch 41 is on the disk.
 //!
-//! Each start rewrites the high-water mark with the last batch found, before anything else is written. That replaces a
-//! lost copy. It also means that an erased WAL is not mistaken for a new one: once a batch was synced, finding no batch
-//! is damage. A directory from an older build has no high-water mark and gets one. Downgrading stays possible, because
-//! that build only extends the WAL past the high-water mark.
+//! Each start rewrites the high-water mark with the last batch found, before anything else is
+//! written. That replaces a lost copy. It also means that an erased WAL is not mistaken for a new
+//! one: once a batch was synced, finding no batch is damage. A directory from an older build has no
+//! high-water mark and gets one. Downgrading stays possible, because that build only extends the
+//! WAL past the high-water mark.
 //!
-//! The mark costs two small syncs, so not every batch has one. The engine also raises it every few seconds
-//! ([`Wal::raise_high_water_mark`]). After a crash, only the loss of the batches since then goes undetected.
+//! The mark costs two small syncs, so not every batch has one. The engine also raises it every few
+//! seconds ([`Wal::raise_high_water_mark`]). After a crash, only the loss of the batches since then
+//! goes undetected.
 //!
 //! # An orderly stop
 //!
-//! An orderly stop *closes* the WAL ([`Wal::close`]). It writes the pending batch and an empty one. It then stores a
-//! high-water mark that names the last batch with records, and says that the WAL is closed. The mark also covers what an
-//! empty batch cannot: the loss of both batches, and a WAL that has no room for one.
+//! An orderly stop *closes* the WAL ([`Wal::close`]). It writes the pending batch and an empty one.
+//! It then stores a high-water mark that names the last batch with records, and says that the WAL
+//! is closed. The mark also covers what an empty batch cannot: the loss of both batches, and a WAL
+//! that has no room for one.
 //!
-//! So a closed WAL is recovered whole, or not at all. Any other WAL may have lost its last batch unnoticed
-//! ([`Wal::was_closed`]).
+//! So a closed WAL is recovered whole, or not at all. Any other WAL may have lost its last batch
+//! unnoticed ([`Wal::was_closed`]).
 //!
 //! # Not implemented
 //!
-//! - Two batches in flight. A batch waits for the previous sync. The format allows more (`durable_below` need not be the batch's own
-//!   number), but recovery would have to skip an intact batch after a torn one.
-//! - Zeroing a slot before reuse. Stale pages remain, and recovery has to inspect each one. Their seed identifies them.
-//! - Repair from peers. A running WAL replaces a damaged segment from memory (`scrub.rs`). One that is found damaged at
-//!   startup is replaced as a whole.
+//! - Two batches in flight. A batch waits for the previous sync. The format allows more
+//!   (`durable_below` need not be the batch's own number), but recovery would have to skip an
+//!   intact batch after a torn one.
+//! - Zeroing a slot before reuse. Stale pages remain, and recovery has to inspect each one. Their
+//!   seed identifies them.
+//! - Repair from peers. A running WAL replaces a damaged segment from memory (`scrub.rs`). One that
+//!   is found damaged at startup is replaced as a whole.
 //!
 //! # Sources
 //!
@@ -218,8 +250,8 @@ pub enum Record<'a> {
         /// The candidate that this node voted for, if any.
         vote: Option<NodeId>,
     },
-    /// A durable snapshot replaces the group's log up to its index. Later entries are kept, so any that conflict with an installed snapshot
-    /// must be truncated first.
+    /// A durable snapshot replaces the group's log up to its index. Later entries are kept, so any
+    /// that conflict with an installed snapshot must be truncated first.
     Snapshot {
         /// The group.
         group: GroupId,
@@ -250,8 +282,9 @@ pub enum Record<'a> {
     },
 }
 
-/// An item of recovered state. Groups are reported in ascending order, and each group's items in this order: replica, vote, snapshot,
-/// commit index, then the consecutive entries after the snapshot. Items that do not exist are omitted.
+/// An item of recovered state. Groups are reported in ascending order, and each group's items in
+/// this order: replica, vote, snapshot, commit index, then the consecutive entries after the
+/// snapshot. Items that do not exist are omitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Replay<'a> {
     /// This engine has a replica of the group.
@@ -314,8 +347,9 @@ pub struct Write {
     pub length: usize,
     /// The position that is durable once the write is synced.
     pub position: Position,
-    /// A new high-water mark, if one must be stored. It covers all records so far, and is kept in two files.
-    /// After syncing the batch, the caller writes and syncs the first file, then the second.
+    /// A new high-water mark, if one must be stored. It covers all records so far, and is kept in
+    /// two files. After syncing the batch, the caller writes and syncs the first file, then the
+    /// second.
     pub high_water_mark: Option<HighWaterMark>,
 }
 
@@ -423,14 +457,15 @@ pub struct Wal {
     id: u64,
     /// The generator of segment seeds.
     rng: Random,
-    /// Each group's state, including the effects of the pending batch. The `u64` is the number of the segment that
-    /// stores a range of entries.
+    /// Each group's state, including the effects of the pending batch. The `u64` is the number of
+    /// the segment that stores a range of entries.
     groups: Groups<u64>,
     /// For each group that has entries in the pending batch, its index in `groups`.
     touched: Vec<usize>,
     /// Each group's state before the pending batch, which is what a checkpoint records.
     base: Vec<GroupRow>,
-    /// The commit index that [`Wal::store_commits`] has last stored, or recovery has found, for each group.
+    /// The commit index that [`Wal::store_commits`] has last stored, or recovery has found, for
+    /// each group.
     stored_commits: BTreeMap<GroupId, Index>,
     segments: Segments,
     /// The number of the oldest segment that is still needed after the pending batch.
@@ -441,8 +476,9 @@ pub struct Wal {
     retired: u64,
     /// True if the oldest segment may no longer be needed, and so may be ready to free.
     freeing: bool,
-    /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older entries. Once the WAL is
-    /// almost full (`Segments::is_in_last_reserve`), the batch is written only if this is true.
+    /// True if the pending batch helps to reclaim space: it frees a segment, or replaces older
+    /// entries. Once the WAL is almost full (`Segments::is_in_last_reserve`), the batch is written
+    /// only if this is true.
     reclaims: bool,
     /// The pending batch: room for a header, then records.
     pending: AlignedVec<PAGE_BYTES>,
@@ -450,14 +486,16 @@ pub struct Wal {
     records: u32,
     /// True if the pending batch must be written even if it is empty.
     mark: bool,
-    /// True if the last sealed batch has no records, so that `Wal::mark` need not request another empty batch.
+    /// True if the last sealed batch has no records, so that `Wal::mark` need not request another
+    /// empty batch.
     marked: bool,
     /// The pending batch's number.
     next: Position,
     /// The number of the last batch that was sealed or, if none has been sealed yet, recovered.
     sealed: Position,
     synced: Position,
-    /// The number of the last batch that recovery must find. Any later batch is empty, and opens no segment.
+    /// The number of the last batch that recovery must find. Any later batch is empty, and opens no
+    /// segment.
     needed: Position,
     /// The position in the last high-water mark that was handed to the caller.
     high_water: Position,
@@ -483,17 +521,19 @@ struct Flight {
 }
 
 impl Wal {
-    /// Recovers the WAL from its segments, given as (file number, contents), and passes the live state to `visit`.
+    /// Recovers the WAL from its segments, given as (file number, contents), and passes the live
+    /// state to `visit`.
     ///
-    /// If the segments are absent or all zeros, the result is a new WAL. That is an error, however, if the high-water
-    /// mark says that a batch was synced.
+    /// If the segments are absent or all zeros, the result is a new WAL. That is an error, however,
+    /// if the high-water mark says that a batch was synced.
     ///
-    /// `seed` initializes the WAL's random number generator, and must differ at each start. Before the first write, the
-    /// caller must zero the pages in [`Wal::torn`] and store [`Wal::high_water_mark`].
+    /// `seed` initializes the WAL's random number generator, and must differ at each start. Before
+    /// the first write, the caller must zero the pages in [`Wal::torn`] and store
+    /// [`Wal::high_water_mark`].
     ///
     /// # Errors
-    /// [`WalError::Damaged`], [`WalError::Lost`] or [`WalError::NewerFormat`]. The caller must then discard everything passed
-    /// to `visit`.
+    /// [`WalError::Damaged`], [`WalError::Lost`] or [`WalError::NewerFormat`]. The caller must then
+    /// discard everything passed to `visit`.
     ///
     /// # Panics
     /// When the configuration is out of its limits.
@@ -507,8 +547,8 @@ impl Wal {
         recover::recover(config, seed, segments, high_water_mark, visit)
     }
 
-    /// Passes what is left of a damaged WAL to `visit` (`salvage.rs`). Returns a WAL that knows the groups but has no
-    /// segment, and must not be written.
+    /// Passes what is left of a damaged WAL to `visit` (`salvage.rs`). Returns a WAL that knows the
+    /// groups but has no segment, and must not be written.
     pub fn salvage(
         mut config: WalConfig,
         segments: &[(u32, &[u8])],
@@ -525,12 +565,14 @@ impl Wal {
         Wal::recover(config, 0, &[], None, &mut |_| {}).expect("an empty WAL has no damage")
     }
 
-    /// Returns the high-water mark. The caller must store it in both high-water mark files before the first write.
+    /// Returns the high-water mark. The caller must store it in both high-water mark files before
+    /// the first write.
     pub fn high_water_mark(&self) -> HighWaterMark {
         HighWaterMark { wal: self.id, position: self.needed.min(self.synced), is_closed: false }
     }
 
-    /// True if the previous run closed the WAL. Otherwise recovery may have taken a damaged last batch for a torn one.
+    /// True if the previous run closed the WAL. Otherwise recovery may have taken a damaged last
+    /// batch for a torn one.
     pub fn was_closed(&self) -> bool {
         self.was_closed
     }
@@ -551,24 +593,26 @@ impl Wal {
         }
     }
 
-    /// Returns the pages of torn writes. The caller must zero and sync them before writing to the WAL.
+    /// Returns the pages of torn writes. The caller must zero and sync them before writing to the
+    /// WAL.
     pub fn torn(&self) -> &[Torn] {
         &self.torn
     }
 
-    /// Copies a record into the pending batch. Returns the position that must be synced for the record to be durable. A snapshot record is
-    /// ignored unless it is newer than the group's current snapshot.
+    /// Copies a record into the pending batch. Returns the position that must be synced for the
+    /// record to be durable. A snapshot record is ignored unless it is newer than the group's
+    /// current snapshot.
     ///
     /// # Panics
-    /// If the record contradicts earlier ones, or does not fit. Check [`Wal::has_room`] before appending new entries,
-    /// and [`Wal::carry_room`] before a `Record::Carry`. Other records need no check: each batch reserves space for up
-    /// to several thousand of them.
+    /// If the record contradicts earlier ones, or does not fit. Check [`Wal::has_room`] before
+    /// appending new entries, and [`Wal::carry_room`] before a `Record::Carry`. Other records need
+    /// no check: each batch reserves space for up to several thousand of them.
     pub fn append(&mut self, record: Record<'_>) -> Position {
         append::append(self, record)
     }
 
-    /// True if the WAL already knows the group, or has room for one more. The number of groups is limited because each
-    /// takes a row in every segment's checkpoint.
+    /// True if the WAL already knows the group, or has room for one more. The number of groups is
+    /// limited because each takes a row in every segment's checkpoint.
     pub fn can_add_group(&self, group: GroupId) -> bool {
         self.groups.find(group).is_some()
             || Room::fits(self.segments.bytes(), self.groups.ids.len() + 1)
@@ -582,7 +626,8 @@ impl Wal {
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED
     }
 
-    /// Reports that the segments were deleted. The WAL then has no room for client entries, and requests no segments.
+    /// Reports that the segments were deleted. The WAL then has no room for client entries, and
+    /// requests no segments.
     pub fn on_files_lost(&mut self) {
         self.has_lost_files = true;
     }
@@ -597,8 +642,8 @@ impl Wal {
         self.records > 0 && !(self.reclaims || self.freeing)
     }
 
-    /// The unwritten bytes of the segments that client entries may use. `None` if the pending batch needs a reserved
-    /// segment.
+    /// The unwritten bytes of the segments that client entries may use. `None` if the pending batch
+    /// needs a reserved segment.
     pub fn room_left(&self) -> Option<u64> {
         let (segments, usable) = (&self.segments, self.segments_max - SEGMENTS_RESERVED);
         (segments.live_with(self.pending.len()) <= usable).then(|| {
@@ -611,29 +656,32 @@ impl Wal {
         self.first_live
     }
 
-    /// True if `bytes` of a leader's internal entries, such as session renewals and ticks, may be appended now.
+    /// True if `bytes` of a leader's internal entries, such as session renewals and ticks, may be
+    /// appended now.
     ///
-    /// Client entries may not use the last `SEGMENTS_RESERVED` segments. Internal entries may use half of those; the
-    /// other half is needed to reclaim space. Each batch also reserves space for internal entries, so they still fit
-    /// after client entries or `Record::Carry` copies have reached their limit.
+    /// Client entries may not use the last `SEGMENTS_RESERVED` segments. Internal entries may use
+    /// half of those; the other half is needed to reclaim space. Each batch also reserves space for
+    /// internal entries, so they still fit after client entries or `Record::Carry` copies have
+    /// reached their limit.
     pub fn has_internal_room(&self, bytes: usize) -> bool {
         let batch = self.pending.len() + record::RECORD_HEADER_BYTES + bytes;
         batch <= self.room.own
             && self.segments.live_with(batch) <= self.segments_max - SEGMENTS_RESERVED / 2
     }
 
-    /// The maximum bytes of entries that a leader may send in one message, given this WAL's size. It is half of the
-    /// batch capacity that [`Wal::has_room`] enforces, so that the entries fit in a follower's batch together with
-    /// those of other groups.
+    /// The maximum bytes of entries that a leader may send in one message, given this WAL's size.
+    /// It is half of the batch capacity that [`Wal::has_room`] enforces, so that the entries fit in
+    /// a follower's batch together with those of other groups.
     pub fn append_bytes_max(&self) -> usize {
         (self.room.entries - BATCH_HEADER_BYTES - record::RECORD_HEADER_BYTES) / 2
     }
 
-    /// The maximum size of one group's uncommitted entries, in bytes. The groups share 25 % of the unreserved segments
-    /// equally.
+    /// The maximum size of one group's uncommitted entries, in bytes. The groups share 25 % of the
+    /// unreserved segments equally.
     ///
-    /// The limit exists because a snapshot cannot replace uncommitted entries, so they must be copied forward whenever
-    /// their segment is freed. If they filled the WAL, there would be no space for the entry that commits them.
+    /// The limit exists because a snapshot cannot replace uncommitted entries, so they must be
+    /// copied forward whenever their segment is freed. If they filled the WAL, there would be no
+    /// space for the entry that commits them.
     pub fn tail_bytes_max(&self) -> usize {
         let segments = u64::from(self.segments_max - SEGMENTS_RESERVED);
         let groups = self.groups.ids.len().max(1) as u64;
@@ -645,18 +693,18 @@ impl Wal {
         self.room.carry.saturating_sub(self.pending.len() + record::RECORD_HEADER_BYTES)
     }
 
-    /// Requests an empty batch, which proves to recovery that the previous batch was synced. Recovery can then tell
-    /// damage to that batch from a torn write.
+    /// Requests an empty batch, which proves to recovery that the previous batch was synced.
+    /// Recovery can then tell damage to that batch from a torn write.
     ///
-    /// Does nothing if the last batch is already empty, records are pending, no batch has been written, or only
-    /// reserved space is left.
+    /// Does nothing if the last batch is already empty, records are pending, no batch has been
+    /// written, or only reserved space is left.
     pub fn mark(&mut self) {
         let last = self.records == 0 && self.sealed > Position::ZERO && !self.marked;
         self.mark |= last && self.has_room(0);
     }
 
-    /// Has the next batch, which may be empty, store a new high-water mark. Does nothing if the mark covers all records, or
-    /// only reserved space is left.
+    /// Has the next batch, which may be empty, store a new high-water mark. Does nothing if the
+    /// mark covers all records, or only reserved space is left.
     pub fn raise_high_water_mark(&mut self) {
         if self.needed > self.high_water && self.has_room(0) {
             self.raises_high_water = true;
@@ -664,13 +712,14 @@ impl Wal {
         }
     }
 
-    /// Seals the pending batch and assigns its location. Returns `None` if there is nothing to write, a batch is in flight, or no segment
-    /// can accept the batch yet.
+    /// Seals the pending batch and assigns its location. Returns `None` if there is nothing to
+    /// write, a batch is in flight, or no segment can accept the batch yet.
     pub fn seal(&mut self) -> Option<Write> {
         append::seal(self)
     }
 
-    /// The bytes of the batch in flight. The buffer is page-aligned, and does not move until [`Wal::on_synced`].
+    /// The bytes of the batch in flight. The buffer is page-aligned, and does not move until
+    /// [`Wal::on_synced`].
     pub fn in_flight(&self) -> &[u8] {
         if self.in_flight.is_some() { &self.flight } else { &[] }
     }
@@ -698,44 +747,48 @@ impl Wal {
         if self.records > 0 { self.next } else { self.sealed }
     }
 
-    /// Reports that a requested slot now has a file of the segment size. The file's contents do not matter.
+    /// Reports that a requested slot now has a file of the segment size. The file's contents do not
+    /// matter.
     pub fn on_segment_ready(&mut self, slot: u32) {
         self.segments.on_ready(slot);
     }
 
-    /// Reports that a slot's segment file, as read during recovery, is sparse. Call it before the first [`Wal::seal`],
-    /// in slot order.
+    /// Reports that a slot's segment file, as read during recovery, is sparse. Call it before the
+    /// first [`Wal::seal`], in slot order.
     pub fn on_segment_sparse(&mut self, slot: u32) {
         self.segments.on_sparse(slot);
     }
 
-    /// Calls `each` with every slot (segment file number) for which the caller should now create a zero-filled segment
-    /// file. The caller reports completion with `on_segment_ready`.
+    /// Calls `each` with every slot (segment file number) for which the caller should now create a
+    /// zero-filled segment file. The caller reports completion with `on_segment_ready`.
     ///
-    /// A slot is requested only if it has no file yet, or if it is free and its file is sparse or has the wrong size.
-    /// Other free slots are reused as they are.
+    /// A slot is requested only if it has no file yet, or if it is free and its file is sparse or
+    /// has the wrong size. Other free slots are reused as they are.
     pub fn take_wanted_segments(&mut self, each: &mut dyn FnMut(u32)) {
         if !self.has_lost_files {
             self.segments.take_wanted(each);
         }
     }
 
-    /// Records a group's commit index. The next checkpoint, record of entries or [`Wal::store_commits`] persists it.
+    /// Records a group's commit index. The next checkpoint, record of entries or
+    /// [`Wal::store_commits`] persists it.
     pub fn on_commit(&mut self, group: GroupId, commit: Index) {
         let at = self.groups.find(group).expect("the WAL keeps the group");
         let row = &mut self.groups.rows[at];
         row.commit = row.commit.max(commit);
     }
 
-    /// Appends each commit index that has changed since the last call, if there is room. A record of entries stores only
-    /// the commit index of earlier entries, so without this a restart would forget that a group's last entry is committed.
+    /// Appends each commit index that has changed since the last call, if there is room. A record
+    /// of entries stores only the commit index of earlier entries, so without this a restart would
+    /// forget that a group's last entry is committed.
     pub fn store_commits(&mut self) {
         append::store_commits(self);
     }
 
-    /// If the WAL is full enough or has a retired segment, calls `each` with the ranges of entries that keep the oldest
-    /// segment from being freed. A group may have several such ranges. The caller should snapshot each reported group,
-    /// or use `Record::Carry` to rewrite the entries that a snapshot cannot replace.
+    /// If the WAL is full enough or has a retired segment, calls `each` with the ranges of entries
+    /// that keep the oldest segment from being freed. A group may have several such ranges. The
+    /// caller should snapshot each reported group, or use `Record::Carry` to rewrite the entries
+    /// that a snapshot cannot replace.
     pub fn reclaim(&self, each: &mut dyn FnMut(Pin)) {
         let Some(current) = self.segments.live.back() else {
             return;

@@ -25,16 +25,18 @@
 //!                 of the replica's incarnation
 //! ```
 //!
-//! In a record of entries, `extra` encodes the commit index at the time of the append, as `last - commit + 1`. For
-//! example, 1 means that the whole log was committed. 0 means unknown. Older builds neither write nor read this value.
+//! In a record of entries, `extra` encodes the commit index at the time of the append, as
+//! `last - commit + 1`. For example, 1 means that the whole log was committed. 0 means unknown.
+//! Older builds neither write nor read this value.
 //!
-//! A vote record whose `last` is not 0 stores that commit index, and only repeats the term and the vote. Older builds
-//! ignore `last`.
+//! A vote record whose `last` is not 0 stores that commit index, and only repeats the term and the
+//! vote. Older builds ignore `last`.
 //!
-//! A replica record starts a new incarnation of the group's replica, and voids all earlier records of that group. An incarnation
-//! of zero means that this engine has no replica of the group.
+//! A replica record starts a new incarnation of the group's replica, and voids all earlier records
+//! of that group. An incarnation of zero means that this engine has no replica of the group.
 //!
-//! A checkpoint row holds a group's state before the batch that contains it. A group's first live index is the one after its snapshot.
+//! A checkpoint row holds a group's state before the batch that contains it. A group's first live
+//! index is the one after its snapshot.
 //!
 //! ```text
 //!  at  size  field
@@ -88,7 +90,8 @@ pub enum RecordKind {
     Truncate = 2,
     /// A group's term and vote.
     Vote = 3,
-    /// Records that a durable snapshot has replaced a group's log up to the index in the header's `first` field.
+    /// Records that a durable snapshot has replaced a group's log up to the index in the header's
+    /// `first` field.
     Snapshot = 4,
     /// A copy of existing entries, written so that their old segment can be freed.
     Carry = 5,
@@ -159,8 +162,8 @@ impl RecordHeader {
         RecordHeader { extra: u32::try_from(open).unwrap_or(0), ..self }
     }
 
-    /// Creates the header of a replica record. The record sets the incarnation of the group's replica, or removes the
-    /// replica if `replica` is `None`.
+    /// Creates the header of a replica record. The record sets the incarnation of the group's
+    /// replica, or removes the replica if `replica` is `None`.
     pub fn of_replica(group: GroupId, replica: Option<Incarnation>) -> RecordHeader {
         let bytes = replica_to_bytes(replica);
         RecordHeader {
@@ -192,7 +195,8 @@ impl RecordHeader {
     }
 }
 
-/// Parses the first record of a batch's body. Returns its header, its body and the remaining bytes, or `None` if it is malformed.
+/// Parses the first record of a batch's body. Returns its header, its body and the remaining bytes,
+/// or `None` if it is malformed.
 pub fn split(bytes: &[u8]) -> Option<(RecordHeader, &[u8], &[u8])> {
     let (head, rest) = bytes.split_first_chunk::<RECORD_HEADER_BYTES>()?;
     let header = RecordHeader {
@@ -205,7 +209,8 @@ pub fn split(bytes: &[u8]) -> Option<(RecordHeader, &[u8], &[u8])> {
         term: Term(u64_at(head, AT_TERM)),
     };
     let (body, rest) = rest.split_at_checked(header.length as usize)?;
-    // In a replica record, `first` and `last` are the halves of a random incarnation, so any value is valid.
+    // In a replica record, `first` and `last` are the halves of a random incarnation, so any value
+    // is valid.
     let counts = header.kind != RecordKind::Replica;
     let counted = header.first.max(header.last) <= COUNTED_MAX;
     (counted || !counts).then_some((header, body, rest))

@@ -1,4 +1,5 @@
-//! Recovery: finds the live segments, checks them for damage, and determines where writing continues.
+//! Recovery: finds the live segments, checks them for damage, and determines where writing
+//! continues.
 
 use super::append;
 use super::batch::{self, Batch, BatchError, PAGE_BYTES};
@@ -13,9 +14,9 @@ use alloc::vec::Vec;
 use rkyv::util::AlignedVec;
 use wire::random::Random;
 
-/// At each start, the WAL skips a random count of batch numbers, up to about this many. Batch numbers must never be
-/// reused, but a torn batch may have left no readable header, so recovery cannot know its number. The random gap makes
-/// a reuse very unlikely.
+/// At each start, the WAL skips a random count of batch numbers, up to about this many. Batch
+/// numbers must never be reused, but a torn batch may have left no readable header, so recovery
+/// cannot know its number. The random gap makes a reuse very unlikely.
 pub(super) const GAP_MAX: u64 = 1 << 32;
 
 /// A segment whose first batch is intact.
@@ -190,12 +191,13 @@ fn newer(got: u32) -> WalError {
     WalError::NewerFormat { got, known: batch::VERSION }
 }
 
-/// Returns the first page of each torn batch, for the caller to zero. If a torn batch's header stayed on disk, a later
-/// write of the same data could supply its missing pages, and the discarded batch would become valid.
+/// Returns the first page of each torn batch, for the caller to zero. If a torn batch's header
+/// stayed on disk, a later write of the same data could supply its missing pages, and the discarded
+/// batch would become valid.
 ///
-/// Fails if it finds an intact batch that is newer than the last replayed one, because replay should have reached that
-/// batch. Replay can miss it only if the first batch of its segment is unreadable, or the disk wrote a batch to the
-/// wrong place.
+/// Fails if it finds an intact batch that is newer than the last replayed one, because replay
+/// should have reached that batch. Replay can miss it only if the first batch of its segment is
+/// unreadable, or the disk wrote a batch to the wrong place.
 fn find_torn(
     segments: &[(u32, &[u8])],
     live: &[Head<'_>],
@@ -210,9 +212,10 @@ fn find_torn(
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(bytes, page) else { continue };
             let ours = live.is_empty() || claim.wal == id;
-            // Only batches past the end of the replayed WAL can be torn. Compare the segment number as well as the
-            // batch number, because older builds did not zero torn batches. Such a build may have left a torn batch in
-            // the next segment, and then written higher-numbered batches to the current segment.
+            // Only batches past the end of the replayed WAL can be torn. Compare the segment number
+            // as well as the batch number, because older builds did not zero torn batches. Such a
+            // build may have left a torn batch in the next segment, and then written
+            // higher-numbered batches to the current segment.
             let is_later = claim.number > replayed.last || claim.segment > newest;
             if !ours || !is_later {
                 continue;
@@ -236,15 +239,15 @@ fn find_torn(
     Ok(torn)
 }
 
-/// Checks that recovery has found the batch that the high-water mark records as synced. `found` is the number of the
-/// last replayed batch.
+/// Checks that recovery has found the batch that the high-water mark records as synced. `found` is
+/// the number of the last replayed batch.
 fn check_high_water_mark(
     high_water_mark: Option<HighWaterMark>,
     live: &[Head<'_>],
     found: Position,
 ) -> Result<(), WalError> {
-    // Skip the check only if the high-water mark is missing or zero. Blank segments are no reason to skip it: with a
-    // nonzero high-water mark, they mean that synced data was lost.
+    // Skip the check only if the high-water mark is missing or zero. Blank segments are no reason
+    // to skip it: with a nonzero high-water mark, they mean that synced data was lost.
     let Some(high_water_mark) = high_water_mark.filter(|it| it.position > Position::ZERO) else {
         return Ok(());
     };
@@ -286,7 +289,8 @@ fn place_slots(
         }
     }
 
-    // The last run may have had a higher limit, and so have used this one's reserve. Freeing a segment needs room for a batch.
+    // The last run may have had a higher limit, and so have used this one's reserve. Freeing a
+    // segment needs room for a batch.
     if slots.is_in_last_reserve() {
         slots.max = count(slots.live.len()) + 1;
     }

@@ -1,4 +1,5 @@
-//! Replays the records of the live segments in write order, to rebuild each group's state and the locations of its entries.
+//! Replays the records of the live segments in write order, to rebuild each group's state and the
+//! locations of its entries.
 
 use super::batch::{self, BATCH_HEADER_BYTES, Batch, BatchHeader, COUNTED_MAX, PAGE_BYTES};
 use super::groups::{GroupRow, Groups};
@@ -14,8 +15,8 @@ use wire::layout::SHARDS_MAX;
 /// The location of a range of log entries in the WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Extent {
-    /// The entries were in a segment that has been freed, so they cannot be read. This is valid only if a later record
-    /// truncates them, replaces them with a snapshot, or rewrites them.
+    /// The entries were in a segment that has been freed, so they cannot be read. This is valid
+    /// only if a later record truncates them, replaces them with a snapshot, or rewrites them.
     Freed,
     /// The entries are in the record body at this location.
     At {
@@ -37,7 +38,8 @@ pub(super) struct Replayed {
     pub ends: Vec<usize>,
     /// The highest batch number found in the header of any torn batch after `last`.
     pub torn: Position,
-    /// The number of the last batch that has a record of some group, unlike the empty batch that `Wal::mark` requests.
+    /// The number of the last batch that has a record of some group, unlike the empty batch that
+    /// `Wal::mark` requests.
     pub last_of_groups: Position,
 }
 
@@ -57,7 +59,8 @@ impl Replayed {
         let mut end = 0;
         for batch in chain(head) {
             let batch = batch?;
-            // Skip the gap check for the oldest segment's first batch, because its predecessors were freed.
+            // Skip the gap check for the oldest segment's first batch, because its predecessors
+            // were freed.
             let oldest = segment == 0 && batch.offset == 0;
             if !oldest && self.lacks(&batch.header) {
                 return Err(head.damaged(batch.offset, "a synced batch before this one is missing"));
@@ -76,8 +79,9 @@ impl Replayed {
         self.check_rest(head, end)
     }
 
-    /// Scans the pages after a segment's last valid batch, and records the highest batch number found there in `torn`.
-    /// Fails if the header of an intact batch in those pages proves that replay has missed a synced batch.
+    /// Scans the pages after a segment's last valid batch, and records the highest batch number
+    /// found there in `torn`. Fails if the header of an intact batch in those pages proves that
+    /// replay has missed a synced batch.
     fn check_rest(&mut self, head: &Head<'_>, end: usize) -> Result<(), WalError> {
         for page in (end..head.bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(head.bytes, page) else { continue };
@@ -95,14 +99,15 @@ impl Replayed {
         Ok(())
     }
 
-    /// True if the header `claim` says that a batch newer than the last replayed one was synced. That missing batch was
-    /// then lost to damage, and not torn by a crash.
+    /// True if the header `claim` says that a batch newer than the last replayed one was synced.
+    /// That missing batch was then lost to damage, and not torn by a crash.
     pub fn lacks(&self, claim: &BatchHeader) -> bool {
         claim.durable_below.0 > self.last.0 + 1
     }
 
-    /// Returns true if replay missed the intact batch whose header is `claim`. Only one batch is in flight at a time,
-    /// so a batch numbered above `last` was written after `last`, and is neither stale nor torn.
+    /// Returns true if replay missed the intact batch whose header is `claim`. Only one batch is in
+    /// flight at a time, so a batch numbered above `last` was written after `last`, and is neither
+    /// stale nor torn.
     pub fn misses(&self, claim: &BatchHeader) -> bool {
         self.last < claim.number && claim.number.0 <= COUNTED_MAX
     }
@@ -151,14 +156,15 @@ impl Replayed {
         self.groups.apply(at.ok_or("a record is of an unknown group")?, header, place)
     }
 
-    /// Returns the position of `group` in `self.groups`. Adds the group if it is unknown, because a split may have
-    /// created it. Returns `None` for an unknown group whose id is above `SHARDS_MAX`.
+    /// Returns the position of `group` in `self.groups`. Adds the group if it is unknown, because a
+    /// split may have created it. Returns `None` for an unknown group whose id is above
+    /// `SHARDS_MAX`.
     fn admit(&mut self, group: GroupId) -> Option<usize> {
         if group.0 <= SHARDS_MAX { Some(self.groups.admit(group)) } else { self.groups.find(group) }
     }
 
-    /// Replays a checkpoint record. The oldest checkpoint initializes the state, and later ones must match the replayed
-    /// state.
+    /// Replays a checkpoint record. The oldest checkpoint initializes the state, and later ones
+    /// must match the replayed state.
     fn checkpoint(&mut self, oldest: bool, body: &[u8]) -> Result<(), &'static str> {
         if !body.len().is_multiple_of(ROW_BYTES) {
             return Err("a checkpoint is no table of rows");

@@ -1,8 +1,8 @@
 //! Reads what is left of a damaged WAL, for `tercetd recover`.
 //!
-//! Unlike recovery, this reads every intact batch of every file, also after a *hole*: a place where batches are lost. Each
-//! group gets its newest snapshot file, and the entries after it up to the first one that is lost. So a hole costs only the
-//! groups that still need entries from it.
+//! Unlike recovery, this reads every intact batch of every file, also after a *hole*: a place where
+//! batches are lost. Each group gets its newest snapshot file, and the entries after it up to the
+//! first one that is lost. So a hole costs only the groups that still need entries from it.
 //!
 //! The result must never be used to vote or to acknowledge entries.
 
@@ -73,7 +73,8 @@ pub(super) fn salvage(
     }
 }
 
-/// Returns the intact batches in the order of writing. Those of another WAL than most batches have are left out.
+/// Returns the intact batches in the order of writing. Those of another WAL than most batches have
+/// are left out.
 fn intact_batches<'a>(segments: &[(u32, &'a [u8])]) -> Vec<Batch<'a>> {
     let mut by_wal = BTreeMap::<u64, Vec<Batch<'a>>>::new();
     for found in segments.iter().flat_map(|(_, bytes)| inspect(bytes)) {
@@ -117,10 +118,12 @@ impl<'a> Remains<'a> {
             RecordKind::Replica => {
                 *self = Remains { replica: header.incarnation(), ..Remains::default() };
             }
-            // This record only repeats a vote, and its commit index may be that of entries in a hole.
+            // This record only repeats a vote, and its commit index may be that of entries in a
+            // hole.
             RecordKind::Vote if header.last > 0 => {}
             RecordKind::Vote => {
-                // The term after the last entry's begins only here, so no other leader has replaced that entry.
+                // The term after the last entry's begins only here, so no other leader has replaced
+                // that entry.
                 if self.last().is_some_and(|it| it.header.term.0 + 1 == header.term.0) {
                     self.is_last_in_doubt = false;
                 }

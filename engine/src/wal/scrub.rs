@@ -3,8 +3,8 @@
 //! A synced page is never written again, so a damaged segment is *retired* instead:
 //!
 //! 1. If it is the newest segment, the next batch opens another.
-//! 2. [`Wal::reclaim`] reports the entries in it and in all older segments. Their groups have them in memory, and replace
-//!    them with a snapshot or carry them forward.
+//! 2. [`Wal::reclaim`] reports the entries in it and in all older segments. Their groups have them
+//!    in memory, and replace them with a snapshot or carry them forward.
 //! 3. The segment is freed, and gets a new file before its next use.
 
 use super::Wal;
@@ -118,7 +118,8 @@ impl Wal {
         self.segments.live.front().is_some_and(|oldest| oldest.number <= self.retired)
     }
 
-    /// Requests a batch even if there are no records, so that an idle WAL leaves and frees its retired segments.
+    /// Requests a batch even if there are no records, so that an idle WAL leaves and frees its
+    /// retired segments.
     pub fn continue_retiring(&mut self) {
         if self.is_retiring() && self.has_internal_room(0) {
             self.mark = true;

@@ -1,28 +1,36 @@
-//! Assigns the WAL's segments to *slots*, which are reusable files. A slot is in use, ready, or being prepared.
+//! Assigns the WAL's segments to *slots*, which are reusable files. A slot is in use, ready, or
+//! being prepared.
 //!
-//! A new WAL starts with two *sparse* segments. A sparse file has the full length, but the disk allocates its blocks only when they
-//! are written. It accepts any batch, so no write waits for the WAL to grow, but its syncs are slower than those of a zero-filled file.
+//! A new WAL starts with two *sparse* segments. A sparse file has the full length, but the disk
+//! allocates its blocks only when they are written. It accepts any batch, so no write waits for the
+//! WAL to grow, but its syncs are slower than those of a zero-filled file.
 //!
-//! 1. The caller zero-fills only the start of the first segment ([`start_bytes`]). No other segment is requested.
+//! 1. The caller zero-fills only the start of the first segment ([`start_bytes`]). No other segment
+//!    is requested.
 //! 2. Once half of the zero-filled start is used, the WAL requests zero-filled segments as usual.
-//! 3. As soon as one is ready, the WAL continues there, and leaves the rest of the sparse segment unused.
-//! 4. If the first sparse segment fills up before a zero-filled one is ready, the WAL continues in the other sparse
+//! 3. As soon as one is ready, the WAL continues there, and leaves the rest of the sparse segment
+//!    unused.
+//! 4. If the first sparse segment fills up before a zero-filled one is ready, the WAL continues in
+//!    the other sparse one.
+//! 5. A free sparse segment is zero-filled when a segment is needed, unless it is the only free
 //!    one.
-//! 5. A free sparse segment is zero-filled when a segment is needed, unless it is the only free one.
 //!
-//! Sparseness affects only speed and disk usage. It is not stored, and recovery does not depend on it.
+//! Sparseness affects only speed and disk usage. It is not stored, and recovery does not depend on
+//! it.
 
 use super::batch::{PAGE_BYTES, pages};
 use super::room::{SEGMENT_BYTES_MIN, SEGMENTS_RESERVED};
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
-/// The number of segments that are kept ready or in preparation, so that one is ready before the current one is full.
+/// The number of segments that are kept ready or in preparation, so that one is ready before the
+/// current one is full.
 const READY_AHEAD: usize = 2;
 /// The upper limit of [`start_bytes`].
 const START_BYTES_MAX: u64 = 8 << 20;
 
-/// Returns how many bytes to zero-fill at the start of a new WAL's first segment. The result is a whole number of pages.
+/// Returns how many bytes to zero-fill at the start of a new WAL's first segment. The result is a
+/// whole number of pages.
 pub fn start_bytes(segment_bytes: u64) -> u64 {
     assert!(segment_bytes >= SEGMENT_BYTES_MIN, "the start has at least one page");
     START_BYTES_MAX.min(segment_bytes / 4) / PAGE_BYTES as u64 * PAGE_BYTES as u64
@@ -56,7 +64,8 @@ pub(super) struct Segments {
     pub live: VecDeque<Live>,
     /// Free slots that may be written immediately, in order of use.
     pub ready: VecDeque<u32>,
-    /// Free slots with sparse files. They can be written immediately, but are used only when `ready` is empty.
+    /// Free slots with sparse files. They can be written immediately, but are used only when
+    /// `ready` is empty.
     pub sparse: VecDeque<u32>,
     /// Slots that the caller has been asked to prepare.
     preparing: Vec<u32>,
@@ -100,8 +109,8 @@ impl Segments {
         count(self.live.len()) + u32::from(!self.fits(batch_bytes))
     }
 
-    /// True if all allowed segments are live, and at least an eighth of the newest one is used. The remaining space is
-    /// kept for batches that help to free a segment.
+    /// True if all allowed segments are live, and at least an eighth of the newest one is used. The
+    /// remaining space is kept for batches that help to free a segment.
     pub fn is_in_last_reserve(&self) -> bool {
         self.live.len() >= self.max as usize && self.end >= self.bytes / 8
     }
@@ -116,8 +125,9 @@ impl Segments {
         self.ready.len() + self.sparse.len()
     }
 
-    /// True if the WAL should leave its current segment early, because that segment is sparse and a zero-filled one is
-    /// ready, or because it is damaged. False if the switch would use one of the reserved segments.
+    /// True if the WAL should leave its current segment early, because that segment is sparse and a
+    /// zero-filled one is ready, or because it is damaged. False if the switch would use one of the
+    /// reserved segments.
     pub fn should_leave(&self) -> bool {
         let has_better = |last: &Live| {
             last.is_sparse && !self.ready.is_empty() || last.is_damaged && self.free() > 0
@@ -126,8 +136,9 @@ impl Segments {
             && count(self.live.len()) < self.max - SEGMENTS_RESERVED
     }
 
-    /// Opens the next segment, and prefers a zero-filled file to a sparse one. Returns false if no segment is free. The
-    /// previous segment stays live until a batch frees it, even if it is sparse and was left before it was full.
+    /// Opens the next segment, and prefers a zero-filled file to a sparse one. Returns false if no
+    /// segment is free. The previous segment stays live until a batch frees it, even if it is
+    /// sparse and was left before it was full.
     pub fn open(&mut self, seed: u64) -> bool {
         let is_sparse = self.ready.is_empty();
         let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {
@@ -152,8 +163,9 @@ impl Segments {
         true
     }
 
-    /// Frees the segments below `first_live`. Their files need no zeroing before reuse: each use of a file has a new
-    /// random `seed` in its batch headers, so recovery can recognize the batches of earlier uses.
+    /// Frees the segments below `first_live`. Their files need no zeroing before reuse: each use of
+    /// a file has a new random `seed` in its batch headers, so recovery can recognize the batches
+    /// of earlier uses.
     pub fn release(&mut self, first_live: u64) {
         while let Some(segment) = self.live.front().copied().filter(|s| s.number < first_live) {
             assert!(self.live.len() > 1, "the last segment stays in use");
@@ -198,8 +210,9 @@ impl Segments {
         }
     }
 
-    /// True while a new WAL has written so little that it requests no zero-filled segments yet. Always false if no
-    /// sparse segment is free: the next batch may need a new segment, so one must be requested now.
+    /// True while a new WAL has written so little that it requests no zero-filled segments yet.
+    /// Always false if no sparse segment is free: the next batch may need a new segment, so one
+    /// must be requested now.
     fn is_starting(&self) -> bool {
         let is_short = |last: &Live| {
             last.number == 1 && last.is_sparse && self.end < start_bytes(self.bytes) / 2
@@ -207,13 +220,15 @@ impl Segments {
         !self.sparse.is_empty() && self.live.back().is_none_or(is_short)
     }
 
-    /// Takes a sparse segment for zero-filling. The WAL cannot use the segment meanwhile, so one is taken only if
-    /// another free segment remains. A segment beyond a lowered maximum stays sparse, because the disk may be full.
+    /// Takes a sparse segment for zero-filling. The WAL cannot use the segment meanwhile, so one is
+    /// taken only if another free segment remains. A segment beyond a lowered maximum stays sparse,
+    /// because the disk may be full.
     fn take_sparse(&mut self) -> Option<u32> {
         if self.free() > 1 && self.allocated() < self.max { self.sparse.pop_back() } else { None }
     }
 
-    /// Returns the lowest unused slot number, or `None` if the WAL already has its maximum number of slots.
+    /// Returns the lowest unused slot number, or `None` if the WAL already has its maximum number
+    /// of slots.
     fn new_slot(&self) -> Option<u32> {
         let total = self.live.len() + self.free() + self.preparing.len() + self.idle.len();
         (count(total) < self.max).then(|| {

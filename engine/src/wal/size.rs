@@ -1,6 +1,7 @@
 //! Fits the WAL's size to the state and to the disk.
 //!
-//! Snapshots start once the log has reached a target length. A longer log means fewer snapshots, and a slower restart.
+//! Snapshots start once the log has reached a target length. A longer log means fewer snapshots,
+//! and a slower restart.
 
 use super::segments::count;
 use super::{SEGMENTS_MIN, SEGMENTS_RESERVED, Wal};
@@ -17,11 +18,13 @@ pub struct Sizing {
     pub ceiling: Option<u32>,
     /// The size of the state that snapshots must write, in bytes.
     pub state_bytes: u64,
-    /// The disk space that the WAL may take beyond [`Wal::bytes_min`], or `None` if it should give space back.
+    /// The disk space that the WAL may take beyond [`Wal::bytes_min`], or `None` if it should give
+    /// space back.
     pub spare_bytes: Option<u64>,
 }
 
-/// The number of full segments at which snapshots must start, so that they have the last 25 % of the unreserved ones.
+/// The number of full segments at which snapshots must start, so that they have the last 25 % of
+/// the unreserved ones.
 pub(super) fn reclaim_above(segments_max: u32) -> u32 {
     ((segments_max - SEGMENTS_RESERVED) * 3 / 4).max(1)
 }
@@ -52,9 +55,11 @@ impl Wal {
         }
     }
 
-    /// Gives up a free segment that the WAL no longer needs, and returns its slot. The caller should remove the file.
+    /// Gives up a free segment that the WAL no longer needs, and returns its slot. The caller
+    /// should remove the file.
     pub fn take_surplus_segment(&mut self) -> Option<u32> {
-        // Keep twice what the log needs, so that a changing state does not cause files to be created again and again.
+        // Keep twice what the log needs, so that a changing state does not cause files to be
+        // created again and again.
         let kept = (2 * (self.reclaim_above + SEGMENTS_RESERVED))
             .max(self.segments_min())
             .min(self.segments_max);
@@ -63,7 +68,8 @@ impl Wal {
         self.segments.ready.remove(is_surplus.then_some(highest)?)
     }
 
-    /// Sets the limit on segments, and the length at which snapshots start. Returns true if the limit has changed.
+    /// Sets the limit on segments, and the length at which snapshots start. Returns true if the
+    /// limit has changed.
     pub fn fit(&mut self, Sizing { usual, ceiling, state_bytes, spare_bytes }: Sizing) -> bool {
         let (size, least) = (self.segments.bytes(), self.segments_min());
         let number = |segments: u64| count(segments.min(u16::MAX.into()) as usize);

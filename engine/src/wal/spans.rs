@@ -16,7 +16,8 @@ pub(super) struct Span<T> {
 
 /// The locations of a log's entries.
 ///
-/// Invariant: the spans are non-empty, ascending and contiguous. Adjacent spans with the same location are merged.
+/// Invariant: the spans are non-empty, ascending and contiguous. Adjacent spans with the same
+/// location are merged.
 #[derive(Clone, Debug)]
 pub(super) struct Spans<T> {
     spans: Vec<Span<T>>,
@@ -36,7 +37,8 @@ impl<T: Copy + PartialEq> Spans<T> {
         Some((self.spans.first()?.first, self.spans.last()?.last))
     }
 
-    /// Records that entries `first..=last` are at `place`. `first` must directly follow the last recorded index.
+    /// Records that entries `first..=last` are at `place`. `first` must directly follow the last
+    /// recorded index.
     pub fn push(&mut self, first: Index, last: Index, place: T) {
         assert!(first <= last, "a span is not empty");
         if let Some(end) = self.spans.last_mut() {
@@ -74,7 +76,8 @@ impl<T: Copy + PartialEq> Spans<T> {
         }
     }
 
-    /// Records `place` as the new location of entries `first..=last`. Existing spans must already cover these entries.
+    /// Records `place` as the new location of entries `first..=last`. Existing spans must already
+    /// cover these entries.
     pub fn assign(&mut self, first: Index, last: Index, place: T) {
         let from = self.spans.partition_point(|s| s.last < first);
         let to = self.spans.partition_point(|s| s.first <= last);

@@ -1,7 +1,8 @@
-//! `tercet-compare` measures Tercet beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ. `README.md` describes the method.
+//! `tercet-compare` measures Tercet beside etcd, ZooKeeper, Valkey, NATS and RabbitMQ. `README.md`
+//! describes the method.
 //!
-//! [`run`] starts each of the [`systems`] in a [`process`] group, applies the same [`load`] to each in turn, and passes
-//! the samples to the [`report`].
+//! [`run`] starts each of the [`systems`] in a [`process`] group, applies the same [`load`] to each
+//! in turn, and passes the samples to the [`report`].
 
 mod limits;
 mod load;
@@ -40,7 +41,8 @@ fn compare(options: &Options) -> Result<()> {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         let mut hangup = signal(SignalKind::hangup())?;
-        // If a signal arrives first, `select!` drops the run's future, which stops the servers and removes their data.
+        // If a signal arrives first, `select!` drops the run's future, which stops the servers and
+        // removes their data.
         tokio::select! {
             report = run::run(options) => report,
             _ = interrupt.recv() => bail!("interrupted by SIGINT"),

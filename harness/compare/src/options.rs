@@ -27,7 +27,8 @@ pub struct Options {
     /// The path of the `tercetd` binary.
     #[arg(long, default_value = "target/release/tercetd")]
     pub tercetd: PathBuf,
-    /// A shell command that prints the JSON of `make pair WHAT=python`. It runs last, if Valkey was measured.
+    /// A shell command that prints the JSON of `make pair WHAT=python`. It runs last, if Valkey was
+    /// measured.
     #[arg(long, value_name = "COMMAND")]
     pub python: Option<String>,
     /// The directory in which the servers' temporary data is created. It should be on a disk.

@@ -67,7 +67,8 @@ impl System {
         if self.baseline() == System::TercetSingle { 1 } else { 3 }
     }
 
-    /// Returns the Tercet configuration that uses the native client and has as many nodes as this system.
+    /// Returns the Tercet configuration that uses the native client and has as many nodes as this
+    /// system.
     pub fn baseline(self) -> System {
         match self {
             System::TercetSingle | System::TercetRespSingle | System::Valkey => {
@@ -85,8 +86,9 @@ impl System {
         matches!(self, System::TercetResp | System::TercetRespSingle)
     }
 
-    /// Returns the two systems whose throughput ratio the report shows in this system's rows, as (Tercet configuration,
-    /// other product). Returns `None` for Tercet with its native client, which is the baseline.
+    /// Returns the two systems whose throughput ratio the report shows in this system's rows, as
+    /// (Tercet configuration, other product). Returns `None` for Tercet with its native client,
+    /// which is the baseline.
     pub fn pair(self) -> Option<(System, System)> {
         if self.is_tercet_resp() {
             return Some((self, System::Valkey));
@@ -110,8 +112,8 @@ impl System {
 }
 
 impl Operation {
-    /// All operations, in the order in which they run. The order matters: gets verify the values that the puts wrote,
-    /// and consumers drain the published messages.
+    /// All operations, in the order in which they run. The order matters: gets verify the values
+    /// that the puts wrote, and consumers drain the published messages.
     pub const ALL: [Operation; 7] = [
         Operation::Put,
         Operation::Get,
@@ -147,8 +149,9 @@ impl Operation {
     }
 }
 
-/// Returns the cases of a round in order. Each operation runs on all systems before the next operation starts, so
-/// samples that are compared with each other are taken close together. Each round starts with a different system.
+/// Returns the cases of a round in order. Each operation runs on all systems before the next
+/// operation starts, so samples that are compared with each other are taken close together. Each
+/// round starts with a different system.
 pub fn round(systems: &[System], round: u32) -> Vec<Case> {
     let mut cases = Vec::new();
     for clients in CLIENTS {

@@ -1,6 +1,6 @@
-//! Checks that locks give mutual exclusion between the threads of one client, on a cluster pinned to feature level 2.
-//! At that level a grant belongs to the whole session, so the client library must make its own threads take turns. The
-//! program's argument is a node's address.
+//! Checks that locks give mutual exclusion between the threads of one client, on a cluster pinned
+//! to feature level 2. At that level a grant belongs to the whole session, so the client library
+//! must make its own threads take turns. The program's argument is a node's address.
 
 use client::{Code, Config, Error, LockGuard};
 use std::sync::Mutex;

@@ -1,8 +1,9 @@
-//! The public API of `wire`, `client` and `tercet` in each release, recorded as code that uses every item. That code is
-//! compiled against the current source, to detect breaking changes.
+//! The public API of `wire`, `client` and `tercet` in each release, recorded as code that uses
+//! every item. That code is compiled against the current source, to detect breaking changes.
 //!
-//! An error in this crate means that a program written against one of those releases no longer compiles. Restore the
-//! item, or keep its old name as an alias. The included files are never edited: see `docs/operate/upgrade.md`.
+//! An error in this crate means that a program written against one of those releases no longer
+//! compiles. Restore the item, or keep its old name as an alias. The included files are never
+//! edited: see `docs/operate/upgrade.md`.
 #![allow(warnings, clippy::all)]
 
 include!("../releases/78570f8/api.rs");

@@ -214,16 +214,17 @@ impl Fixture {
     }
 }
 
-/// Measures encoding and applying each kind of entry. Each iteration applies entries that undo each other, such as an
-/// acquire and a release, so that the state does not grow.
+/// Measures encoding and applying each kind of entry. Each iteration applies entries that undo each
+/// other, such as an acquire and a release, so that the state does not grow.
 fn apply(c: &mut Criterion) {
     let mut fixture = Fixture::new(ROWS);
     let queue = &name(0)[..];
     (0..1_000).for_each(|_| fixture.push(queue));
     let mut group = c.benchmark_group("apply");
     let mut n = 0;
-    // Each iteration opens and closes a session with a new id. The state machine remembers ended sessions for a while,
-    // so each iteration also advances the clock, which lets the old ones expire.
+    // Each iteration opens and closes a session with a new id. The state machine remembers ended
+    // sessions for a while, so each iteration also advances the clock, which lets the old ones
+    // expire.
     let (mut others, mut id) = (Fixture::new(0), 0_u128);
     group.bench_function("SessionOpen, SessionClose", |b| {
         b.iter(|| {

@@ -53,8 +53,8 @@ fn checksum(c: &mut Criterion) {
     }
 }
 
-/// Measures two ways to validate and read a request: `view` reads it in place, as the server does, and `decode` is the
-/// client's decoder.
+/// Measures two ways to validate and read a request: `view` reads it in place, as the server does,
+/// and `decode` is the client's decoder.
 fn read(c: &mut Criterion) {
     let mut group = c.benchmark_group("view");
     for (name, kind, body) in examples() {

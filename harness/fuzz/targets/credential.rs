@@ -1,5 +1,5 @@
-//! Fuzzes credential checks with arbitrary bytes, which must never authenticate, and with correctly signed JWTs that
-//! have arbitrary claims.
+//! Fuzzes credential checks with arbitrary bytes, which must never authenticate, and with correctly
+//! signed JWTs that have arbitrary claims.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

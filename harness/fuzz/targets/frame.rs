@@ -1,6 +1,6 @@
-//! Fuzzes the splitting of a byte stream into frames. The input is tried unchanged, and again with a valid magic
-//! number, length and checksum, so that it gets past those checks. A frame that is then accepted must have the input's
-//! body unchanged.
+//! Fuzzes the splitting of a byte stream into frames. The input is tried unchanged, and again with
+//! a valid magic number, length and checksum, so that it gets past those checks. A frame that is
+//! then accepted must have the input's body unchanged.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! Fuzzes the TLS handshake with arbitrary bytes, and with a real ClientHello that the fuzzer's input mutates. Neither
-//! may establish a session or yield plaintext.
+//! Fuzzes the TLS handshake with arbitrary bytes, and with a real ClientHello that the fuzzer's
+//! input mutates. Neither may establish a session or yield plaintext.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! Fuzzes every message decoder with arbitrary bytes. No decoder may panic. If the server's validating rkyv access
-//! accepts a body, the client's decoder must read the same values.
+//! Fuzzes every message decoder with arbitrary bytes. No decoder may panic. If the server's
+//! validating rkyv access accepts a body, the client's decoder must read the same values.
 #![no_main]
 
 #[path = "../../../wire/tests/common/mod.rs"]

@@ -1,5 +1,5 @@
-//! Fuzzes PEM parsing with arbitrary bytes, and with a real node secret that the fuzzer's input mutates. The mutated
-//! secret reaches the certificate and key parsers.
+//! Fuzzes PEM parsing with arbitrary bytes, and with a real node secret that the fuzzer's input
+//! mutates. The mutated secret reaches the certificate and key parsers.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

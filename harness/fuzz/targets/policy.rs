@@ -1,5 +1,5 @@
-//! Fuzzes the policy decoder. A policy that decodes must survive a round trip, and validating or querying it must not
-//! panic.
+//! Fuzzes the policy decoder. A policy that decodes must survive a round trip, and validating or
+//! querying it must not panic.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,5 +1,5 @@
-//! Fuzzes the Redis protocol. The input must parse into the same frames however it is divided into reads. Parsing and
-//! running each command must not panic.
+//! Fuzzes the Redis protocol. The input must parse into the same frames however it is divided into
+//! reads. Parsing and running each command must not panic.
 #![no_main]
 
 use bytes::BytesMut;
@@ -15,7 +15,8 @@ const CONTEXT: Context =
     Context { database: 10, layout: KeyLayout::Single, now_us: 1_800_000_000_000_000 };
 
 fuzz_target!(|bytes: &[u8]| {
-    // The first two bytes choose where the input is split, and whether the client is unauthenticated.
+    // The first two bytes choose where the input is split, and whether the client is
+    // unauthenticated.
     let Some((choice, bytes)) = bytes.split_first_chunk() else { return };
     let choice = usize::from(u16::from_le_bytes(*choice));
     let (is_restricted, (front, back)) =
@@ -77,8 +78,8 @@ fn command(frame: Frame) -> Result<Command, Reply> {
     Spec::of(&args)?.parse(&args, CONTEXT)
 }
 
-/// Checks that an encoded reply ends in CRLF, and that an error reply has no other CR or LF. An error can quote a
-/// client's bytes, and a line break among them would end the reply early.
+/// Checks that an encoded reply ends in CRLF, and that an error reply has no other CR or LF. An
+/// error can quote a client's bytes, and a line break among them would end the reply early.
 fn check(reply: &Reply) {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut out = Vec::new();

@@ -1,6 +1,6 @@
-//! Fuzzes WAL recovery, which must return records or an error, and never panic. The input is a list of patches, each of
-//! which overwrites bytes of a valid WAL. A patch can ask for its WAL batch's checksum to be corrected, so that the
-//! damage gets past the checksum test.
+//! Fuzzes WAL recovery, which must return records or an error, and never panic. The input is a list
+//! of patches, each of which overwrites bytes of a valid WAL. A patch can ask for its WAL batch's
+//! checksum to be corrected, so that the damage gets past the checksum test.
 #![no_main]
 
 use engine::entry::{self, EntryHeader, kind};
@@ -13,8 +13,8 @@ use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 
 const GROUPS: u32 = 3;
-/// The size of a patch's header: 1 byte for the segment slot, 4 for the offset and 1 for the length. If the top bit of
-/// the first byte is set, the checksum is corrected after the patch.
+/// The size of a patch's header: 1 byte for the segment slot, 4 for the offset and 1 for the
+/// length. If the top bit of the first byte is set, the checksum is corrected after the patch.
 const PATCH_BYTES: usize = 6;
 
 type Disk = Vec<(u32, Vec<u8>)>;

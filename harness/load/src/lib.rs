@@ -1,6 +1,7 @@
 //! The part of the harness that runs while a measurement is taken.
 //!
-//! - [`load`]: the load generator, with closed and open loops, and loads through the library and HTTP.
+//! - [`load`]: the load generator, with closed and open loops, and loads through the library and
+//!   HTTP.
 //! - [`scenario`]: the requests that each connection sends.
 //! - [`checks`]: the guarantees that the generator verifies while it measures.
 //! - [`cluster`]: real `tercetd` processes on this machine, and plain connections to them.
@@ -12,9 +13,9 @@
 //!
 //! # Invariants
 //!
-//! Release builds optimize this crate, but not `harness`, which calls it. A generic function is compiled in its
-//! caller's crate, so one that `harness` calls would not be optimized. Every loop over requests must therefore be
-//! entered through a non-generic function of this crate.
+//! Release builds optimize this crate, but not `harness`, which calls it. A generic function is
+//! compiled in its caller's crate, so one that `harness` calls would not be optimized. Every loop
+//! over requests must therefore be entered through a non-generic function of this crate.
 
 pub mod checks;
 pub mod cluster;

@@ -1,7 +1,8 @@
 //! The load generator's scenarios, each of which defines a cycle of requests (*steps*).
 //!
-//! A connection runs several concurrent request loops, called *slots*. Each slot repeats the cycle, with one request in
-//! flight. If a step takes a lock or a message, the next step releases or acks it.
+//! A connection runs several concurrent request loops, called *slots*. Each slot repeats the cycle,
+//! with one request in flight. If a step takes a lock or a message, the next step releases or acks
+//! it.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,7 +21,8 @@ pub enum Scenario {
     Semaphore,
     /// Acquire three locks in one transaction, in a fixed order, and release them.
     Multilock,
-    /// Pairs of transactions acquire two locks in opposite orders, so they deadlock and one transaction is refused.
+    /// Pairs of transactions acquire two locks in opposite orders, so they deadlock and one
+    /// transaction is refused.
     Deadlock,
     /// Push a message, pop it and acknowledge it.
     Queue,
@@ -32,10 +34,11 @@ pub enum Scenario {
     QueuePushDelivery,
     /// Send, receive and ack a few messages of mixed priorities.
     QueuePriority,
-    /// Each slot (concurrent request loop) sends a few messages to its own message group, then receives and acks
-    /// messages of any group.
+    /// Each slot (concurrent request loop) sends a few messages to its own message group, then
+    /// receives and acks messages of any group.
     QueueGroups,
-    /// Several tenants send to one queue at random intervals. One noisy tenant sends a hundred times as many messages.
+    /// Several tenants send to one queue at random intervals. One noisy tenant sends a hundred
+    /// times as many messages.
     QueueFair,
     /// The baseline for `QueueFair`, without the noisy tenant.
     QueueFairAlone,
@@ -45,7 +48,8 @@ pub enum Scenario {
     CacheGet,
     /// Read (70 %) and write (30 %) keys.
     CacheMixed,
-    /// Read (95 %) and write (5 %) keys with a Zipf distribution, with a near cache for each client.
+    /// Read (95 %) and write (5 %) keys with a Zipf distribution, with a near cache for each
+    /// client.
     NearCache,
     /// The baseline for `NearCache`, without near caches.
     NearCacheOff,
@@ -65,7 +69,8 @@ pub enum Scenario {
 pub const CONTENDED_NAMES: usize = 16;
 /// The default payload size.
 pub const PAYLOAD_BYTES: usize = 128;
-/// The mean pause between sends in [`Scenario::QueuePushDelivery`], long enough for the consumers to be waiting again.
+/// The mean pause between sends in [`Scenario::QueuePushDelivery`], long enough for the consumers
+/// to be waiting again.
 pub const DELIVERY_PAUSE: Duration = Duration::from_millis(4);
 /// The default number of connections.
 const CONNECTIONS: usize = 64;
@@ -140,8 +145,8 @@ impl Step {
         }
     }
 
-    /// Returns true if a slot has no lock to release and no message to consume before this step, so that it may stop
-    /// here.
+    /// Returns true if a slot has no lock to release and no message to consume before this step, so
+    /// that it may stop here.
     pub fn holds_nothing_before(self) -> bool {
         !matches!(self, Step::Release | Step::Pop | Step::Ack | Step::AckBatch)
     }
@@ -152,14 +157,16 @@ impl Step {
     }
 }
 
-/// A kind of latency that spans several requests: it starts at one request and ends at the reply to a different one.
+/// A kind of latency that spans several requests: it starts at one request and ends at the reply to
+/// a different one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Span {
     /// The time from the release of a lock until the next waiter is granted it.
     HandOver,
     /// The time from a transaction's first acquire to the grant of its last lock.
     AllHeld,
-    /// The time from the acquire that completes a deadlock cycle until the victim's acquire is refused.
+    /// The time from the acquire that completes a deadlock cycle until the victim's acquire is
+    /// refused.
     Deadlock,
     /// The time from a write until every near cache has read the new value.
     AllRead,
@@ -280,8 +287,8 @@ impl Scenario {
         }
     }
 
-    /// Returns the step that follows `done`. Does not apply to scenarios that hold several locks at once, in which the
-    /// next step depends on the locks already held.
+    /// Returns the step that follows `done`. Does not apply to scenarios that hold several locks at
+    /// once, in which the next step depends on the locks already held.
     pub fn next(self, done: Step, random: u64) -> Step {
         match (self, done) {
             (_, Step::Acquire | Step::AcquireShared | Step::AcquirePermit) => Step::Release,
@@ -297,7 +304,8 @@ impl Scenario {
         }
     }
 
-    /// Returns true if the scenario uses the client library or HTTP, instead of the load generator's own connections.
+    /// Returns true if the scenario uses the client library or HTTP, instead of the load
+    /// generator's own connections.
     pub fn is_by_clients(self) -> bool {
         matches!(
             self,
@@ -319,8 +327,8 @@ impl Scenario {
         }
     }
 
-    /// Returns true if the scenario's slots (concurrent request loops) wait for each other's locks. Each slot then has
-    /// its own session.
+    /// Returns true if the scenario's slots (concurrent request loops) wait for each other's locks.
+    /// Each slot then has its own session.
     pub fn waits(self) -> bool {
         self.has_few_names() || self.locks_together() > 1
     }
@@ -330,7 +338,8 @@ impl Scenario {
         matches!(self, Scenario::LocksContended | Scenario::LocksShared | Scenario::Semaphore)
     }
 
-    /// Returns the maximum number of locks that a slot holds at once. If there are several, one transaction owns them.
+    /// Returns the maximum number of locks that a slot holds at once. If there are several, one
+    /// transaction owns them.
     pub fn locks_together(self) -> usize {
         match self {
             Scenario::Multilock => 3,
@@ -364,7 +373,8 @@ impl Scenario {
         }
     }
 
-    /// Returns true if half of the connections only send, with pauses, and the rest only consume. All use one queue.
+    /// Returns true if half of the connections only send, with pauses, and the rest only consume.
+    /// All use one queue.
     pub fn is_paced(self) -> bool {
         matches!(self, Scenario::QueuePushDelivery | Scenario::QueueFair | Scenario::QueueFairAlone)
     }
@@ -383,8 +393,8 @@ impl Scenario {
         }
     }
 
-    /// Returns true if the scenario has no writes. Its hardware limit (the floor) then depends only on the loopback
-    /// network, not on the disk.
+    /// Returns true if the scenario has no writes. Its hardware limit (the floor) then depends only
+    /// on the loopback network, not on the disk.
     pub fn only_reads(self) -> bool {
         self == Scenario::CacheGet
     }

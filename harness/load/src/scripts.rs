@@ -68,7 +68,8 @@ struct Task {
 }
 
 impl Load<'_> {
-    /// Runs the load on one thread, which serves the connections in turn. Any unexpected reply fails it.
+    /// Runs the load on one thread, which serves the connections in turn. Any unexpected reply
+    /// fails it.
     pub fn run(self, address: SocketAddr) -> io::Result<Measured> {
         let mut links = Vec::new();
         for _ in 0..self.connections {

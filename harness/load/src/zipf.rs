@@ -1,20 +1,21 @@
 //! A Zipf distribution of keys.
 //!
-//! Keys are ranked by popularity, and the alias method draws a rank in constant time. Each rank has a bucket. Part of
-//! the bucket belongs to that rank, and the rest to one other rank, its alias. A draw picks a random point in a random
-//! bucket.
+//! Keys are ranked by popularity, and the alias method draws a rank in constant time. Each rank has
+//! a bucket. Part of the bucket belongs to that rank, and the rest to one other rank, its alias. A
+//! draw picks a random point in a random bucket.
 //!
 //! # Sources
 //!
-//! Walker, An Efficient Method for Generating Discrete Random Variables, 1977. Vose, A Linear Algorithm For Generating
-//! Random Numbers With a Given Distribution, 1991.
+//! Walker, An Efficient Method for Generating Discrete Random Variables, 1977. Vose, A Linear
+//! Algorithm For Generating Random Numbers With a Given Distribution, 1991.
 
 use wire::random::Random;
 
 /// The fixed-point scale of probabilities within a bucket: 2^32 represents a probability of 1.
 const WHOLE: f64 = 4_294_967_296.0;
 
-/// A generator of random zero-based ranks, in which rank `r` has a probability proportional to `1 / (r + 1)^skew`.
+/// A generator of random zero-based ranks, in which rank `r` has a probability proportional to
+/// `1 / (r + 1)^skew`.
 #[derive(Clone, Debug)]
 pub struct Zipf {
     buckets: Vec<Bucket>,
@@ -100,8 +101,8 @@ mod tests {
         let (zipf, mut random) = (Zipf::new(1_000, 0.99), Random::new(5));
         let mut drawn = vec![0u32; 1_000];
         (0..DRAWS).for_each(|_| drawn[zipf.draw(&mut random) as usize] += 1);
-        // Compare the counts with the expected ones in a chi-squared test. With 999 degrees of freedom, the statistic
-        // has a mean of 999, and exceeds 1,250 once in ten million trials.
+        // Compare the counts with the expected ones in a chi-squared test. With 999 degrees of
+        // freedom, the statistic has a mean of 999, and exceeds 1,250 once in ten million trials.
         let off: f64 = shares(1_000, 0.99)
             .into_iter()
             .zip(&drawn)

@@ -20,7 +20,8 @@ pub struct Bug {
     /// The simulator seed at which the search starts. It caught the bug when `--renew` last ran.
     #[serde(default)]
     pub seed: u64,
-    /// If true, the simulator draws no further features. A seed then runs several times faster, which suits a bug that few seeds catch.
+    /// If true, the simulator draws no further features. A seed then runs several times faster,
+    /// which suits a bug that few seeds catch.
     #[serde(default)]
     pub alone: bool,
     #[serde(rename = "edit")]
@@ -31,7 +32,8 @@ pub struct Bug {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Detector {
-    /// The simulator, with native clients forced on. The next detectors each force another feature on.
+    /// The simulator, with native clients forced on. The next detectors each force another feature
+    /// on.
     Sim,
     NearCaches,
     Topics,
@@ -50,7 +52,8 @@ pub enum Detector {
     Raft,
     /// The model checker for the near-cache protocol.
     Cache,
-    /// The engine's scripted tests of copies, restarts, room, sessions, splits, time and subscriptions, for cases that random seeds rarely reach.
+    /// The engine's scripted tests of copies, restarts, room, sessions, splits, time and
+    /// subscriptions, for cases that random seeds rarely reach.
     Engine,
     /// The client core's scripted tests of splits and gateways.
     Client,
@@ -62,7 +65,8 @@ pub struct Edit {
     pub file: String,
     /// The name of the function that contains `find`.
     pub function: String,
-    /// The source text directly before `find`. It selects one match when `find` occurs several times.
+    /// The source text directly before `find`. It selects one match when `find` occurs several
+    /// times.
     #[serde(default)]
     pub after: String,
     pub find: String,
@@ -73,7 +77,8 @@ pub struct Edit {
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
-    /// Code that runs instead of the text in `find`. That text must be a whole expression or whole statements.
+    /// Code that runs instead of the text in `find`. That text must be a whole expression or whole
+    /// statements.
     Replace(String),
     /// Statements that run before the statement that begins with `find`.
     Insert(String),
@@ -109,7 +114,8 @@ pub fn renew_seed(root: &Path, name: &str, seed: u64) -> Result<()> {
     Err(format!("harness/mutants/bugs has no bug named {name}").into())
 }
 
-/// Returns a catalog file's text with another seed for the bug `name`, or `None` if the file lacks that bug.
+/// Returns a catalog file's text with another seed for the bug `name`, or `None` if the file lacks
+/// that bug.
 pub fn with_seed(text: &str, name: &str, seed: u64) -> Option<String> {
     let start = text.find(&format!("[{name}]\n"))?;
     let end = start + text[start..].find(&format!("[[{name}.edit]]"))?;

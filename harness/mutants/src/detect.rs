@@ -1,4 +1,5 @@
-//! Builds the bug detectors in a copy of the source tree, and runs one detector against one planted bug.
+//! Builds the bug detectors in a copy of the source tree, and runs one detector against one planted
+//! bug.
 
 use crate::Result;
 use crate::catalog::Detector;
@@ -95,14 +96,16 @@ pub struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Runs the detector (the test or simulation that should catch the bug) with the bug enabled, and returns its
-    /// failure. Returns an error if the detector passes, or if the failing seed also fails without the bug.
+    /// Runs the detector (the test or simulation that should catch the bug) with the bug enabled,
+    /// and returns its failure. Returns an error if the detector passes, or if the failing seed
+    /// also fails without the bug.
     pub fn run(&self) -> Result<Failure> {
         let Some(failure) = self.attempt(Some(self.bug), self.first_seed, self.seeds)? else {
             return Err("the detector passed".into());
         };
         let Some(seed) = failure.seed else {
-            // An exhaustive search takes too long to repeat for each bug. `make model` runs it without bugs.
+            // An exhaustive search takes too long to repeat for each bug. `make model` runs it
+            // without bugs.
             let is_exhaustive = matches!(self.detector, Detector::Raft | Detector::Cache);
             if !is_exhaustive && self.attempt(None, self.first_seed, 1)?.is_some() {
                 return Err("the detector also fails without the bug".into());

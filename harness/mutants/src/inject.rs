@@ -8,14 +8,16 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The environment variable that enables one planted bug. Its value is the bug's position in the catalog.
+/// The environment variable that enables one planted bug. Its value is the bug's position in the
+/// catalog.
 pub const SWITCH: &str = "PLANTED_BUG";
 
-/// The root source file of `wire`. The switch that enables a planted bug is added here, because every crate with a bug
-/// can import `wire`.
+/// The root source file of `wire`. The switch that enables a planted bug is added here, because
+/// every crate with a bug can import `wire`.
 const SWITCH_FILE: &str = "wire/src/lib.rs";
 
-/// Updates `copy` from `root`. Unchanged files keep their modification time, so cargo reuses its build.
+/// Updates `copy` from `root`. Unchanged files keep their modification time, so cargo reuses its
+/// build.
 pub fn write_copy(root: &Path, copy: &Path, catalog: &Catalog) -> Result<()> {
     let mut changed = changed_files(root, catalog)?;
     let listing = Command::new("git")
@@ -47,8 +49,8 @@ pub fn write_copy(root: &Path, copy: &Path, catalog: &Catalog) -> Result<()> {
     Ok(fs::write(index, files.join("\n"))?)
 }
 
-/// Returns the new text of each file that changes when the bugs are injected. The error lists the edits that do not
-/// apply.
+/// Returns the new text of each file that changes when the bugs are injected. The error lists the
+/// edits that do not apply.
 pub fn changed_files<'a>(root: &Path, catalog: &'a Catalog) -> Result<BTreeMap<&'a str, String>> {
     let mut sites: BTreeMap<&str, Vec<Site>> = BTreeMap::from([(SWITCH_FILE, Vec::new())]);
     for (number, (name, bug)) in catalog.iter().enumerate() {
@@ -94,12 +96,13 @@ pub struct Site<'a> {
     pub edit: &'a Edit,
 }
 
-/// Wraps the source text of each edit in an `if` that chooses between the original code and the planted bug. Edits may
-/// nest.
+/// Wraps the source text of each edit in an `if` that chooses between the original code and the
+/// planted bug. Edits may nest.
 pub fn inject(code: &str, sites: &[Site]) -> Result<String, String> {
     let tokens = tokenize(code);
-    // Each insertion is (position, rank, text). The rank orders insertions at the same position: first the ends of `if`
-    // wrappers (innermost first), then statements, then the starts of wrappers (outermost first).
+    // Each insertion is (position, rank, text). The rank orders insertions at the same position:
+    // first the ends of `if` wrappers (innermost first), then statements, then the starts of
+    // wrappers (outermost first).
     let mut insertions = Vec::new();
     for Site { number, name, edit } in sites {
         let range = locate(&tokens, edit).map_err(|error| format!("{name}: {error}"))?;

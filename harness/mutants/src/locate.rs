@@ -45,7 +45,8 @@ fn token_length(code: &str) -> usize {
     end.unwrap_or(code.len()).max(1)
 }
 
-/// Returns the byte range of the text `edit.find`, which must occur exactly once in the functions that the edit names.
+/// Returns the byte range of the text `edit.find`, which must occur exactly once in the functions
+/// that the edit names.
 pub fn locate(file: &[Token], edit: &Edit) -> Result<Range<usize>, String> {
     let (after, find) = (tokenize(&edit.after), tokenize(&edit.find));
     if find.is_empty() {

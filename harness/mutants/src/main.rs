@@ -1,8 +1,8 @@
 //! `make mutants`: tests the checkers by planting known bugs.
 //!
-//! Each bug is a replacement of source text (`catalog`). All are injected into one copy of the tree (`inject`), which
-//! is built once. Each bug names a *detector*, the test or simulation that should catch it. The detector runs with only
-//! that bug enabled, and must fail (`detect`).
+//! Each bug is a replacement of source text (`catalog`). All are injected into one copy of the tree
+//! (`inject`), which is built once. Each bug names a *detector*, the test or simulation that should
+//! catch it. The detector runs with only that bug enabled, and must fail (`detect`).
 
 mod catalog;
 mod detect;
@@ -24,13 +24,15 @@ use std::time::Instant;
 
 type Result<T, E = Box<dyn std::error::Error>> = std::result::Result<T, E>;
 
-/// Plants the bugs of harness/mutants/bugs, and fails unless each is caught. Run it in the root of the source tree.
+/// Plants the bugs of harness/mutants/bugs, and fails unless each is caught. Run it in the root of
+/// the source tree.
 #[derive(Parser)]
 struct Args {
     /// The directory in which the source tree is copied and built.
     #[arg(long)]
     dir: PathBuf,
-    /// The cargo profile. Both optimize the simulator: `dev` rebuilds sooner, and `release` runs faster.
+    /// The cargo profile. Both optimize the simulator: `dev` rebuilds sooner, and `release` runs
+    /// faster.
     #[arg(long, default_value = "dev")]
     profile: String,
     /// Run only these detectors.
@@ -39,7 +41,8 @@ struct Args {
     /// The maximum number of seeds for each bug.
     #[arg(long, default_value_t = 10_000)]
     seeds: u64,
-    /// Write each seed that catches a bug into the catalog. Any change to the simulator changes what a seed does.
+    /// Write each seed that catches a bug into the catalog. Any change to the simulator changes
+    /// what a seed does.
     #[arg(long)]
     renew: bool,
     /// Plant only the bugs with these names.
@@ -101,7 +104,8 @@ fn run(args: &Args) -> Result<()> {
             let outcome = match search.run() {
                 Ok(Failure { seed: Some(seed), message }) => {
                     if args.renew && detector.invocation().0 == Program::Simulator {
-                        // Each seed is written at once, so that an interrupted run keeps what it has found.
+                        // Each seed is written at once, so that an interrupted run keeps what it
+                        // has found.
                         let _editing = catalog_files.lock();
                         if let Err(error) = catalog::renew_seed(Path::new("."), name, seed) {
                             eprintln!("error: the seed of {name} was not recorded: {error}");

@@ -1,8 +1,9 @@
 //! Compares the performance of several configurations, called sides, in paired rounds.
 //!
-//! A machine's speed changes from minute to minute. Each round therefore measures all sides back to back, and starts
-//! with a different side than the previous round. Each side's measurement is divided by the baseline side's from the
-//! same round. The side's result is the median of these ratios.
+//! A machine's speed changes from minute to minute. Each round therefore measures all sides back to
+//! back, and starts with a different side than the previous round. Each side's measurement is
+//! divided by the baseline side's from the same round. The side's result is the median of these
+//! ratios.
 
 mod spread;
 #[cfg(test)]
@@ -10,8 +11,8 @@ mod tests;
 
 pub use spread::Spread;
 
-/// The values from measuring one side once, such as a rate and a latency. Each value is called a figure. A `Goal`
-/// applies to the first figure. All samples of a comparison have the same length.
+/// The values from measuring one side once, such as a rate and a latency. Each value is called a
+/// figure. A `Goal` applies to the first figure. All samples of a comparison have the same length.
 pub type Sample = Vec<f64>;
 
 /// A bound on the ratio of a measurement to the baseline's measurement.
@@ -32,8 +33,8 @@ pub struct Comparison {
     rounds: Vec<Vec<Sample>>,
 }
 
-/// Returns the indexes of the compared variants (sides) in the order in which `round` measures them. The order rotates
-/// each round.
+/// Returns the indexes of the compared variants (sides) in the order in which `round` measures
+/// them. The order rotates each round.
 pub fn order(round: usize, sides: usize) -> impl Iterator<Item = usize> {
     (0..sides).map(move |step| (round + step) % sides)
 }
@@ -95,8 +96,8 @@ impl Comparison {
         (0..figures).map(median).collect()
     }
 
-    /// Divides one figure of a side by the baseline's figure in each round, and returns the median and range of these
-    /// ratios.
+    /// Divides one figure of a side by the baseline's figure in each round, and returns the median
+    /// and range of these ratios.
     pub fn ratio(&self, side: usize, figure: usize) -> Spread {
         Spread::of(self.rounds.iter().map(|round| round[side][figure] / round[0][figure]))
     }

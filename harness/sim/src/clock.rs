@@ -1,7 +1,8 @@
 //! A node's clock, which has its own origin and rate.
 //!
-//! An engine sees only this clock, while the checkers use the simulation's true time. Like BOOTTIME, it keeps running while the
-//! host is suspended and never goes back. After a reboot it counts from a new origin, which may be earlier.
+//! An engine sees only this clock, while the checkers use the simulation's true time. Like
+//! BOOTTIME, it keeps running while the host is suspended and never goes back. After a reboot it
+//! counts from a new origin, which may be earlier.
 
 use engine::time::Time;
 use wire::random::Random;
@@ -22,11 +23,11 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// Generates a cluster's clocks, with random rate errors of up to `off_max` parts per million. Also returns the
-    /// node with the slowest clock.
+    /// Generates a cluster's clocks, with random rate errors of up to `off_max` parts per million.
+    /// Also returns the node with the slowest clock.
     ///
-    /// In half of the clusters, one clock is as slow as allowed and all others are as fast as allowed. This exposes any
-    /// safety margin that is too small.
+    /// In half of the clusters, one clock is as slow as allowed and all others are as fast as
+    /// allowed. This exposes any safety margin that is too small.
     pub fn draw(rng: &mut Random, nodes: u32, off_max: i32) -> (Vec<Clock>, u32) {
         let (mut slowest, extreme) = (rng.u32(..nodes), rng.bool());
         let clocks = (0..nodes).map(|node| Clock {

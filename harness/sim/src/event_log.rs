@@ -1,4 +1,5 @@
-//! The event log of `--verbose`: one line for each request, reply, committed entry, crash, start and engine note.
+//! The event log of `--verbose`: one line for each request, reply, committed entry, crash, start
+//! and engine note.
 
 use crate::layout::EngineId;
 use engine::entry::Entry;

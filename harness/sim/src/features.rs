@@ -1,5 +1,5 @@
-//! The features that a run combines. Each seed draws its own set, so that seeds differ in what runs together as well as in
-//! timing.
+//! The features that a run combines. Each seed draws its own set, so that seeds differ in what runs
+//! together as well as in timing.
 
 use std::fmt;
 use wire::random::Random;
@@ -17,7 +17,8 @@ pub enum Feature {
     Subscriptions,
     /// HTTP gateways and their callers.
     Gateways,
-    /// An administrator, and tenants with permissions and quotas. The other features' clients may be tenants too.
+    /// An administrator, and tenants with permissions and quotas. The other features' clients may
+    /// be tenants too.
     Auth,
     /// The Redis port's front, its large transactions and its converter.
     Redis,
@@ -29,7 +30,8 @@ pub enum Feature {
     Upgrades,
 }
 
-/// The features that have clients of their own, each with its weight as the first feature of a seed.
+/// The features that have clients of their own, each with its weight as the first feature of a
+/// seed.
 const LEADING: [(Feature, u32); 7] = [
     (Feature::Clients, 8),
     (Feature::Topics, 2),
@@ -40,8 +42,9 @@ const LEADING: [(Feature, u32); 7] = [
     (Feature::Tight, 2),
 ];
 
-/// The probabilities, in percent, with which a seed adds each further feature. A seed with few features is quick, and
-/// concentrates its faults on them. A seed with many finds their interactions.
+/// The probabilities, in percent, with which a seed adds each further feature. A seed with few
+/// features is quick, and concentrates its faults on them. A seed with many finds their
+/// interactions.
 const DENSITIES: [u32; 8] = [0, 0, 0, 15, 15, 15, 35, 70];
 
 impl Feature {
@@ -84,8 +87,8 @@ impl Feature {
         }
     }
 
-    /// True if the reference model predicts the replies to this feature's requests. Any other feature has a checker of
-    /// its own, and uses names that the model ignores.
+    /// True if the reference model predicts the replies to this feature's requests. Any other
+    /// feature has a checker of its own, and uses names that the model ignores.
     pub(crate) fn is_modelled(self) -> bool {
         !matches!(self, Feature::Gateways | Feature::Auth | Feature::Redis | Feature::Tight)
     }
@@ -127,7 +130,8 @@ impl Features {
         features.or_clients(leading)
     }
 
-    /// Completes the set with the features that its members extend. Adds `default` if none of them has clients.
+    /// Completes the set with the features that its members extend. Adds `default` if none of them
+    /// has clients.
     pub(crate) fn or_clients(mut self, default: Feature) -> Features {
         for base in self.iter().filter_map(Feature::base) {
             self.add(base);

@@ -1,6 +1,8 @@
-//! The layout of the simulated cluster: its nodes, their engines, and the engine that hosts each shard.
+//! The layout of the simulated cluster: its nodes, their engines, and the engine that hosts each
+//! shard.
 //!
-//! In some seeds a node has several engines, and the cluster has more shards than a node has engines.
+//! In some seeds a node has several engines, and the cluster has more shards than a node has
+//! engines.
 
 use crate::{Feature, Options, Shape};
 use engine::Pairing;
@@ -126,7 +128,8 @@ impl Layout {
         self.regrouped[node as usize] = Some(engines);
     }
 
-    /// Returns the `Pairing` that determines which engines of node `peer` the engine `at` is linked to.
+    /// Returns the `Pairing` that determines which engines of node `peer` the engine `at` is linked
+    /// to.
     pub(crate) fn pairing(self, at: EngineId, peer: u32) -> Pairing {
         Pairing::new(at.engine, self.engines_of(at.node), self.engines_of(peer))
     }

@@ -1,13 +1,16 @@
-//! The deterministic simulator: a whole cluster in one thread. It runs the real [`Engine`](engine::engine::Engine) and the real
-//! client core on virtual time, a lossy network and disks that lose unsynced writes.
+//! The deterministic simulator: a whole cluster in one thread. It runs the real
+//! [`Engine`](engine::engine::Engine) and the real client core on virtual time, a lossy network and
+//! disks that lose unsynced writes.
 //!
-//! The seed determines the whole run, including the [`Features`] whose clients share the cluster. Each run reports a hash of all its events in order, so two runs can be compared.
+//! The seed determines the whole run, including the [`Features`] whose clients share the cluster.
+//! Each run reports a hash of all its events in order, so two runs can be compared.
 //!
 //! # How it works
 //!
-//! A run has two phases. In the fault phase, nodes crash and restart, links are cut, and messages are lost, duplicated and
-//! reordered, while clients work and record what they observe. Then the faults stop, the cluster must converge, and the recorded
-//! history is checked. Each node has its own drifting clock. Clients and checkers use the simulation's true time.
+//! A run has two phases. In the fault phase, nodes crash and restart, links are cut, and messages
+//! are lost, duplicated and reordered, while clients work and record what they observe. Then the
+//! faults stop, the cluster must converge, and the recorded history is checked. Each node has its
+//! own drifting clock. Clients and checkers use the simulation's true time.
 //!
 //! Each folder imports only those below it:
 //!

@@ -12,7 +12,8 @@ pub struct Options {
     pub features: Features,
     /// The size of the cluster, and the kind of its load.
     pub shape: Shape,
-    /// The maximum clock rate error, in parts per million; `None` = drawn from the seed, within the safe bound.
+    /// The maximum clock rate error, in parts per million; `None` = drawn from the seed, within the
+    /// safe bound.
     pub clocks_off_millionths: Option<i32>,
 }
 
@@ -23,7 +24,8 @@ pub enum Shape {
     Drawn,
     /// The largest size that a seed can draw: 16 engines on each node, and 96 shards.
     Largest,
-    /// A fixed cluster of 3 nodes with about 100 calls per second. `--speed` uses it to measure the simulator's speed.
+    /// A fixed cluster of 3 nodes with about 100 calls per second. `--speed` uses it to measure the
+    /// simulator's speed.
     Steady,
 }
 

@@ -34,7 +34,8 @@ pub struct Report {
     pub lost: u64,
     /// The number of disks that were found damaged and reinitialized.
     pub damaged: u64,
-    /// The number of calls that were refused because a node's build or a shard's feature level was too old.
+    /// The number of calls that were refused because a node's build or a shard's feature level was
+    /// too old.
     pub too_new: u64,
     /// The number of voters in the meta shard at the end of the run.
     pub meta_voters: u64,
@@ -44,7 +45,8 @@ pub struct Report {
     pub notifications: u64,
     /// The number of subscriptions that were ended because the subscriber stopped reading.
     pub cut_off: u64,
-    /// The number of requests that waited in a leader before being proposed, for example during a leadership transfer.
+    /// The number of requests that waited in a leader before being proposed, for example during a
+    /// leadership transfer.
     pub staged: u64,
     /// The number of committed calls that joined another call's log entry.
     pub calls_joined: u64,

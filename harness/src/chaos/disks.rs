@@ -1,4 +1,5 @@
-//! Gives each node a small file system, which can be filled with a dummy file to simulate a full disk.
+//! Gives each node a small file system, which can be filled with a dummy file to simulate a full
+//! disk.
 //!
 //! It uses ext4 in a file on a loop device if the host allows that, and tmpfs otherwise.
 
@@ -8,7 +9,8 @@ use rustix::fs::FallocateFlags;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// The size of a node's disk: enough for all WAL segments, snapshots, the topic's largest backlog, and a split beside them.
+/// The size of a node's disk: enough for all WAL segments, snapshots, the topic's largest backlog,
+/// and a split beside them.
 const DISK_MIB: u64 = 384;
 /// The WAL segment size. It is near the server's minimum, so that nodes allocate space often.
 pub const SEGMENT: &str = "20MiB";
@@ -69,7 +71,8 @@ impl Disks {
                 let image = image.to_string_lossy();
                 tool(&["mkfs.ext4", "-q", "-F", "-m", "0", &image])?;
                 tool(&["mount", "-o", "loop", &image, &place])?;
-                // Remove `lost+found`, because a node refuses a data directory that contains foreign files.
+                // Remove `lost+found`, because a node refuses a data directory that contains
+                // foreign files.
                 let _ = fs::remove_dir(at.join("lost+found"));
             }
             disks.mounted.push(at);
@@ -111,8 +114,8 @@ impl Disks {
         }
     }
 
-    /// Copies the contents of each tmpfs next to its mount point, for debugging a failed run. Ext4 images survive
-    /// anyway.
+    /// Copies the contents of each tmpfs next to its mount point, for debugging a failed run. Ext4
+    /// images survive anyway.
     pub fn keep(&self) {
         for at in self.mounted.iter().filter(|_| self.kind == Kind::Tmpfs) {
             let kept = at.with_extension("kept");

@@ -14,13 +14,14 @@ use std::time::{Duration, Instant};
 
 /// The exit code of a node whose disk is full.
 const EXIT_DISK_FULL: i32 = 28;
-/// The grace period after disk space is freed, during which a node may still exit with a disk-full error.
+/// The grace period after disk space is freed, during which a node may still exit with a disk-full
+/// error.
 const ENDING_MAX: Duration = Duration::from_secs(5);
-/// The time that the cluster gets to recover from a node or link fault. Checks that assume a healthy cluster are
-/// skipped until it has passed.
+/// The time that the cluster gets to recover from a node or link fault. Checks that assume a
+/// healthy cluster are skipped until it has passed.
 const RECOVERED_AFTER: Duration = Duration::from_secs(2);
-/// The interval for polling the locks and connections of vanished clients, whose host a fault has dropped off the
-/// network.
+/// The interval for polling the locks and connections of vanished clients, whose host a fault has
+/// dropped off the network.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The changes that an active fault has made, recorded so that they can be undone.
@@ -37,8 +38,8 @@ struct Active {
     filled: Vec<u32>,
     /// The processes whose open-file limit was lowered, each with its previous limit.
     bounded: Vec<(u32, Rlimit)>,
-    /// The state of a `fill-connections` fault: the target node, the thread that opens the connections, the fault's
-    /// start time, and the node's number of peer links at the start.
+    /// The state of a `fill-connections` fault: the target node, the thread that opens the
+    /// connections, the fault's start time, and the node's number of peer links at the start.
     filler: Option<(u32, Filler, Instant, Option<u64>)>,
     /// A description of the vanished clients, or of the target of a split.
     left: Option<String>,
@@ -64,14 +65,16 @@ pub struct Injector<'a> {
     active: BTreeMap<usize, (Fault, Active)>,
     /// The behaviour of the clients in the last `fill-connections` fault.
     manner: Option<Greeting>,
-    /// For each client host that vanished, a monitor of how the cluster cleans up its locks and connections.
+    /// For each client host that vanished, a monitor of how the cluster cleans up its locks and
+    /// connections.
     watches: Vec<Watch>,
     poll_at: Instant,
     /// The last time that a node or link fault began or ended.
     harmed_at: Option<Instant>,
     /// Nodes that exited because their disk was full. They are restarted once it has space.
     waiting_for_room: BTreeSet<u32>,
-    /// For each node, the time until which an exit for a full disk is expected. `None` while the disk is still full.
+    /// For each node, the time until which an exit for a full disk is expected. `None` while the
+    /// disk is still full.
     full_until: BTreeMap<u32, Option<Instant>>,
     /// The number of times that a node exited because its disk was full.
     pub ended_full: u64,
@@ -103,7 +106,8 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Begins fault number `index`. Returns a description of its effect, or `None` if it had no target.
+    /// Begins fault number `index`. Returns a description of its effect, or `None` if it had no
+    /// target.
     ///
     /// # Errors
     /// [`ChaosError`] if the fault cannot be injected.
@@ -207,8 +211,8 @@ impl<'a> Injector<'a> {
         Ok(outcome)
     }
 
-    /// Returns true if a node or link fault may have affected the cluster after `since`. This includes a fault that
-    /// ended shortly before `since`.
+    /// Returns true if a node or link fault may have affected the cluster after `since`. This
+    /// includes a fault that ended shortly before `since`.
     fn is_harmed_since(&self, since: Instant) -> bool {
         let now = self.active.values().any(|(fault, _)| !fault.affects_only_clients());
         now || self.harmed_at.is_some_and(|at| at + RECOVERED_AFTER > since)
@@ -222,8 +226,8 @@ impl<'a> Injector<'a> {
         }
     }
 
-    /// Chooses whether the connections of the next `fill-connections` fault send a `Hello` or stay silent. The first
-    /// choice is random, and later ones alternate.
+    /// Chooses whether the connections of the next `fill-connections` fault send a `Hello` or stay
+    /// silent. The first choice is random, and later ones alternate.
     fn next_manner(&mut self, random: u64) -> Greeting {
         let manner = match self.manner {
             None if random >> 32 & 1 == 0 => Greeting::Hello,
@@ -233,7 +237,8 @@ impl<'a> Injector<'a> {
         *self.manner.insert(manner)
     }
 
-    /// Stops the clients that exhaust a node's connection limit, and checks that the node has kept its peer links.
+    /// Stops the clients that exhaust a node's connection limit, and checks that the node has kept
+    /// its peer links.
     fn stop_filler(
         &self,
         node: u32,
@@ -255,8 +260,8 @@ impl<'a> Injector<'a> {
         outcome.filled = Some(filled);
     }
 
-    /// Connects clients, then drops their host off the network. Returns a description of the connections, locks and
-    /// waits that they left behind.
+    /// Connects clients, then drops their host off the network. Returns a description of the
+    /// connections, locks and waits that they left behind.
     fn vanish(&mut self) -> Result<Option<String>, ChaosError> {
         let pids: Vec<Option<u32>> = (1..=self.nodes).map(|node| self.cluster.pid(node)).collect();
         let servers = self.cluster.servers();
@@ -294,14 +299,16 @@ impl<'a> Injector<'a> {
         broken
     }
 
-    /// Returns true while the cluster still has locks or connections of clients whose host a fault has dropped off the
-    /// network, and the time allowed for releasing them (`vanish::OVER_MAX`) has not passed.
+    /// Returns true while the cluster still has locks or connections of clients whose host a fault
+    /// has dropped off the network, and the time allowed for releasing them (`vanish::OVER_MAX`)
+    /// has not passed.
     pub fn awaits_vanished(&self) -> bool {
         self.watches.iter().any(|watch| !watch.is_over() && watch.age() < vanish::OVER_MAX)
     }
 
-    /// Returns the results of the faults that dropped a client host off the network: the measurements for each host,
-    /// and a description of each cleanup that the cluster failed to perform, such as releasing a lock.
+    /// Returns the results of the faults that dropped a client host off the network: the
+    /// measurements for each host, and a description of each cleanup that the cluster failed to
+    /// perform, such as releasing a lock.
     pub fn vanished(&self) -> (Vec<Vanished>, Vec<String>) {
         let vanished = self.watches.iter().map(|watch| watch.vanished.clone()).collect();
         (vanished, self.watches.iter().flat_map(Watch::missing).collect())
@@ -311,13 +318,15 @@ impl<'a> Injector<'a> {
         count(self.cluster, node, what)
     }
 
-    /// Returns the nodes that have just exited because their disk is full, and restarts those that have space again.
+    /// Returns the nodes that have just exited because their disk is full, and restarts those that
+    /// have space again.
     ///
     /// # Errors
     /// [`ChaosError::Cluster`] if a node exited for another reason.
     pub fn poll_nodes(&mut self) -> Result<Vec<u32>, ChaosError> {
         if self.splits.splitting().is_some() {
-            // A split counts as a fault for the checks, because it pauses its shard and renews the shard's sessions.
+            // A split counts as a fault for the checks, because it pauses its shard and renews the
+            // shard's sessions.
             self.harm(Fault::Split);
         }
         let mut ended = Vec::new();
@@ -361,8 +370,8 @@ impl<'a> Injector<'a> {
         Ok(())
     }
 
-    /// Waits until a node is ready. A node that never exited also gets the full startup time, because it may have been
-    /// paused or partitioned until now.
+    /// Waits until a node is ready. A node that never exited also gets the full startup time,
+    /// because it may have been paused or partitioned until now.
     fn ready(&mut self, node: u32) -> Result<(), ChaosError> {
         let until = Instant::now() + START_MAX;
         loop {
@@ -402,9 +411,9 @@ impl<'a> Injector<'a> {
         if matches!(event.fault, Fault::DiskFull | Fault::TakeFiles | Fault::FillConnections) {
             return vec![by_random];
         }
-        // Choose the shard whose leader is targeted: the shard that is splitting, if any. Otherwise choose at random
-        // among `event.shard` and the shards that were split from it. If the chosen shard has no known leader, use a
-        // random node.
+        // Choose the shard whose leader is targeted: the shard that is splitting, if any. Otherwise
+        // choose at random among `event.shard` and the shards that were split from it. If the
+        // chosen shard has no known leader, use a random node.
         let descendant =
             (event.shard + SHARDS * u32::from((event.random >> 48) as u8)) % self.splits.shards();
         let shard = self.splits.splitting().unwrap_or(descendant);
@@ -425,11 +434,11 @@ impl<'a> Injector<'a> {
         self.active.is_empty() && self.waiting_for_room.is_empty()
     }
 
-    /// Lowers a node's open-file limit to the number of files that it has open. Returns its process id and the previous
-    /// limit.
+    /// Lowers a node's open-file limit to the number of files that it has open. Returns its process
+    /// id and the previous limit.
     ///
-    /// Skips a node that does not report its status yet, and returns `None`. That node may still be starting, and a
-    /// node that cannot open its files at startup is meant to exit (error E306).
+    /// Skips a node that does not report its status yet, and returns `None`. That node may still be
+    /// starting, and a node that cannot open its files at startup is meant to exit (error E306).
     fn take_files(&self, node: u32) -> Option<(u32, Rlimit)> {
         self.cluster.status(node)?;
         let pid = self.cluster.pid(node)?;

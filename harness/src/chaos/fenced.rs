@@ -1,12 +1,14 @@
-//! Tests fencing tokens with a file that several lock-holding processes ([`holder`](super::holder)) write to.
+//! Tests fencing tokens with a file that several lock-holding processes ([`holder`](super::holder))
+//! write to.
 //!
 //! # How it works
 //!
-//! 1. A holder sends each write to the harness, with the fencing token of its lock. The harness owns the file, and
-//!    refuses a token lower than the highest that it has seen for that lock.
-//! 2. Each holder in turn is paused (SIGSTOP) for longer than its session TTL. Other holders get its locks and write.
-//! 3. The paused holder resumes and writes with its stale token, so the write is refused. Only then does the holder
-//!    check its lock guard, which must report the lock as lost.
+//! 1. A holder sends each write to the harness, with the fencing token of its lock. The harness
+//!    owns the file, and refuses a token lower than the highest that it has seen for that lock.
+//! 2. Each holder in turn is paused (SIGSTOP) for longer than its session TTL. Other holders get
+//!    its locks and write.
+//! 3. The paused holder resumes and writes with its stale token, so the write is refused. Only then
+//!    does the holder check its lock guard, which must report the lock as lost.
 //!
 //! So every run has writes with stale tokens, whatever node faults are injected at the same time.
 
@@ -29,8 +31,8 @@ use std::time::{Duration, Instant};
 
 /// The number of holder processes.
 const HOLDERS: u32 = 3;
-/// The time for which a lock holder is paused. It covers the expiry of the holder's session, at most 1.5 TTLs, plus
-/// time for the other holders to write.
+/// The time for which a lock holder is paused. It covers the expiry of the holder's session, at
+/// most 1.5 TTLs, plus time for the other holders to write.
 const STOPPED: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 1_500);
 /// The interval between consecutive pauses of lock holders.
 const PAUSE_INTERVAL: Duration = Duration::from_secs(4);
@@ -101,7 +103,8 @@ impl FencedReport {
     }
 }
 
-/// The file that lock holders write with their fencing tokens, the checker of those writes, and the results so far.
+/// The file that lock holders write with their fencing tokens, the checker of those writes, and the
+/// results so far.
 struct Fenced {
     file: BufWriter<File>,
     since: Instant,
@@ -144,8 +147,8 @@ impl Fenced {
                 match self.check.write(name, fence, Writer { holder, grant }) {
                     Ok(Written::Taken) => {
                         let at_s = self.since.elapsed().as_secs_f64();
-                        // Ignore write errors, because the file is only for debugging. The verdict comes from the
-                        // checker.
+                        // Ignore write errors, because the file is only for debugging. The verdict
+                        // comes from the checker.
                         let _ = writeln!(self.file, "{at_s:.3} {name} {fence} {holder} {grant}");
                         return Some("taken");
                     }
@@ -192,8 +195,8 @@ impl Holders {
             .ok_or_else(|| failed(io::Error::other("no tercet-bench beside this program")))?;
         let file = File::create(dir.join("fenced.log")).map_err(failed)?;
         let fenced = Arc::new(Mutex::new(Fenced::new(file)));
-        // Create `holders` before starting the processes. If an error below returns early, dropping `holders` kills
-        // those that have already started.
+        // Create `holders` before starting the processes. If an error below returns early, dropping
+        // `holders` kills those that have already started.
         let mut holders =
             Holders { children: Vec::new(), fenced, pauses: Arc::default(), stopper: None };
         for holder in 0..HOLDERS {
@@ -214,7 +217,8 @@ impl Holders {
                         break;
                     }
                 }
-                // Holders are killed only after the results have been read, so an exit that is reported is a crash.
+                // Holders are killed only after the results have been read, so an exit that is
+                // reported is a crash.
                 let what = format!("holder {holder} exited during the run");
                 lock(&fenced).violations.take(Err(Violation { rule: "holder-exited", what }));
             };
@@ -272,7 +276,8 @@ fn stop_in_turn(pids: Vec<Pid>, pauses: &Pauses) {
     };
     for pid in pids.into_iter().cycle() {
         wait(PAUSE_INTERVAL);
-        // Stop pausing holders if the signal fails, which happens only if the process no longer exists.
+        // Stop pausing holders if the signal fails, which happens only if the process no longer
+        // exists.
         if is_over() || kill_process(pid, Signal::STOP).is_err() {
             return;
         }

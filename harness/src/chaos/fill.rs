@@ -14,22 +14,26 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::random::Random;
 
-/// The open-file limit of a node, low enough to be reached. It must leave room for the run's own clients. Five nodes
-/// with TLS reserve the most descriptors for gateways, and then allow about 180 clients each.
+/// The open-file limit of a node, low enough to be reached. It must leave room for the run's own
+/// clients. Five nodes with TLS reserve the most descriptors for gateways, and then allow about 180
+/// clients each.
 pub const NODE_FILES_MAX: u64 = 640;
-/// The maximum number of connections that are held open at once. It exceeds a node's open-file limit.
+/// The maximum number of connections that are held open at once. It exceeds a node's open-file
+/// limit.
 const HELD_MAX: usize = 2 * NODE_FILES_MAX as usize;
 /// The timeout for one connection attempt or one reply.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 /// The pause after a failed connection attempt.
 const REST: Duration = Duration::from_millis(20);
-/// The pause between opening two silent connections. A node limits the number of connections that have not sent a
-/// hello, and the pause keeps them from arriving in one burst that exceeds this limit.
+/// The pause between opening two silent connections. A node limits the number of connections that
+/// have not sent a hello, and the pause keeps them from arriving in one burst that exceeds this
+/// limit.
 const SILENT_EVERY: Duration = Duration::from_millis(2);
 /// The interval for checking which connections are still open.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The age below which a connection that sent no hello, and that the node closed, counts as evicted to make room for a
-/// newer one. An older connection may instead have been closed by the node's 5 s timeout for a hello.
+/// The age below which a connection that sent no hello, and that the node closed, counts as evicted
+/// to make room for a newer one. An older connection may instead have been closed by the node's 5 s
+/// timeout for a hello.
 const HELLO_SOON: Duration = Duration::from_secs(4);
 
 /// Selects whether the idle clients send a hello after connecting, or stay silent.
@@ -51,13 +55,15 @@ pub struct Filled {
     pub manner: Greeting,
     /// The number of connections that the node accepted.
     pub opened: u64,
-    /// The number of connections that the node refused or evicted. Zero means that it never reached its limit.
+    /// The number of connections that the node refused or evicted. Zero means that it never reached
+    /// its limit.
     pub refused: u64,
     /// The number of attempts that failed because the node was dead, paused or partitioned.
     pub failed: u64,
     /// The peak number of open connections.
     pub held_max: usize,
-    /// True if the run checked that other clients were still served. The check is skipped if another fault interfered.
+    /// True if the run checked that other clients were still served. The check is skipped if
+    /// another fault interfered.
     pub judged: bool,
 }
 
@@ -78,7 +84,8 @@ impl Filled {
     }
 }
 
-/// A thread that keeps opening connections to one node, to exhaust its connection limit, until it is told to stop.
+/// A thread that keeps opening connections to one node, to exhaust its connection limit, until it
+/// is told to stop.
 #[derive(Debug)]
 pub struct Filler {
     stop: Arc<AtomicBool>,

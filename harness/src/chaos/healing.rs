@@ -1,13 +1,13 @@
 //! Measures the time from the end of the faults to the first successful write in each shard.
 //!
-//! When the last fault ends, one probe thread starts for each pair of shard and node. Each thread connects, opens a
-//! session, and retries a put until any node has acknowledged one for that shard. Because the probes are new, every
-//! counted write was sent after the faults. Because each has a thread, a slow node does not delay the probes of other
-//! nodes.
+//! When the last fault ends, one probe thread starts for each pair of shard and node. Each thread
+//! connects, opens a session, and retries a put until any node has acknowledged one for that shard.
+//! Because the probes are new, every counted write was sent after the faults. Because each has a
+//! thread, a slow node does not delay the probes of other nodes.
 //!
-//! After a partition of all nodes (`Fault::CutAll`), the measurement also waits for the *standing* clients: the load
-//! generator's clients, which ran throughout the fault. Unlike the probes, they must first replace their broken
-//! connections and lost sessions.
+//! After a partition of all nodes (`Fault::CutAll`), the measurement also waits for the *standing*
+//! clients: the load generator's clients, which ran throughout the fault. Unlike the probes, they
+//! must first replace their broken connections and lost sessions.
 
 use super::schedule::Fault;
 use crate::cluster::ask::{Ask, AskError};
@@ -43,7 +43,8 @@ impl RecentFaults {
         }
     }
 
-    /// Returns the fault with the longest allowed recovery time. In a tie, returns the most recent one.
+    /// Returns the fault with the longest allowed recovery time. In a tie, returns the most recent
+    /// one.
     pub fn worst(&self) -> Option<Fault> {
         self.0.iter().copied().max_by_key(|fault| fault.first_write_max())
     }
@@ -78,14 +79,15 @@ impl Probes {
     }
 }
 
-/// A running measurement of the time until each shard accepts a write again. Once it is dropped, each probe thread ends
-/// at its next reply or timeout.
+/// A running measurement of the time until each shard accepts a write again. Once it is dropped,
+/// each probe thread ends at its next reply or timeout.
 pub struct Healing {
     /// The fault whose allowed recovery time is used as the time limit.
     pub fault: Fault,
     probes: Arc<Probes>,
-    /// The number of operations that the load's long-running clients had completed when the faults ended. The next
-    /// field, `standing`, is the time from the end of the faults until they completed another one.
+    /// The number of operations that the load's long-running clients had completed when the faults
+    /// ended. The next field, `standing`, is the time from the end of the faults until they
+    /// completed another one.
     standing_ops: u64,
     standing: Option<Duration>,
 }
@@ -93,13 +95,13 @@ pub struct Healing {
 /// The progress of the wait for each shard's first successful write after the faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// The cluster has recovered: every shard has acknowledged a write since the faults ended. After `Fault::CutAll`,
-    /// the load's long-running clients have also completed an operation.
+    /// The cluster has recovered: every shard has acknowledged a write since the faults ended.
+    /// After `Fault::CutAll`, the load's long-running clients have also completed an operation.
     Came {
         /// The time until a new client had written to the slowest shard.
         slowest: Duration,
-        /// The time from the end of the fault until the long-running clients first completed an operation. `None` if
-        /// they have not completed one yet.
+        /// The time from the end of the fault until the long-running clients first completed an
+        /// operation. `None` if they have not completed one yet.
         standing: Option<Duration>,
     },
     /// The cluster has not recovered yet, and the time limit has not passed.
@@ -109,8 +111,8 @@ pub enum Outcome {
 }
 
 impl Healing {
-    /// Starts probing each of `shards` shards at all `nodes`. `standing_ops` is the number of operations that the
-    /// long-running clients have completed so far.
+    /// Starts probing each of `shards` shards at all `nodes`. `standing_ops` is the number of
+    /// operations that the long-running clients have completed so far.
     pub fn begin(fault: Fault, nodes: &Servers, shards: u32, standing_ops: u64) -> Healing {
         let mut names = Names::new(super::splits::SHARDS_MAX);
         let key = |shard| names.add_in("chaos/first-write", shard);
@@ -139,8 +141,8 @@ impl Healing {
         Healing { fault, probes, standing_ops, standing: None }
     }
 
-    /// Checks whether the cluster has recovered. `standing_ops` is the long-running clients' current count of
-    /// successful operations.
+    /// Checks whether the cluster has recovered. `standing_ops` is the long-running clients'
+    /// current count of successful operations.
     pub fn poll(&mut self, standing_ops: u64) -> Outcome {
         let waited = self.probes.healed.elapsed();
         if standing_ops > self.standing_ops {
@@ -157,9 +159,10 @@ impl Healing {
         }
     }
 
-    /// True if the load generator's clients, which ran throughout the fault, must also complete an operation within the
-    /// recovery time limit. That is required only after `Fault::CutAll`. After other faults they may be late even on a
-    /// healthy cluster, because they wait for locks that abandoned sessions hold until they expire.
+    /// True if the load generator's clients, which ran throughout the fault, must also complete an
+    /// operation within the recovery time limit. That is required only after `Fault::CutAll`. After
+    /// other faults they may be late even on a healthy cluster, because they wait for locks that
+    /// abandoned sessions hold until they expire.
     fn awaits_standing(&self) -> bool {
         self.fault == Fault::CutAll
     }

@@ -1,12 +1,13 @@
 //! A process that holds locks. It is a separate process so that SIGSTOP can pause all its threads.
 //!
-//! It has one client, and one thread for each lock. The thread acquires the lock, asks the parent process a few times
-//! to write to a file, and releases the lock. The parent refuses a write with a stale fencing token as *late* (see
-//! `fenced.rs`). The thread deliberately does not check its lock guard before a write. Only after a refusal does it
-//! report whether the guard knows that the lock is lost.
+//! It has one client, and one thread for each lock. The thread acquires the lock, asks the parent
+//! process a few times to write to a file, and releases the lock. The parent refuses a write with a
+//! stale fencing token as *late* (see `fenced.rs`). The thread deliberately does not check its lock
+//! guard before a write. Only after a refusal does it report whether the guard knows that the lock
+//! is lost.
 //!
-//! For each row of [`CYCLES`], another thread takes two locks in one transaction. Odd and even holders use opposite
-//! orders, so they deadlock.
+//! For each row of [`CYCLES`], another thread takes two locks in one transaction. Odd and even
+//! holders use opposite orders, so they deadlock.
 //!
 //! The process sends its parent one line per request, and gets one line in reply:
 //!
@@ -36,13 +37,15 @@ use wire::random::Random;
 pub const HOLD: &str = "__hold";
 /// The number of locks that the holders acquire to protect their writes.
 pub const NAMES: usize = 4;
-/// Pairs of locks that holders take in opposite orders. The first pair is in one shard, and the second spans two.
+/// Pairs of locks that holders take in opposite orders. The first pair is in one shard, and the
+/// second spans two.
 pub const CYCLES: [[&str; 2]; 2] =
     [["chaos/{circle}/1", "chaos/{circle}/2"], ["chaos/circle/{0}", "chaos/circle/{4}"]];
 
 /// The time for which a holder waits for a lock.
 const WAIT: Duration = Duration::from_secs(5);
-/// The deadline of calls that do not wait for a lock. `RETRY_EVERY` is the pause after a failed call.
+/// The deadline of calls that do not wait for a lock. `RETRY_EVERY` is the pause after a failed
+/// call.
 const DEADLINE: Duration = Duration::from_secs(2);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// The maximum number of writes under one grant.
@@ -50,8 +53,8 @@ const WRITES_MAX: u64 = 8;
 /// The longest pause between two writes, in milliseconds.
 const PAUSE_MS_MAX: u64 = 20;
 
-/// Holds locks until the process is killed. The arguments are `PARENT NUMBER`, and [`Servers::VARIABLE`] names the
-/// cluster. Returns only if it cannot start.
+/// Holds locks until the process is killed. The arguments are `PARENT NUMBER`, and
+/// [`Servers::VARIABLE`] names the cluster. Returns only if it cannot start.
 ///
 /// # Errors
 /// When the parent is gone, or an argument is missing.

@@ -1,9 +1,10 @@
-//! Measures how long writes pause when the leader is killed. The cluster has one shard, so that no other shard's writes
-//! hide the pause.
+//! Measures how long writes pause when the leader is killed. The cluster has one shard, so that no
+//! other shard's writes hide the pause.
 //!
-//! The second half of the trials also runs near caches. These trials are reported separately, because a new leader
-//! cannot write while a near cache may still use a lease from the old leader. The near-cache processes are paused and
-//! killed at intervals. They then cannot contact the new leader, which must wait a whole lease period.
+//! The second half of the trials also runs near caches. These trials are reported separately,
+//! because a new leader cannot write while a near cache may still use a lease from the old leader.
+//! The near-cache processes are paused and killed at intervals. They then cannot contact the new
+//! leader, which must wait a whole lease period.
 //!
 //! `beside_near_caches` measures the pause with near caches that stay healthy.
 
@@ -48,8 +49,8 @@ pub struct KillsConfig {
     pub is_secure: bool,
 }
 
-/// Runs `config.trials` trials. Each trial starts a new load, kills the leader during the load, and restarts that node
-/// afterwards.
+/// Runs `config.trials` trials. Each trial starts a new load, kills the leader during the load, and
+/// restarts that node afterwards.
 ///
 /// # Errors
 /// [`ChaosError`] if the cluster or the load generator fails, or the run is interrupted.
@@ -111,7 +112,8 @@ pub fn kills(
     Ok(report)
 }
 
-/// Kills and restarts the leader of a single-shard cluster once, while `count` clients read through near caches.
+/// Kills and restarts the leader of a single-shard cluster once, while `count` clients read through
+/// near caches.
 ///
 /// # Errors
 /// [`ChaosError`] if the cluster, a client or the load generator fails.
@@ -168,7 +170,8 @@ fn trial(
             Err(LoadError::Interrupted) => return Err(ChaosError::Interrupted),
             other => other?,
         };
-        // Restart only after the load ends, because a starting node would take CPU time from the election.
+        // Restart only after the load ends, because a starting node would take CPU time from the
+        // election.
         cluster.restart(leader, &[])?;
         Ok(load)
     })
@@ -186,7 +189,8 @@ fn kill(
         }
         sleep(POLL_INTERVAL);
     }
-    // Look the leader up only now, because leadership may have moved to the node that the last trial restarted.
+    // Look the leader up only now, because leadership may have moved to the node that the last
+    // trial restarted.
     let leader = cluster.wait_leaders()?.leader_of(0).expect("it waited for a leader");
     cluster.kill(leader)?;
     Ok(leader)

@@ -3,44 +3,46 @@
 //! # How it works
 //!
 //! - [`schedule`]: the kind, target, start and length of each fault, derived from the seed.
-//! - [`namespaces`]: a network namespace for each node. Partitions drop incoming packets, separately for each
-//!   direction.
+//! - [`namespaces`]: a network namespace for each node. Partitions drop incoming packets,
+//!   separately for each direction.
 //! - [`disks`]: a small file system for each node, which a ballast file can fill.
 //! - [`fill`]: idle clients that use up a node's connection limit.
 //! - [`vanish`]: clients whose host disappears, and the cleanup of their locks and connections.
 //! - [`faults`]: injects the faults into processes, links and disks, and undoes them.
 //! - [`fenced`]: a fenced file, and lock holders that are paused periodically ([`holder`]).
-//! - [`near`]: near caches in processes that are paused or killed periodically ([`reader`]). They also own write-back
-//!   keys ([`owner`]).
-//! - [`topic`]: producers and consumers of a growing topic, with a backlog larger than memory, and consumers that die.
+//! - [`near`]: near caches in processes that are paused or killed periodically ([`reader`]). They
+//!   also own write-back keys ([`owner`]).
+//! - [`topic`]: producers and consumers of a growing topic, with a backlog larger than memory, and
+//!   consumers that die.
 //! - [`http`]: HTTP workers behind a round robin: locks, keyed increments and a queue.
 //! - [`redis`]: Redis clients: locks with a TTL, registers and counters.
 //! - [`splits`]: doubles the shards, and follows the progress while other faults go on.
 //! - [`healing`]: the time from the end of the faults to the first write in each shard.
-//! - [`run`]: starts the nodes and the loads `mixed`, `locks-contended` and `deadlock`, and collects the results.
+//! - [`run`]: starts the nodes and the loads `mixed`, `locks-contended` and `deadlock`, and
+//!   collects the results.
 //! - [`play`]: executes the schedule and monitors the cluster.
 //! - [`kills`]: the write pause when the leader is killed, over several trials.
 //! - [`report`]: the results.
 //!
-//! At the end of a run, every fault is undone and every node is ready. Only then do the loads stop, release their
-//! locks, and drain the queues.
+//! At the end of a run, every fault is undone and every node is ready. Only then do the loads stop,
+//! release their locks, and drain the queues.
 //!
-//! Faults overlap: a node may be killed while another is partitioned. The recovery time is checked only while no fault
-//! is active. A partition of all nodes overlaps no other fault, so its recovery is always checked. The same applies to
-//! the first fault of each kind that affects only clients.
+//! Faults overlap: a node may be killed while another is partitioned. The recovery time is checked
+//! only while no fault is active. A partition of all nodes overlaps no other fault, so its recovery
+//! is always checked. The same applies to the first fault of each kind that affects only clients.
 //!
 //! # Invariants
 //!
-//! - A seed determines the schedule, but not the leaders or the kernel's scheduling. So a run cannot be replayed as in
-//!   the simulator.
+//! - A seed determines the schedule, but not the leaders or the kernel's scheduling. So a run
+//!   cannot be replayed as in the simulator.
 //! - A fault that this host cannot inject is reported as not run, with the reason.
-//! - A run removes its namespaces, mounts and processes, even after Ctrl-C. It also removes those that a killed run
-//!   left behind.
+//! - A run removes its namespaces, mounts and processes, even after Ctrl-C. It also removes those
+//!   that a killed run left behind.
 //!
 //! # Left out
 //!
-//! Packet loss, delay and reordering, which the simulator and `make networks` cover. Clock skew. Power loss: the page
-//! cache survives a killed process.
+//! Packet loss, delay and reordering, which the simulator and `make networks` cover. Clock skew.
+//! Power loss: the page cache survives a killed process.
 
 pub mod reader;
 pub mod disks;

@@ -1,5 +1,5 @@
-//! The network of a chaos run, in which links can be cut. Each node has its own network namespace, and a bridge in a
-//! further namespace joins them.
+//! The network of a chaos run, in which links can be cut. Each node has its own network namespace,
+//! and a bridge in a further namespace joins them.
 //!
 //! ```text
 //!   namespace sw:  bridge  <- veth ->  namespace n1: eth0 10.251.X.1, nft table "chaos"
@@ -8,8 +8,8 @@
 //!                          <- veth ->  this machine:      10.251.X.254, where the other clients are
 //! ```
 //!
-//! The bridge has a namespace of its own so that no rule of this machine's firewall applies to it. With
-//! [`Network::make_isolated`] a namespace stands in for this machine, too.
+//! The bridge has a namespace of its own so that no rule of this machine's firewall applies to it.
+//! With [`Network::make_isolated`] a namespace stands in for this machine, too.
 
 mod wire;
 
@@ -45,7 +45,8 @@ pub struct Cut {
     pub to: u32,
 }
 
-/// A test network of Linux network namespaces and the links between them. Dropping it removes them all.
+/// A test network of Linux network namespaces and the links between them. Dropping it removes them
+/// all.
 #[derive(Debug)]
 pub struct Network {
     /// A number that distinguishes this network from the others that this process creates.
@@ -59,7 +60,8 @@ pub struct Network {
     wires: Vec<Wire>,
 }
 
-/// A simulated client host. Dropping it removes its link at once, so no FIN or RST reaches the nodes.
+/// A simulated client host. Dropping it removes its link at once, so no FIN or RST reaches the
+/// nodes.
 #[derive(Debug)]
 pub struct Machine {
     /// The host's IP address.
@@ -95,8 +97,9 @@ impl Network {
         Network::new(nodes).join()
     }
 
-    /// Like [`Network::make`], but without a link to the host's network. The calling thread and its future children
-    /// move permanently to a new namespace, so any number of such networks can exist at once.
+    /// Like [`Network::make`], but without a link to the host's network. The calling thread and its
+    /// future children move permanently to a new namespace, so any number of such networks can
+    /// exist at once.
     ///
     /// # Errors
     /// As [`Network::make`].
@@ -109,7 +112,8 @@ impl Network {
         network.join()
     }
 
-    /// Creates a network that has no namespaces yet. Dropping the network removes the namespaces that were added to it.
+    /// Creates a network that has no namespaces yet. Dropping the network removes the namespaces
+    /// that were added to it.
     fn new(nodes: u32) -> Network {
         static MADE: AtomicU32 = AtomicU32::new(0);
         sweep();
@@ -118,7 +122,8 @@ impl Network {
         Network { number, nodes, net, cuts: BTreeSet::new(), machines: 0, wires: Vec::new() }
     }
 
-    /// Creates the network bridge, and connects the calling thread's namespace and each node's namespace to it.
+    /// Creates the network bridge, and connects the calling thread's namespace and each node's
+    /// namespace to it.
     fn join(self) -> Result<Network, ChaosError> {
         let switch = self.name("sw");
         tool(&["ip", "netns", "add", &switch])?;
@@ -146,8 +151,8 @@ impl Network {
         tool_with_input(&["ip", "netns", "exec", &space, "nft", "-f", "-"], chain)
     }
 
-    /// Returns the IP address in this network whose last byte is `host`. A node's initial address ends in the node's
-    /// id.
+    /// Returns the IP address in this network whose last byte is `host`. A node's initial address
+    /// ends in the node's id.
     pub fn ip(&self, host: u8) -> IpAddr {
         IpAddr::V4(Ipv4Addr::new(10, 251, self.net, host))
     }
@@ -219,8 +224,9 @@ impl Network {
         tool(&["ip", "-n", &space, "addr", "add", &format!("{ip}/24"), "dev", "eth0"])
     }
 
-    /// Adds the delay and loss in `impairment` to packets between nodes. Such a packet crosses two nodes' links, so
-    /// each link adds half. A packet between a node and a client crosses only one of them, and gets half.
+    /// Adds the delay and loss in `impairment` to packets between nodes. Such a packet crosses two
+    /// nodes' links, so each link adds half. A packet between a node and a client crosses only one
+    /// of them, and gets half.
     ///
     /// # Errors
     /// [`ChaosError::Tool`], most often because `vde_switch` or `wirefilter` is not installed.
@@ -237,7 +243,8 @@ impl Network {
         Ok(())
     }
 
-    /// Runs a closure on a thread in a node's namespace. Threads that it starts inherit the namespace.
+    /// Runs a closure on a thread in a node's namespace. Threads that it starts inherit the
+    /// namespace.
     ///
     /// # Errors
     /// [`ChaosError::Tool`] if the thread cannot enter the namespace.
@@ -283,7 +290,8 @@ pub enum Link {
 
 impl Drop for Network {
     fn drop(&mut self) {
-        // Deleting a namespace deletes its links. Errors are expected for namespaces that were never created.
+        // Deleting a namespace deletes its links. Errors are expected for namespaces that were
+        // never created.
         for node in 1..=self.nodes {
             let _ = tool(&["ip", "netns", "del", &self.space(node)]);
         }

@@ -3,13 +3,15 @@
 //! # How it works
 //!
 //! 1. One thread per key writes increasing numbers through an ordinary client.
-//! 2. Processes with near caches ([`reader`](super::reader)) read the keys. No read may return less than the
-//!    highest number that was acknowledged or read before it began ([`RisingCheck`](crate::checks::RisingCheck)).
-//! 3. Each process in turn is paused (SIGSTOP) for longer than its lease, while the writes continue. Every fourth time,
-//!    it is killed and replaced instead.
+//! 2. Processes with near caches ([`reader`](super::reader)) read the keys. No read may return less
+//!    than the highest number that was acknowledged or read before it began
+//!    ([`RisingCheck`](crate::checks::RisingCheck)).
+//! 3. Each process in turn is paused (SIGSTOP) for longer than its lease, while the writes
+//!    continue. Every fourth time, it is killed and replaced instead.
 //!
-//! A write with an unknown outcome may still be applied later. So every write is conditional on the version, which is
-//! read again after a failure. A delayed write therefore cannot overwrite a later one.
+//! A write with an unknown outcome may still be applied later. So every write is conditional on the
+//! version, which is read again after a failure. A delayed write therefore cannot overwrite a later
+//! one.
 
 use super::ChaosError;
 use super::reader::{Board, READ, key};
@@ -32,14 +34,16 @@ use wire::random::Random;
 
 /// The number of reader processes.
 const READERS: usize = 3;
-/// The range of time for which a reader process is paused, in milliseconds. Every pause outlasts the near cache's read
-/// lease of 500 ms. Long pauses also outlast the lease on the write-back keys that the process owns.
+/// The range of time for which a reader process is paused, in milliseconds. Every pause outlasts
+/// the near cache's read lease of 500 ms. Long pauses also outlast the lease on the write-back keys
+/// that the process owns.
 const STOPPED_MS: std::ops::RangeInclusive<u64> = 550..=2_500;
 /// The interval between pauses of the reader processes.
 const PAUSE_INTERVAL: Duration = Duration::from_secs(2);
 /// One in this many times, a reader process is killed instead of paused.
 const KILLED_EACH: usize = 4;
-/// The interval between writes of a key, in milliseconds. It is long enough for most reads to be cache hits.
+/// The interval between writes of a key, in milliseconds. It is long enough for most reads to be
+/// cache hits.
 const WRITE_EVERY_MS: std::ops::RangeInclusive<u64> = 10..=200;
 /// The pause after a failed read.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
@@ -58,9 +62,11 @@ pub struct NearReport {
     pub reads_unasked: u64,
     /// The number of reads of a value that the key's owner had not written back yet.
     pub reads_modified: u64,
-    /// The number of reads that found a write-back key missing, because its owner failed before writing it back.
+    /// The number of reads that found a write-back key missing, because its owner failed before
+    /// writing it back.
     pub reads_lost: u64,
-    /// The number of reads that found a write-back key with the value that its previous owner had written.
+    /// The number of reads that found a write-back key with the value that its previous owner had
+    /// written.
     pub reads_taken_over: u64,
     /// The number of acknowledged writes.
     pub writes: u64,
@@ -108,7 +114,8 @@ impl NearReport {
         text
     }
 
-    /// Returns the reasons to fail the run: `failures`, and a message for each expected event that never happened.
+    /// Returns the reasons to fail the run: `failures`, and a message for each expected event that
+    /// never happened.
     pub fn missing(&self) -> Vec<String> {
         let mut missing = self.failures.clone();
         for (what, count) in [

@@ -28,7 +28,8 @@ pub(super) struct Play<'a, 'h, 's> {
     /// True if a fault has ended, so that recovery must be measured as soon as no fault is active.
     is_healed: bool,
     healing: Option<(Healing, Reported)>,
-    /// The number of operations that each workload had completed successfully when a fault began, by fault index.
+    /// The number of operations that each workload had completed successfully when a fault began,
+    /// by fault index.
     ops_before: BTreeMap<usize, [u64; LOADS.len()]>,
 }
 
@@ -60,8 +61,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         }
     }
 
-    /// Begins and ends each fault of `schedule` at its time. Then undoes any remaining fault, and waits for the cluster
-    /// to recover.
+    /// Begins and ends each fault of `schedule` at its time. Then undoes any remaining fault, and
+    /// waits for the cluster to recover.
     ///
     /// # Errors
     /// [`ChaosError`] if a fault cannot be injected or undone, or the run is interrupted.
@@ -94,8 +95,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         Ok(())
     }
 
-    /// Waits up to `START_MAX` for any shard split that is still in progress. A split that does not finish fails the
-    /// run.
+    /// Waits up to `START_MAX` for any shard split that is still in progress. A split that does not
+    /// finish fails the run.
     fn finish_split(&mut self) -> Result<(), ChaosError> {
         let until = Instant::now() + START_MAX;
         while self.injector.splits.splitting().is_some() && Instant::now() < until {
@@ -140,8 +141,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         Ok(())
     }
 
-    /// Records the result of a fault that used up a node's connection limit, and checks that other clients were served
-    /// meanwhile.
+    /// Records the result of a fault that used up a node's connection limit, and checks that other
+    /// clients were served meanwhile.
     fn filled(
         &mut self,
         event: &Event,
@@ -186,8 +187,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         }
     }
 
-    /// Checks for Ctrl-C, and polls the state of the nodes, the cleanup after vanished clients, and the recovery from
-    /// faults.
+    /// Checks for Ctrl-C, and polls the state of the nodes, the cleanup after vanished clients, and
+    /// the recovery from faults.
     fn poll(&mut self) -> Result<(), ChaosError> {
         if self.shared.interrupted.load(Ordering::Relaxed) {
             return Err(ChaosError::Interrupted);
@@ -248,7 +249,8 @@ impl<'a, 'h, 's> Play<'a, 'h, 's> {
         }
     }
 
-    /// Abandons the recovery measurement because the next fault begins. Writes that are still pending are not checked.
+    /// Abandons the recovery measurement because the next fault begins. Writes that are still
+    /// pending are not checked.
     fn leave_healing(&mut self) {
         self.poll_healing();
         let Some((healing, reported)) = self.healing.take() else { return };

@@ -1,12 +1,12 @@
-//! A reader process, which checks that its near cache returns no stale value during a chaos run. It is a separate
-//! process so that SIGSTOP can pause all its threads.
+//! A reader process, which checks that its near cache returns no stale value during a chaos run. It
+//! is a separate process so that SIGSTOP can pause all its threads.
 //!
-//! Its threads read a few keys repeatedly, mostly from memory. They check each read against the [`Board`], shared
-//! memory that has the range of valid values for each key. They read in bursts, to leave CPU time for the nodes. One
-//! more thread takes ownership of write-back keys ([`owner`]).
+//! Its threads read a few keys repeatedly, mostly from memory. They check each read against the
+//! [`Board`], shared memory that has the range of valid values for each key. They read in bursts,
+//! to leave CPU time for the nodes. One more thread takes ownership of write-back keys ([`owner`]).
 //!
-//! The process gets the file that backs the `Board` as its standard input. It prints the first violations to standard
-//! output, one per line.
+//! The process gets the file that backs the `Board` as its standard input. It prints the first
+//! violations to standard output, one per line.
 
 use super::owner;
 use crate::checks::{RisingCheck, UNASKED, VIOLATIONS_KEPT_MAX, Violation};
@@ -27,11 +27,11 @@ pub const READ: &str = "__read";
 /// The number of keys that are read and written.
 pub const KEYS: usize = 8;
 
-/// The number of reading threads per process. A cache miss blocks its thread while the key's shard has no leader. Each
-/// thread has its own keys, so the other threads can keep reading meanwhile.
+/// The number of reading threads per process. A cache miss blocks its thread while the key's shard
+/// has no leader. Each thread has its own keys, so the other threads can keep reading meanwhile.
 const READERS: usize = 4;
-/// A thread's target number of reads per millisecond. After an outage, the thread makes up the missed reads. At this
-/// rate, all readers together use about 5 % of a CPU.
+/// A thread's target number of reads per millisecond. After an outage, the thread makes up the
+/// missed reads. At this rate, all readers together use about 5 % of a CPU.
 const READS_A_MS: u64 = 40;
 /// The maximum number of reads in a burst. A pause of `REST` follows each burst.
 const BURST_MAX: u64 = 2_000;
@@ -42,9 +42,9 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// The capacity of a near cache, which is enough for all keys.
 const COPIES_BYTES: usize = 1 << 20;
 
-/// The number of shared-memory cells at the start of a `Board` that belong to `RisingCheck`. Each key has two: the
-/// lower and the upper bound of a valid read. The write-back keys have the highest indices. The board's remaining
-/// `COUNTS` cells are the counters of `Reads`.
+/// The number of shared-memory cells at the start of a `Board` that belong to `RisingCheck`. Each
+/// key has two: the lower and the upper bound of a valid read. The write-back keys have the highest
+/// indices. The board's remaining `COUNTS` cells are the counters of `Reads`.
 const KEY_CELLS: usize = 2 * (KEYS + owner::KEYS);
 const COUNTS: usize = 7;
 
@@ -64,9 +64,11 @@ pub struct Reads {
     pub unasked: u64,
     /// The number of reads of a value that the key's owner had not written back yet.
     pub modified: u64,
-    /// The number of reads that found a write-back key missing, because its owner failed before writing it back.
+    /// The number of reads that found a write-back key missing, because its owner failed before
+    /// writing it back.
     pub lost: u64,
-    /// The number of reads that found a write-back key with the value that its previous owner had written.
+    /// The number of reads that found a write-back key with the value that its previous owner had
+    /// written.
     pub taken_over: u64,
 }
 
@@ -96,7 +98,8 @@ impl Board {
         self.0.file()
     }
 
-    /// Returns the checker that detects stale reads. Its state is in this board, so all processes share it.
+    /// Returns the checker that detects stale reads. Its state is in this board, so all processes
+    /// share it.
     pub fn checker(&self) -> RisingCheck<'_> {
         RisingCheck::new(&self.0[..KEY_CELLS])
     }
@@ -150,11 +153,12 @@ pub fn number(value: &[u8]) -> u64 {
     u64::from_le_bytes(value.try_into().expect("its writer writes eight bytes"))
 }
 
-/// Reads keys until the process is killed. The only argument is the parent's process id, and [`Servers::VARIABLE`]
-/// names the cluster. Returns only if it cannot start.
+/// Reads keys until the process is killed. The only argument is the parent's process id, and
+/// [`Servers::VARIABLE`] names the cluster. Returns only if it cannot start.
 ///
 /// # Errors
-/// When the parent has exited, an argument is missing, or standard input is not the file of a `Board`.
+/// When the parent has exited, an argument is missing, or standard input is not the file of a
+/// `Board`.
 pub fn read_keys(arguments: &[String]) -> io::Result<()> {
     let [parent] = arguments else {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "too few arguments"));
@@ -198,8 +202,8 @@ fn read(near: &NearCache, board: &Board, reader: usize) {
     }
 }
 
-/// Makes up to `reads_max` reads. Stops early at a violation. Also stops after a near-cache miss, because each miss is
-/// a request that loads the cluster.
+/// Makes up to `reads_max` reads. Stops early at a violation. Also stops after a near-cache miss,
+/// because each miss is a request that loads the cluster.
 fn burst(
     near: &NearCache,
     check: RisingCheck<'_>,

@@ -55,17 +55,19 @@ pub struct RunReport {
     pub deeds: Vec<TimelineEvent>,
     /// The number of times that a node exited because its disk was full.
     pub ended_full: u64,
-    /// The time from the end of the last fault until all nodes were ready and every shard had a leader, in
-    /// milliseconds.
+    /// The time from the end of the last fault until all nodes were ready and every shard had a
+    /// leader, in milliseconds.
     pub healed_ms: f64,
-    /// Maps a fault's name to its recovery times: from the end of all active faults to the first successful write. A
-    /// recovery from overlapping faults is listed under the one with the longest time limit.
+    /// Maps a fault's name to its recovery times: from the end of all active faults to the first
+    /// successful write. A recovery from overlapping faults is listed under the one with the
+    /// longest time limit.
     pub first_writes: BTreeMap<&'static str, FirstWrites>,
     /// The results of the `fill-connections` faults.
     pub filled: Vec<Filled>,
     /// The results of the `vanish-clients` faults.
     pub vanished: Vec<Vanished>,
-    /// For each benchmark scenario, the number of operations that had succeeded by the time all faults were healed.
+    /// For each benchmark scenario, the number of operations that had succeeded by the time all
+    /// faults were healed.
     pub ops_when_healed: [u64; LOADS.len()],
     /// The results of each benchmark scenario that ran during the faults.
     pub loads: Vec<ScenarioReport>,
@@ -90,7 +92,8 @@ pub struct RunReport {
 pub struct FaultReport {
     /// The number of times that the fault was injected.
     pub begun: u64,
-    /// The number of times that the fault had no target, for example because the node was already dead.
+    /// The number of times that the fault had no target, for example because the node was already
+    /// dead.
     pub missed: u64,
 }
 
@@ -99,18 +102,20 @@ pub struct FaultReport {
 pub struct FirstWrites {
     /// The longest acceptable recovery time, in milliseconds. A longer one fails the run.
     pub bound_ms: f64,
-    /// For each recovery, the time until a new client had written to the slowest shard, in milliseconds.
+    /// For each recovery, the time until a new client had written to the slowest shard, in
+    /// milliseconds.
     pub slowest_ms: Vec<f64>,
     /// The median of `slowest_ms`.
     pub median_ms: f64,
     /// The maximum of `slowest_ms`.
     pub max_ms: f64,
-    /// For each recovery, the time from the end of the faults until the load generator's clients first completed an
-    /// operation, in milliseconds. Only after `cut-all` does the harness wait for that operation. After other faults
-    /// the measurement may end sooner, and then adds no entry here.
+    /// For each recovery, the time from the end of the faults until the load generator's clients
+    /// first completed an operation, in milliseconds. Only after `cut-all` does the harness wait
+    /// for that operation. After other faults the measurement may end sooner, and then adds no
+    /// entry here.
     pub standing_ms: Vec<f64>,
-    /// The number of recoveries that were unfinished, but still within their time limit, when the next fault began.
-    /// They count neither as passed nor as failed.
+    /// The number of recoveries that were unfinished, but still within their time limit, when the
+    /// next fault began. They count neither as passed nor as failed.
     pub cut_short: u64,
 }
 
@@ -151,8 +156,8 @@ pub struct KillsReport {
     pub nodes: u32,
     /// For each trial, the longest time without a successful write, in milliseconds.
     pub silences_ms: Vec<f64>,
-    /// Like `silences_ms`, but measured with near caches in use. A new leader must wait for the near caches' leases
-    /// before it writes.
+    /// Like `silences_ms`, but measured with near caches in use. A new leader must wait for the
+    /// near caches' leases before it writes.
     pub silences_near_ms: Vec<f64>,
     /// The results of the near-cache workload.
     pub near: Option<NearReport>,

@@ -30,7 +30,8 @@ use std::thread::{ScopedJoinHandle, sleep};
 use std::time::Duration;
 use wire::cache::redis::KeyLayout;
 
-/// The final period of the workloads, in which no fault is injected so that the cluster can recover.
+/// The final period of the workloads, in which no fault is injected so that the cluster can
+/// recover.
 const RECOVERY_TIME: Duration = Duration::from_secs(10);
 /// The payload size. It is large enough to cause snapshots and WAL segment reuse within a minute.
 const PAYLOAD_BYTES: usize = 2_048;
@@ -56,8 +57,8 @@ pub struct RunConfig {
     pub hold: Option<Duration>,
     /// The server binary. The default is the `tercetd` next to this program.
     pub tercetd: Option<PathBuf>,
-    /// The directory for the nodes' data and logs. It is removed at the end, unless the run failed or `keep` is
-    /// `Keep::Data`.
+    /// The directory for the nodes' data and logs. It is removed at the end, unless the run failed
+    /// or `keep` is `Keep::Data`.
     pub data_dir: PathBuf,
     /// The choice between keeping and removing the data and logs after a successful run.
     pub keep: Keep,
@@ -81,8 +82,8 @@ impl Drop for Scratch {
     }
 }
 
-/// The network namespaces and small disks with which faults are injected, as far as this host supports them. `not_run`
-/// lists the requested faults that it cannot inject.
+/// The network namespaces and small disks with which faults are injected, as far as this host
+/// supports them. `not_run` lists the requested faults that it cannot inject.
 struct Facilities {
     network: Option<Network>,
     disks: Option<Disks>,
@@ -138,17 +139,20 @@ pub(super) struct Shared<'a> {
     progress: Mutex<&'a mut (dyn FnMut(f64) + Send)>,
 }
 
-/// Performs a chaos run. A violated guarantee is listed in the returned report, and is not an error.
+/// Performs a chaos run. A violated guarantee is listed in the returned report, and is not an
+/// error.
 ///
 /// # Errors
-/// A [`ChaosError`] if the run cannot be completed. The data and logs are then kept, except after Ctrl-C.
+/// A [`ChaosError`] if the run cannot be completed. The data and logs are then kept, except after
+/// Ctrl-C.
 pub fn run(
     config: &RunConfig,
     interrupted: &AtomicBool,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> Result<RunReport, ChaosError> {
     let mut scratch = Scratch { dir: config.data_dir.clone(), keep: config.keep };
-    // Locals drop in reverse order, so the nodes stop before their disks and network links are removed.
+    // Locals drop in reverse order, so the nodes stop before their disks and network links are
+    // removed.
     let mut facilities = Facilities::find(config);
     let left_out = |fault: &Fault| facilities.not_run.iter().any(|it| it.fault == fault.name());
     let faults: Vec<Fault> = config.faults.iter().copied().filter(|it| !left_out(it)).collect();
@@ -165,7 +169,8 @@ pub fn run(
         println!("NOT RUN {}: {}", not_run.fault, not_run.why);
     }
     if faults.is_empty() {
-        // Skip the workloads: without any faults, their results would look like a successful chaos run.
+        // Skip the workloads: without any faults, their results would look like a successful chaos
+        // run.
         let mut report = RunReport::new(config, "", &facilities.describe());
         report.not_run = facilities.not_run;
         return Ok(report);
@@ -278,8 +283,9 @@ fn cluster_config(config: &RunConfig, facilities: &Facilities) -> ClusterConfig 
         disks::SEGMENTS_MAX,
         "--queue-memory",
         QUEUE_MEMORY,
-        // Set the queues' disk budget explicitly. The default is a fraction of the file system's size, and these disks
-        // are small so that the run can fill them. One shard's share of the budget must fit the whole backlog.
+        // Set the queues' disk budget explicitly. The default is a fraction of the file system's
+        // size, and these disks are small so that the run can fill them. One shard's share of the
+        // budget must fit the whole backlog.
         "--queue-disk",
         "1GiB",
         "--state-check-ms",
@@ -326,7 +332,8 @@ fn load_config(config: &RunConfig, load: (Scenario, usize, usize)) -> LoadConfig
     }
 }
 
-/// Handles a progress report from the workload with index `at`, and returns whether that workload should continue.
+/// Handles a progress report from the workload with index `at`, and returns whether that workload
+/// should continue.
 fn listen(shared: &Shared<'_>, at: usize, progress: Progress) -> Go {
     if progress.phase == "measuring" {
         shared.ops[at].store(progress.ops, Ordering::Relaxed);

@@ -1,4 +1,5 @@
-//! The fault schedule: the kind, target, start and length of each fault, derived only from the seed.
+//! The fault schedule: the kind, target, start and length of each fault, derived only from the
+//! seed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,10 +17,11 @@ const QUIET_MS: u64 = 4_000;
 
 /// The time limit for the first write after a partition ends.
 pub const HEALED_WRITE_MAX: Duration = Duration::from_secs(3);
-/// The time limit for the first write after nodes resume or get file descriptors back. They may first have to hold an
-/// election and process their socket backlog.
+/// The time limit for the first write after nodes resume or get file descriptors back. They may
+/// first have to hold an election and process their socket backlog.
 pub const WOKEN_WRITE_MAX: Duration = Duration::from_secs(5);
-/// The time limit for the first write after a restart. Nodes must replay their WALs, and may have to wait for a CPU.
+/// The time limit for the first write after a restart. Nodes must replay their WALs, and may have
+/// to wait for a CPU.
 pub const STARTED_WRITE_MAX: Duration = Duration::from_secs(10);
 
 const _: () = assert!(QUIET_MS > HEALED_WRITE_MAX.as_millis() as u64);
@@ -49,7 +51,8 @@ pub enum Fault {
     CutOneWay,
     /// The leader and one other node cannot reach each other. All remaining nodes can reach both.
     CutLink,
-    /// All nodes are cut off from each other, for up to a minute and a half; clients still reach them.
+    /// All nodes are cut off from each other, for up to a minute and a half; clients still reach
+    /// them.
     CutAll,
     /// The leader's link is down: neither nodes nor clients reach it.
     LinkDown,
@@ -57,12 +60,14 @@ pub enum Fault {
     DiskFull,
     /// A node's open-file limit is lowered to the number of files that it has open.
     TakeFiles,
-    /// Idle connections exhaust a node's limit on clients, or its limit on connections that have not sent a hello.
+    /// Idle connections exhaust a node's limit on clients, or its limit on connections that have
+    /// not sent a hello.
     FillConnections,
-    /// A host disappears without closing its connections, while its clients hold and wait for locks.
+    /// A host disappears without closing its connections, while its clients hold and wait for
+    /// locks.
     VanishClients,
-    /// The shard count is doubled, at most twice in a run. The next fault begins during the split, and targets the
-    /// shard that is being split.
+    /// The shard count is doubled, at most twice in a run. The next fault begins during the split,
+    /// and targets the shard that is being split.
     Split,
 }
 
@@ -129,11 +134,12 @@ impl Fault {
         matches!(self, Fault::FillConnections | Fault::VanishClients)
     }
 
-    /// True if no other fault may overlap this one or its recovery. `before` lists the faults that are already
-    /// scheduled.
+    /// True if no other fault may overlap this one or its recovery. `before` lists the faults that
+    /// are already scheduled.
     ///
-    /// `CutAll` is always isolated. A fault that affects only clients is isolated the first time that its kind occurs.
-    /// Some of its checks are skipped if a node or link fault overlaps it, so this ensures that they run at least once.
+    /// `CutAll` is always isolated. A fault that affects only clients is isolated the first time
+    /// that its kind occurs. Some of its checks are skipped if a node or link fault overlaps it, so
+    /// this ensures that they run at least once.
     fn is_isolated(self, before: &[Event]) -> bool {
         let is_first = || !before.iter().any(|event| event.fault == self);
         self == Fault::CutAll || self.affects_only_clients() && is_first()
@@ -152,7 +158,8 @@ impl Fault {
         }
     }
 
-    /// Returns the minimum and maximum length of the fault in a run of `length_ms`, in milliseconds.
+    /// Returns the minimum and maximum length of the fault in a run of `length_ms`, in
+    /// milliseconds.
     fn hold_ms(self, length_ms: u64) -> (u64, u64) {
         let ttl_ms = u64::from(SESSION_TTL_MS);
         match self {
@@ -171,7 +178,8 @@ impl Fault {
             Fault::FillConnections => (4_000, 8_000),
             // Outlast the vanished clients' sessions, which expire within 1.5 TTLs plus a second.
             Fault::VanishClients => (ttl_ms * 3 / 2 + 2_000, ttl_ms * 3 / 2 + 4_000),
-            // A split cannot be undone, so its length only sets the time until the next fault begins.
+            // A split cannot be undone, so its length only sets the time until the next fault
+            // begins.
             Fault::Split => (100, 1_000),
         }
     }
@@ -204,7 +212,8 @@ pub struct Event {
     pub ends: Duration,
     /// The shard whose leader is the target.
     pub shard: u32,
-    /// A random number for the choices that are made when the fault is injected, such as which follower to target.
+    /// A random number for the choices that are made when the fault is injected, such as which
+    /// follower to target.
     pub random: u64,
 }
 
@@ -216,8 +225,9 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Generates the fault schedule for a seed. Every kind of fault occurs once before any kind repeats, and all faults
-    /// end within `length`. If `hold` is given, it replaces each fault's random duration.
+    /// Generates the fault schedule for a seed. Every kind of fault occurs once before any kind
+    /// repeats, and all faults end within `length`. If `hold` is given, it replaces each fault's
+    /// random duration.
     pub fn new(
         seed: u64,
         faults: &[Fault],
@@ -337,7 +347,8 @@ mod tests {
         }
     }
 
-    /// Returns true if no other fault is active from `QUIET_MS` before `event` until `QUIET_MS` after it.
+    /// Returns true if no other fault is active from `QUIET_MS` before `event` until `QUIET_MS`
+    /// after it.
     fn is_quiet(event: &Event, events: &[Event]) -> bool {
         let quiet = Duration::from_millis(QUIET_MS);
         let is_far = |other: &Event| {

@@ -1,5 +1,5 @@
-//! Shard splits during a chaos run. A thread repeats the split request until the cluster accepts it, and then tracks
-//! the split's progress.
+//! Shard splits during a chaos run. A thread repeats the split request until the cluster accepts
+//! it, and then tracks the split's progress.
 
 use super::ChaosError;
 use crate::cluster::Servers;
@@ -13,12 +13,14 @@ use wire::layout::Layout;
 pub const SHARDS: u32 = 4;
 /// The highest number of shards in a run.
 ///
-/// To get a name in shard `s`, the harness picks one that hashes to `s` with `SHARDS_MAX` shards, so that no split
-/// moves it. For example, a name that is in shard 3 of 16 is also in shard 3 of 4 and in shard 3 of 8.
+/// To get a name in shard `s`, the harness picks one that hashes to `s` with `SHARDS_MAX` shards,
+/// so that no split moves it. For example, a name that is in shard 3 of 16 is also in shard 3 of 4
+/// and in shard 3 of 8.
 pub const SHARDS_MAX: u32 = 4 * SHARDS;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A handle to the thread that splits shards during a chaos run. Dropping the handle ends the thread.
+/// A handle to the thread that splits shards during a chaos run. Dropping the handle ends the
+/// thread.
 pub struct Splits(Arc<Mutex<Progress>>);
 
 struct Progress {
@@ -28,7 +30,8 @@ struct Progress {
 }
 
 impl Splits {
-    /// Starts the thread that drives splits. It connects to the cluster only while a split is unfinished.
+    /// Starts the thread that drives splits. It connects to the cluster only while a split is
+    /// unfinished.
     ///
     /// # Errors
     /// [`ChaosError::Load`] if the connection string is invalid.
@@ -49,8 +52,8 @@ impl Splits {
         Ok(splits)
     }
 
-    /// Starts doubling the shard count, and returns the target count. Returns `None` if a doubling is in progress, or
-    /// the count is already [`SHARDS_MAX`].
+    /// Starts doubling the shard count, and returns the target count. Returns `None` if a doubling
+    /// is in progress, or the count is already [`SHARDS_MAX`].
     pub fn double(&self) -> Option<u32> {
         let mut progress = self.progress();
         let may = progress.layout.count() == progress.target && progress.target < SHARDS_MAX;

@@ -16,7 +16,8 @@ pub(super) fn tool_with_input(words: &[&str], input: &str) -> Result<(), ChaosEr
     command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(failed)?;
     let mut stdin = child.stdin.take().expect("it was piped");
-    // Ignore a write error: if the program has failed without reading its input, its exit status and stderr say why.
+    // Ignore a write error: if the program has failed without reading its input, its exit status
+    // and stderr say why.
     let _ = stdin.write_all(input.as_bytes());
     drop(stdin);
     let out = child.wait_with_output().map_err(failed)?;

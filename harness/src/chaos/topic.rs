@@ -2,21 +2,22 @@
 //!
 //! # How it works
 //!
-//! 1. Each producer sends to its own message groups. It resends each message, with a deduplication id, until it is
-//!    acknowledged.
-//! 2. Three subscriptions each get every message, and have their own consumers. Those alternate: slow until the backlog far
-//!    exceeds the nodes' memory for bodies, then fast until it is gone. So bodies move to page files and back, and groups
-//!    become empty and can change partition.
-//! 3. Consumers nack some messages and abandon others. Periodically one dies with unacked messages, without closing its
-//!    session.
+//! 1. Each producer sends to its own message groups. It resends each message, with a deduplication
+//!    id, until it is acknowledged.
+//! 2. Three subscriptions each get every message, and have their own consumers. Those alternate:
+//!    slow until the backlog far exceeds the nodes' memory for bodies, then fast until it is gone.
+//!    So bodies move to page files and back, and groups become empty and can change partition.
+//! 3. Consumers nack some messages and abandon others. Periodically one dies with unacked messages,
+//!    without closing its session.
 //! 4. Midway, the topic gets more partitions. At the end, it is drained.
 //!
-//! Every byte of a payload is compared, and each group of each subscription has its own [`GroupCheck`].
+//! Every byte of a payload is compared, and each group of each subscription has its own
+//! [`GroupCheck`].
 //!
 //! # Left out
 //!
-//! The delivery time of a prefetched message is unknown, so early redelivery is checked only for consumers without
-//! prefetch.
+//! The delivery time of a prefetched message is unknown, so early redelivery is checked only for
+//! consumers without prefetch.
 
 use super::ChaosError;
 use super::schedule::SESSION_TTL_MS;
@@ -38,8 +39,8 @@ use std::time::{Duration, Instant};
 use wire::Code;
 use wire::random::Random;
 
-/// The nodes' `--queue-memory`. A node uses a quarter of it for message bodies. The other three quarters are enough for
-/// all ids in the deduplication window.
+/// The nodes' `--queue-memory`. A node uses a quarter of it for message bodies. The other three
+/// quarters are enough for all ids in the deduplication window.
 pub const QUEUE_MEMORY: &str = "48MiB";
 const TOPIC: &str = "chaos/topic";
 const SUBSCRIPTIONS: [&str; 3] = ["default", "audit", "billing"];
@@ -49,14 +50,15 @@ const PRODUCERS: usize = 2;
 /// The number of message groups per producer.
 const GROUPS: usize = 16;
 const ALL_GROUPS: usize = PRODUCERS * GROUPS;
-/// For each consumer of a subscription, its prefetch count and its visibility timeout in milliseconds. Two timeouts are shorter than the
-/// session TTL and one is longer. A dead consumer's messages are thus redelivered sometimes by the timeout, and
-/// sometimes by the end of its session.
+/// For each consumer of a subscription, its prefetch count and its visibility timeout in
+/// milliseconds. Two timeouts are shorter than the session TTL and one is longer. A dead consumer's
+/// messages are thus redelivered sometimes by the timeout, and sometimes by the end of its session.
 const CONSUMERS: [(u32, u32); 3] = [(0, 1_500), (0, 6_000), (16, 1_500)];
 /// The maximum number of messages that a consumer receives in one batch.
 const BATCH_MAX: usize = 4;
 const PAYLOAD_BYTES: usize = 16 << 10;
-/// The backlog at which consumers speed up. Producers pause at twice this number, because the nodes' disks are small.
+/// The backlog at which consumers speed up. Producers pause at twice this number, because the
+/// nodes' disks are small.
 const BACKLOG_HIGH: usize = 768;
 /// The range of a consumer's random lifetime, in milliseconds.
 const LIFETIME_MS: std::ops::Range<u64> = 5_000..25_000;
@@ -78,14 +80,16 @@ pub struct TopicReport {
     pub deduplicated: u64,
     /// The number of messages that went to a partition added during the run.
     pub moved: u64,
-    /// The number of sent messages that some subscription had not acked when the topic was empty, once for each.
+    /// The number of sent messages that some subscription had not acked when the topic was empty,
+    /// once for each.
     pub lost: u64,
     /// The number of deliveries, including redeliveries.
     pub delivered: u64,
     /// The number of redeliveries.
     pub redelivered: u64,
-    /// The number of messages that were redelivered before their visibility timeout, because the previous consumer's
-    /// session had ended. Such a redelivery is not a violation if that consumer already knew that its session was lost.
+    /// The number of messages that were redelivered before their visibility timeout, because the
+    /// previous consumer's session had ended. Such a redelivery is not a violation if that consumer
+    /// already knew that its session was lost.
     pub orphaned: u64,
     /// The number of consumers that died with unacked messages.
     pub deaths: u64,
@@ -138,7 +142,8 @@ struct State {
     phase: Phase,
     /// The message groups of the first subscription, then those of the second, and so on.
     groups: Vec<GroupCheck>,
-    /// For each message group, the last delivery and its consumer, as long as that consumer is alive.
+    /// For each message group, the last delivery and its consumer, as long as that consumer is
+    /// alive.
     held: BTreeMap<usize, (usize, Handed, Received)>,
     violations: Violations,
     report: TopicReport,
@@ -154,7 +159,8 @@ enum Phase {
 }
 
 impl Traffic {
-    /// Starts the producers and consumers for a run that lasts `length`. The nodes' data is in `dir`.
+    /// Starts the producers and consumers for a run that lasts `length`. The nodes' data is in
+    /// `dir`.
     ///
     /// # Errors
     /// [`ChaosError::Tool`] if setting up the topic fails.
@@ -177,8 +183,8 @@ impl Traffic {
         let state = State { groups, ..State::default() };
         let shared = Arc::new(Shared { config, since: Instant::now(), state: Mutex::new(state) });
         let producers = (0..PRODUCERS).map(|at| {
-            // Give each producer its own `Topic` handle, so that each must discover by itself when the topic gains
-            // partitions.
+            // Give each producer its own `Topic` handle, so that each must discover by itself when
+            // the topic gains partitions.
             let topic = client.topic(TOPIC);
             shared.spawn(move |it| it.produce(&topic, at * GROUPS))
         });
@@ -254,8 +260,8 @@ impl Shared {
         }
     }
 
-    /// Switches the consumers between slow and fast, records the peak size of the page files, and adds partitions to
-    /// the topic after `grow_after`.
+    /// Switches the consumers between slow and fast, records the peak size of the page files, and
+    /// adds partitions to the topic after `grow_after`.
     fn manage(&self, topic: &Topic, dir: &Path, grow_after: Duration) {
         let mut partitions = PARTITIONS_FIRST;
         while self.state().phase < Phase::Over {
@@ -321,12 +327,14 @@ impl Shared {
             visibility,
             ..ConsumerOptions::DEFAULT
         });
-        // A message must not be delivered again until `safe_ms` after this consumer asked for it. `safe_ms` is the
-        // visibility timeout, less a tenth for clock drift. A prefetched message may have been delivered long before
-        // the consumer asks, so with prefetch, 0 turns the check off.
+        // A message must not be delivered again until `safe_ms` after this consumer asked for it.
+        // `safe_ms` is the visibility timeout, less a tenth for clock drift. A prefetched message
+        // may have been delivered long before the consumer asks, so with prefetch, 0 turns the
+        // check off.
         let safe_ms = if prefetch > 0 { 0 } else { visibility_ms * 9 / 10 };
         let dies_ms = self.now_ms() + random.u64(LIFETIME_MS);
-        // A slow call can return while a partition has yet to answer it. That partition's next batch is then as old as the call.
+        // A slow call can return while a partition has yet to answer it. That partition's next
+        // batch is then as old as the call.
         let mut slow_call_ms = [None; PARTITIONS_LATER as usize];
         while self.state().phase < Phase::Over {
             let called_ms = self.now_ms();
@@ -395,15 +403,15 @@ impl State {
         self.groups.iter_mut().skip(group).step_by(ALL_GROUPS)
     }
 
-    /// Tolerates timeouts, lost sessions and a node's full disk, which faults explain. Any other error fails the run,
-    /// including an exhausted queue budget, and the first one is kept.
+    /// Tolerates timeouts, lost sessions and a node's full disk, which faults explain. Any other
+    /// error fails the run, including an exhausted queue budget, and the first one is kept.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Option<T> {
         match &result {
             Err(
                 Error::Deadline { .. } | Error::OutcomeUnknown { .. } | Error::SessionLost { .. },
             ) => {}
-            // A refusal for the budget names a subscription. The text does not tell the two apart, because a retry can get
-            // its stored refusal after the disk has room again.
+            // A refusal for the budget names a subscription. The text does not tell the two apart,
+            // because a retry can get its stored refusal after the disk has room again.
             Err(Error::Refused { code: Code::QueueDisk, detail: None, .. }) => {}
             Err(error) if self.report.failures.is_empty() => {
                 self.report.failures.push(error.to_string())
@@ -413,7 +421,8 @@ impl State {
         result.ok()
     }
 
-    /// Records a consumer's death. Its messages must not be redelivered while its session is still guaranteed to live.
+    /// Records a consumer's death. Its messages must not be redelivered while its session is still
+    /// guaranteed to live.
     fn dies(&mut self, now_ms: u64, consumer: usize) {
         self.report.deaths += 1;
         for (group, (_, handed, message)) in self.held.iter().filter(|(_, it)| it.0 == consumer) {
@@ -423,7 +432,8 @@ impl State {
         self.held.retain(|_, it| it.0 != consumer);
     }
 
-    /// Checks a delivery, and returns it with its group. Returns `None` for a message that was never sent.
+    /// Checks a delivery, and returns it with its group. Returns `None` for a message that was
+    /// never sent.
     fn delivered(
         &mut self,
         now_ms: u64,

@@ -2,16 +2,17 @@
 //!
 //! # How it works
 //!
-//! 1. A simulated host opens two sessions in each shard. One holds a lock. The other waits for that lock, and for a
-//!    message from an empty queue. The host also opens a few idle connections to each node.
+//! 1. A simulated host opens two sessions in each shard. One holds a lock. The other waits for that
+//!    lock, and for a message from an empty queue. The host also opens a few idle connections to
+//!    each node.
 //! 2. The host's link is removed, so no FIN or RST is sent.
-//! 3. For each shard, a successor on another host polls the lock. It must get the lock when both sessions have expired:
-//!    not before their TTL, and within the documented limit.
-//! 4. Each node's sockets to the host are counted in the kernel's table until none is left. The node's own connection
-//!    count is then compared with that table.
+//! 3. For each shard, a successor on another host polls the lock. It must get the lock when both
+//!    sessions have expired: not before their TTL, and within the documented limit.
+//! 4. Each node's sockets to the host are counted in the kernel's table until none is left. The
+//!    node's own connection count is then compared with that table.
 //!
-//! Late expiry is checked only if no other fault interfered, because sessions do not expire while a shard has no
-//! leader.
+//! Late expiry is checked only if no other fault interfered, because sessions do not expire while a
+//! shard has no leader.
 
 use super::ChaosError;
 use super::namespaces::Network;
@@ -42,26 +43,29 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The wait timeout of the vanishing clients' acquires and pops, in milliseconds.
 const WAIT_MS: u32 = 60_000;
-/// The time limit for another client to get a vanished client's lock. Sessions expire within 1.5 TTLs plus a second
-/// (docs/reference/protocol.md), and one more second allows for that client's request.
+/// The time limit for another client to get a vanished client's lock. Sessions expire within 1.5
+/// TTLs plus a second (docs/reference/protocol.md), and one more second allows for that client's
+/// request.
 const ENDED_MAX: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 3 / 2 + 2_000);
 /// The minimum time after which a session may expire: its TTL, less 5 % to allow for a fast clock.
 const ENDED_MIN: Duration = Duration::from_millis(SESSION_TTL_MS as u64 * 19 / 20);
 /// The time limit for a node to close a vanished client's connection. It is the sum of:
 /// - the 60 s TCP timeout;
-/// - 1.5 session TTLs, during which the node may still send a reply, which restarts the TCP timeout;
+/// - 1.5 session TTLs, during which the node may still send a reply, which restarts the TCP
+///   timeout;
 /// - 8 s, because kernel timers may fire late.
 const GONE_MAX: Duration = Duration::from_millis(60_000 + SESSION_TTL_MS as u64 * 3 / 2 + 8_000);
-/// The time limit for closing a vanished client's connection if other faults interfere. They may cause one more send,
-/// which restarts the node's one-minute TCP timeout.
+/// The time limit for closing a vanished client's connection if other faults interfere. They may
+/// cause one more send, which restarts the node's one-minute TCP timeout.
 const GONE_BESIDE_FAULTS_MAX: Duration = GONE_MAX.saturating_add(Duration::from_secs(60));
-/// The maximum time by which a node's own connection count may lag behind the kernel's TCP socket table.
+/// The maximum time by which a node's own connection count may lag behind the kernel's TCP socket
+/// table.
 const COUNTED_MAX: Duration = Duration::from_secs(5);
 /// The time after which a vanished host is no longer watched.
 pub const OVER_MAX: Duration =
     GONE_BESIDE_FAULTS_MAX.saturating_add(COUNTED_MAX).saturating_add(COUNTED_MAX);
-/// The allowed difference between a node's connection count and the kernel's. Connections may open or close between the
-/// two readings.
+/// The allowed difference between a node's connection count and the kernel's. Connections may open
+/// or close between the two readings.
 const COUNT_SLACK: u64 = 8;
 
 /// The results for one vanished host.
@@ -71,15 +75,16 @@ pub struct Vanished {
     pub connections: u64,
     /// The number of shards in which the host's sessions held and waited for a lock.
     pub shards: u64,
-    /// For each shard, the time from the vanished holder's last request until another client got its lock, in
-    /// milliseconds.
+    /// For each shard, the time from the vanished holder's last request until another client got
+    /// its lock, in milliseconds.
     pub ended_ms: Vec<f64>,
-    /// True if `ended_ms` was checked against its upper limit. The check is skipped if another fault interfered.
+    /// True if `ended_ms` was checked against its upper limit. The check is skipped if another
+    /// fault interfered.
     pub judged: bool,
     /// For each node, the time until its last socket to the host was closed, in milliseconds.
     pub gone_ms: Vec<f64>,
-    /// For each node, the connection counts that the node and the kernel report, read after the node's last socket to
-    /// the vanished host was closed.
+    /// For each node, the connection counts that the node and the kernel report, read after the
+    /// node's last socket to the vanished host was closed.
     pub counts: Vec<(u64, u64)>,
 }
 
@@ -104,7 +109,8 @@ impl Vanished {
 struct Held {
     shard: u32,
     name: Vec<u8>,
-    /// The time of the holder's last request. `waiter_seen` is the time of the waiter's last request.
+    /// The time of the holder's last request. `waiter_seen` is the time of the waiter's last
+    /// request.
     holder_seen: Instant,
     waiter_seen: Instant,
 }
@@ -131,7 +137,8 @@ pub struct Sample {
 enum Cleanup {
     /// The node still has sockets to the vanished host.
     There,
-    /// The node has had no sockets to the vanished host since this time, and its own connection count is being checked.
+    /// The node has had no sockets to the vanished host since this time, and its own connection
+    /// count is being checked.
     Gone(Instant),
     /// All checks of the node are finished.
     Done,
@@ -144,7 +151,8 @@ pub struct Watch {
     held: Vec<Held>,
     grants: mpsc::Receiver<(u32, Instant)>,
     stop: Arc<AtomicBool>,
-    /// The shards whose lock has been granted to another client, or whose grant was reported as overdue.
+    /// The shards whose lock has been granted to another client, or whose grant was reported as
+    /// overdue.
     resolved: Vec<u32>,
     nodes: Vec<Cleanup>,
     reported_late: bool,
@@ -155,7 +163,8 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Connects the clients and makes their host vanish. Returns `None` if no shard could be reached.
+    /// Connects the clients and makes their host vanish. Returns `None` if no shard could be
+    /// reached.
     ///
     /// # Errors
     /// [`ChaosError`] if the host's network cannot be set up or cut off.
@@ -214,8 +223,8 @@ impl Watch {
         }))
     }
 
-    /// Records that another fault overlaps this one. The checks then tolerate late session expiry, and allow
-    /// connections to stay open longer.
+    /// Records that another fault overlaps this one. The checks then tolerate late session expiry,
+    /// and allow connections to stay open longer.
     pub fn disturb(&mut self) {
         self.disturbed = true;
         self.vanished.judged &= self.resolved.len() == self.held.len();
@@ -232,9 +241,9 @@ impl Watch {
         gone && self.resolved.len() == self.held.len()
     }
 
-    /// Checks that the cluster cleans up in time after the clients whose host vanished: their locks must go to other
-    /// clients, and the nodes must close their connections. `nodes` has a current sample of each node's connections.
-    /// Returns new violations.
+    /// Checks that the cluster cleans up in time after the clients whose host vanished: their locks
+    /// must go to other clients, and the nodes must close their connections. `nodes` has a current
+    /// sample of each node's connections. Returns new violations.
     pub fn poll(&mut self, nodes: &[Sample]) -> Vec<String> {
         let mut broken = Vec::new();
         while let Ok((shard, at)) = self.grants.try_recv() {
@@ -291,8 +300,8 @@ impl Watch {
         broken
     }
 
-    /// Describes each lock of the vanished clients that was never granted to another client. Call this after the
-    /// cluster's final recovery, once [`OVER_MAX`] has passed.
+    /// Describes each lock of the vanished clients that was never granted to another client. Call
+    /// this after the cluster's final recovery, once [`OVER_MAX`] has passed.
     pub fn missing(&self) -> Vec<String> {
         let missing = self.held.iter().filter(|held| !self.resolved.contains(&held.shard));
         let word =
@@ -369,8 +378,8 @@ fn connect_clients(servers: &Servers, shards: u32) -> Clients {
     clients
 }
 
-/// Makes one session take a lock, and a second session wait for that lock and for a message. Returns the time of each
-/// session's last request.
+/// Makes one session take a lock, and a second session wait for that lock and for a message.
+/// Returns the time of each session's last request.
 fn hold(
     servers: &Servers,
     shard: u32,
@@ -390,15 +399,16 @@ fn hold(
         name,
     };
     waiter.send(QueuePop::KIND, shard, |out| pop.encode(out))?;
-    // Send a heartbeat on the same connection. The acquire and the pop get no reply while they wait, but the
-    // heartbeat's reply proves that the node has received both.
+    // Send a heartbeat on the same connection. The acquire and the pop get no reply while they
+    // wait, but the heartbeat's reply proves that the node has received both.
     let waiter_seen = Instant::now();
     waiter.call(Heartbeat::KIND, 0, |out| Heartbeat { session }.encode(out))?;
     open.extend([holder, waiter]);
     Ok((holder_seen, waiter_seen))
 }
 
-/// Connects to the leader of a shard and opens a session there. Returns the connection and the session id.
+/// Connects to the leader of a shard and opens a session there. Returns the connection and the
+/// session id.
 fn opened(servers: &Servers, shard: u32) -> Result<(Ask, [u8; 16]), AskError> {
     let session = Random::new(random_seed()).id();
     let nobody =
@@ -443,15 +453,16 @@ fn inherit(servers: &Servers, shard: u32, name: &[u8], stop: &AtomicBool) -> Opt
                 Ok(()) => {
                     let at = Instant::now();
                     let close = SessionClose { session };
-                    // Close the session, which releases the lock. Ignore an error, because the session then expires.
+                    // Close the session, which releases the lock. Ignore an error, because the
+                    // session then expires.
                     let _ = ask.call(SessionClose::KIND, shard, |out| close.encode(out));
                     return Some(at);
                 }
                 Err(AskError::Refused { code: Some(wire::Code::LockHeld), .. }) => {
                     sleep(RETRY_INTERVAL)
                 }
-                // Retry with a new session, perhaps at another leader. If the failed acquire did get the lock, the lock
-                // is released when the abandoned session expires.
+                // Retry with a new session, perhaps at another leader. If the failed acquire did
+                // get the lock, the lock is released when the abandoned session expires.
                 Err(_) => break,
             }
         }
@@ -467,8 +478,8 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Reads the kernel's TCP socket table for a process's network namespace. The result is empty if the process has
-    /// exited.
+    /// Reads the kernel's TCP socket table for a process's network namespace. The result is empty
+    /// if the process has exited.
     pub fn of(pid: u32) -> Sockets {
         Sockets::read(&fs::read_to_string(format!("/proc/{pid}/net/tcp")).unwrap_or_default())
     }

@@ -1,4 +1,5 @@
-//! `tercet-bench queue-backlog`: benchmarks a queue with far more messages than fit in the nodes' memory.
+//! `tercet-bench queue-backlog`: benchmarks a queue with far more messages than fit in the nodes'
+//! memory.
 
 use super::bench::{cluster_config, data_dir, interrupts, write};
 use super::{ClusterArguments, Failure};
@@ -42,8 +43,8 @@ struct BacklogReport {
     failure: Option<String>,
 }
 
-/// Runs the benchmark, and prints each measurement with its limit. Returns the number of measurements that missed their
-/// limit.
+/// Runs the benchmark, and prints each measurement with its limit. Returns the number of
+/// measurements that missed their limit.
 pub(super) fn queue_backlog(
     arguments: &BacklogArguments,
     flags: Vec<String>,

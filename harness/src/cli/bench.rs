@@ -1,5 +1,6 @@
-//! The code that `tercet-bench run` and `tercet-bench suite` share. It starts a cluster, runs loads, and builds the
-//! report. It also measures each load's *floor*: the best result that the host's network and disk allow.
+//! The code that `tercet-bench run` and `tercet-bench suite` share. It starts a cluster, runs
+//! loads, and builds the report. It also measures each load's *floor*: the best result that the
+//! host's network and disk allow.
 
 use super::existing::Existing;
 use super::{ClusterArguments, Failure, ReadsChoice, WalChoice};
@@ -111,20 +112,23 @@ pub(super) enum Runner<'a> {
 
 /// A cluster under measurement. All scenarios of a run use the same cluster.
 pub(super) struct Bench {
-    // Measures the hardware's limits. `None` for an existing cluster, whose disks and network are not this host's.
+    // Measures the hardware's limits. `None` for an existing cluster, whose disks and network are
+    // not this host's.
     //
-    // This field precedes `cluster` so that it is dropped first. The cluster cannot remove its directory while the
-    // meter's files are in it.
+    // This field precedes `cluster` so that it is dropped first. The cluster cannot remove its
+    // directory while the meter's files are in it.
     floors: Option<FloorMeter>,
     cluster: Option<Cluster>,
-    // This field follows `cluster`, so that the nodes stop gracefully before their containers are dropped.
+    // This field follows `cluster`, so that the nodes stop gracefully before their containers are
+    // dropped.
     _containers: Option<Containers>,
     servers: Servers,
     prefix: String,
     has_keys: bool,
     generator_cpus: Vec<usize>,
     pub report: ClusterReport,
-    /// The peak total anonymous memory of all nodes, in bytes, sampled at the end of each measurement.
+    /// The peak total anonymous memory of all nodes, in bytes, sampled at the end of each
+    /// measurement.
     pub memory_bytes_max: u64,
     interrupted: Arc<AtomicBool>,
     disk: Disk,
@@ -240,7 +244,8 @@ impl Bench {
         self.report.idle_rss_anon_bytes = after.iter().map(|it| it.rss_anon_bytes).collect();
     }
 
-    /// Writes the keys once for all later loads, which must have the same number of keys and the same payload size.
+    /// Writes the keys once for all later loads, which must have the same number of keys and the
+    /// same payload size.
     pub fn write_keys(&mut self, keys: usize, value_bytes: usize) -> Result<(), Failure> {
         let access = Access { prefix: &self.prefix, ..Access::of(&self.servers) };
         let written = library::write_keys(&access, keys, value_bytes);
@@ -249,7 +254,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Discards the cached floors (hardware limits). Each later echo or append measurement lasts for `length`.
+    /// Discards the cached floors (hardware limits). Each later echo or append measurement lasts
+    /// for `length`.
     pub fn reset_floors(&mut self, length: Duration) {
         self.floors.iter_mut().for_each(|floors| floors.reset(length));
     }
@@ -259,8 +265,9 @@ impl Bench {
         self.load_via(Via::Wire, config)
     }
 
-    /// Runs one load and adds it to the report. If the scenario is compared with a baseline scenario, the baseline runs
-    /// first, unless it has already run with the same connections and depth.
+    /// Runs one load and adds it to the report. If the scenario is compared with a baseline
+    /// scenario, the baseline runs first, unless it has already run with the same connections and
+    /// depth.
     pub fn load_via(&mut self, via: Via, config: LoadConfig) -> Result<(), Failure> {
         let is_baseline = |it: &ScenarioReport| {
             Some(it.name.as_str()) == config.scenario.baseline().map(Scenario::name)
@@ -280,7 +287,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Runs one load. Returns its results, with the floor (the hardware's limit) and the nodes' resource usage.
+    /// Runs one load. Returns its results, with the floor (the hardware's limit) and the nodes'
+    /// resource usage.
     pub fn measure(&mut self, via: Via, config: LoadConfig) -> Result<ScenarioReport, Failure> {
         let LoadConfig { scenario, connections, depth, payload_bytes, .. } = config;
         self.check_interrupt()?;
@@ -307,9 +315,10 @@ impl Bench {
         Ok(ScenarioReport::of(&config, &loaded, &cost, floor))
     }
 
-    /// Like [`Bench::measure`], but measures neither the hardware's limit (the floor) nor the nodes' resource usage.
-    /// Reading the usage pauses the load generator. An open-loop load counts latency from each request's scheduled
-    /// time, so in a short run that pause would distort the result.
+    /// Like [`Bench::measure`], but measures neither the hardware's limit (the floor) nor the
+    /// nodes' resource usage. Reading the usage pauses the load generator. An open-loop load counts
+    /// latency from each request's scheduled time, so in a short run that pause would distort the
+    /// result.
     pub fn measure_latency(&mut self, config: &LoadConfig) -> Result<ScenarioReport, Failure> {
         let loaded = self.run(Via::Wire, config, &mut |_| {});
         let loaded = loaded.map_err(|why| self.failure(config.scenario, why))?;
@@ -336,7 +345,8 @@ impl Bench {
         loaded
     }
 
-    /// Keeps the nodes' data, logs and status after a failed load, and returns the cause of the failure.
+    /// Keeps the nodes' data, logs and status after a failed load, and returns the cause of the
+    /// failure.
     fn failure(&mut self, scenario: Scenario, why: LoadError) -> Failure {
         if let Some(cluster) = &mut self.cluster
             && !matches!(why, LoadError::Interrupted)
@@ -359,8 +369,8 @@ impl Bench {
         if self.interrupted.load(Ordering::Relaxed) { Err(Failure::Interrupted) } else { Ok(()) }
     }
 
-    /// Builds the report for the `floor` scenario, which measures the host without Tercet: the latencies of a plain
-    /// echo server at the configured connection count and pipeline depth.
+    /// Builds the report for the `floor` scenario, which measures the host without Tercet: the
+    /// latencies of a plain echo server at the configured connection count and pipeline depth.
     fn floor_report(
         &mut self,
         config: &LoadConfig,
@@ -406,8 +416,8 @@ impl Bench {
         Ok(())
     }
 
-    /// Prints each node's process and role for `harness/bench/flamegraph` to read. Call this after the load, because
-    /// leaders move during a cluster's first seconds.
+    /// Prints each node's process and role for `harness/bench/flamegraph` to read. Call this after
+    /// the load, because leaders move during a cluster's first seconds.
     pub fn print_roles(&self) {
         let Some(cluster) = &self.cluster else { return };
         let shards = self.report.shards;

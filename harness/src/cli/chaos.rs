@@ -125,8 +125,8 @@ pub(super) struct ChaosArguments {
     /// The length of each fault, in seconds [default: random]
     #[arg(long, value_name = "S", value_parser = seconds)]
     hold: Option<Duration>,
-    /// After the fault schedule, kill the leader this many times during writes, and measure how long writes pause each
-    /// time.
+    /// After the fault schedule, kill the leader this many times during writes, and measure how
+    /// long writes pause each time.
     #[arg(long, default_value_t = 0, value_name = "N")]
     kills: u32,
     /// Make the nodes require TLS and tokens, both from other nodes and from the test's clients.

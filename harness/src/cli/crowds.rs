@@ -52,15 +52,16 @@ enum Part {
     Many,
 }
 
-/// Runs each requested part on a new cluster, and prints each measurement with its limit. Returns the number of
-/// measurements that missed their limit.
+/// Runs each requested part on a new cluster, and prints each measurement with its limit. Returns
+/// the number of measurements that missed their limit.
 pub(super) fn crowds(arguments: &CrowdsArguments) -> Result<u64, Failure> {
     let dir = data_dir(&arguments.cluster)?;
     let mut missed = 0;
     for part in &arguments.part {
         let mut cluster = arguments.cluster.clone();
         if *part == Part::Many {
-            // Default to enough shards for ten million locks, because a shard holds at most a million.
+            // Default to enough shards for ten million locks, because a shard holds at most a
+            // million.
             cluster.shards = cluster.shards.or(Some(SHARDS_OF_MANY));
         }
         let (config, _) = cluster_config(&cluster, &dir.join("nodes"));

@@ -1,8 +1,9 @@
-//! `tercet-bench run --servers`, which runs a load against an existing cluster that may contain other data.
+//! `tercet-bench run --servers`, which runs a load against an existing cluster that may contain
+//! other data.
 //!
-//! The names of all the run's keys, queues and locks begin with one random prefix. When the run ends, for whatever
-//! reason, the keys and queues under that prefix are deleted, and nothing else. The loads release their locks
-//! themselves, by closing their sessions.
+//! The names of all the run's keys, queues and locks begin with one random prefix. When the run
+//! ends, for whatever reason, the keys and queues under that prefix are deleted, and nothing else.
+//! The loads release their locks themselves, by closing their sessions.
 
 use super::Failure;
 use crate::cluster::ask::{Ask, Topology};
@@ -27,8 +28,9 @@ pub(super) struct Existing {
 }
 
 impl Existing {
-    /// Finds the cluster. Each element of `given` is `host:port`, or just a host to use the default port.
-    /// Alternatively, `given` is a connection string that was split at its commas, or `@FILE`.
+    /// Finds the cluster. Each element of `given` is `host:port`, or just a host to use the default
+    /// port. Alternatively, `given` is a connection string that was split at its commas, or
+    /// `@FILE`.
     pub fn find(given: &[String]) -> Result<Existing, Failure> {
         let invalid = |why: client::Error| Failure::Servers(why.to_string());
         let string = ConnectionString::parse(&given.join(",")).map_err(invalid)?;
@@ -55,7 +57,8 @@ impl Existing {
         Ok(Existing { servers: Servers { addresses, credentials }, prefix, topology })
     }
 
-    /// Rejects a scenario whose names cannot be confined to the run's prefix, or that uses no cluster.
+    /// Rejects a scenario whose names cannot be confined to the run's prefix, or that uses no
+    /// cluster.
     pub fn admit(scenario: Scenario, via: Via) -> Result<(), Failure> {
         let has_fixed_names = scenario.is_by_clients() && via.of(scenario) != Via::Http;
         if has_fixed_names || scenario == Scenario::Floor {

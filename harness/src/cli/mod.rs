@@ -139,35 +139,46 @@ struct Arguments {
 enum Command {
     /// Run load scenarios one after the other, against local nodes or an existing cluster.
     Run(RunArguments),
-    /// Measure locks, queues and the cache, check the results against the service-level targets, and write a report.
+    /// Measure locks, queues and the cache, check the results against the service-level targets,
+    /// and write a report.
     Suite(SuiteArguments),
     /// Compare two builds of the server, each with its own cluster, in alternating rounds.
     Pair(builds::PairArguments),
     /// Compare the Rust library with the load generator, in alternating rounds on one cluster.
     Library(library::LibraryArguments),
-    /// Compare HTTP under wrk with the built-in load generator, or soak-test locks and writes with idempotency keys.
+    /// Compare HTTP under wrk with the built-in load generator, or soak-test locks and writes with
+    /// idempotency keys.
     Http(http::HttpArguments),
-    /// Compare TLS with plain TCP, and a tenant's latency with and without a noisy neighbour, in alternating rounds.
+    /// Compare TLS with plain TCP, and a tenant's latency with and without a noisy neighbour, in
+    /// alternating rounds.
     Tls(tls::TlsArguments),
     /// Compare throughput and failover with and without near caches, in alternating rounds.
     Near(near::NearArguments),
-    /// Compare the Redis port with a Valkey that syncs every write; needs valkey-server and valkey-benchmark.
+    /// Compare the Redis port with a Valkey that syncs every write; needs valkey-server and
+    /// valkey-benchmark.
     #[command(args_override_self = true)]
     Redis(redis::RedisArguments),
-    /// Compare the Python package with redis-py on a Valkey that syncs every write; needs valkey-server.
+    /// Compare the Python package with redis-py on a Valkey that syncs every write; needs
+    /// valkey-server.
     #[command(args_override_self = true)]
     Python(python::PythonArguments),
-    /// Measure the cluster with a very large number of lock waiters, held locks, expiring sessions or near caches.
+    /// Measure the cluster with a very large number of lock waiters, held locks, expiring sessions
+    /// or near caches.
     Crowds(crowds::CrowdsArguments),
-    /// Fill queues with far more data than fits in the nodes' memory, restart a node, and drain the queues.
+    /// Fill queues with far more data than fits in the nodes' memory, restart a node, and drain the
+    /// queues.
     QueueBacklog(backlog::BacklogArguments),
-    /// Restart the nodes one after the other under a thousand writes a second, and measure the longest gap.
+    /// Restart the nodes one after the other under a thousand writes a second, and measure the
+    /// longest gap.
     Restarts(ClusterArguments),
-    /// Split a large shard during writes, and compare the resulting pause with the pause of a failover.
+    /// Split a large shard during writes, and compare the resulting pause with the pause of a
+    /// failover.
     Split(split::SplitArguments),
-    /// Compare speed and restart time at 3 million keys, 1 million messages and 100,000 locks with those at 100,000 keys.
+    /// Compare speed and restart time at 3 million keys, 1 million messages and 100,000 locks with
+    /// those at 100,000 keys.
     Size(ClusterArguments),
-    /// Overload three nodes with little memory and disk space for many minutes, with kills and a split; needs root.
+    /// Overload three nodes with little memory and disk space for many minutes, with kills and a
+    /// split; needs root.
     Soak(soak::SoakArguments),
     /// Measure locks with and without a thousand event streams and a metrics scrape each second.
     Watchers(ClusterArguments),
@@ -176,7 +187,8 @@ enum Command {
     /// Start local nodes and keep them until Ctrl-C.
     #[command(visible_alias = "up")]
     Nodes(NodesArguments),
-    /// Kill, pause and partition local nodes under load, fill their disks, and check the guarantees.
+    /// Kill, pause and partition local nodes under load, fill their disks, and check the
+    /// guarantees.
     Chaos(chaos::ChaosArguments),
 }
 
@@ -192,8 +204,8 @@ struct ClusterArguments {
     /// The number of shards [default: the server's]
     #[arg(long, value_name = "N")]
     shards: Option<u32>,
-    /// The CPUs for the nodes and the generator. auto pins them only if each thread gets its own CPU, because pinning
-    /// otherwise costs up to a fifth of the throughput. The choice is printed.
+    /// The CPUs for the nodes and the generator. auto pins them only if each thread gets its own
+    /// CPU, because pinning otherwise costs up to a fifth of the throughput. The choice is printed.
     #[arg(long, default_value = "auto", value_name = "auto|none|CPUS")]
     pin: Pin,
     /// How the nodes write their WAL.
@@ -215,8 +227,8 @@ struct PlaceArguments {
     /// The server binary [default: the tercetd next to this program]
     #[arg(long, value_name = "PATH")]
     tercetd: Option<PathBuf>,
-    /// The directory for the nodes' data and logs. Results are meaningful only on a real disk [default: a new directory
-    /// under target/tercet-bench]
+    /// The directory for the nodes' data and logs. Results are meaningful only on a real disk
+    /// [default: a new directory under target/tercet-bench]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Always keep the nodes' data and logs.
@@ -258,13 +270,14 @@ struct RunArguments {
     /// Run all queue scenarios, each with its default connection count and pipeline depth.
     #[arg(long, conflicts_with_all = ["scenario", "connections", "depth", "payload", "rate"])]
     queues: bool,
-    /// The interface to send the load through. The library and HTTP support the scenarios locks, queue, cache-put,
-    /// cache-get, cache-mixed and mixed.
+    /// The interface to send the load through. The library and HTTP support the scenarios locks,
+    /// queue, cache-put, cache-get, cache-mixed and mixed.
     #[arg(long, value_enum, default_value_t = Via::Wire)]
     via: Via,
-    /// Load this existing cluster instead of starting nodes. All names begin with a random prefix, under which the keys and
-    /// queues are deleted at the end, also after Ctrl-C. The load slows other clients, and a full cache evicts their keys.
-    /// A secure cluster takes a connection string, or @FILE to keep its token out of the process list.
+    /// Load this existing cluster instead of starting nodes. All names begin with a random prefix,
+    /// under which the keys and queues are deleted at the end, also after Ctrl-C. The load slows
+    /// other clients, and a full cache evicts their keys. A secure cluster takes a connection
+    /// string, or @FILE to keep its token out of the process list.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT[,...]")]
     #[arg(conflicts_with_all = [
         "docker", "nodes", "cores", "shards", "pin", "wal", "reads", "tercetd", "data_dir", "keep", "node_flag", "tls",
@@ -273,7 +286,8 @@ struct RunArguments {
     /// Have the local nodes require TLS and tokens.
     #[arg(long, conflicts_with = "docker")]
     tls: bool,
-    /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for queue-push-delivery]
+    /// Connections [default: 64; 16 for near caches, watch and queue-fair; 2 for
+    /// queue-push-delivery]
     #[arg(long, value_name = "C")]
     connections: Option<usize>,
     /// The number of requests in flight per connection.
@@ -282,7 +296,8 @@ struct RunArguments {
     /// The measurement time of each scenario, in seconds.
     #[arg(long, default_value_t = 10.0, value_name = "T")]
     seconds: f64,
-    /// The warm-up time of each scenario. The scheduler needs about two seconds to place the processes.
+    /// The warm-up time of each scenario. The scheduler needs about two seconds to place the
+    /// processes.
     #[arg(long, default_value_t = 3.0, value_name = "SECONDS")]
     warmup: f64,
     /// The size of a message payload or cache value; at least 16.
@@ -294,14 +309,15 @@ struct RunArguments {
     /// The number of locks in locks-contended, locks-shared and semaphore.
     #[arg(long, default_value_t = CONTENDED_NAMES, value_name = "N")]
     names: usize,
-    /// Use an open loop with this many requests a second. Latency counts from each request's scheduled start.
+    /// Use an open loop with this many requests a second. Latency counts from each request's
+    /// scheduled start.
     #[arg(long, value_name = "R")]
     rate: Option<f64>,
     /// Write the results to this file as JSON.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Run each node in a container of this image, on a dedicated Docker network. The load generator runs on this
-    /// machine.
+    /// Run each node in a container of this image, on a dedicated Docker network. The load
+    /// generator runs on this machine.
     #[arg(long, value_name = "IMAGE", num_args = 0..=1, conflicts_with = "tercetd")]
     #[arg(default_missing_value = "tercet:latest")]
     docker: Option<String>,
@@ -311,7 +327,8 @@ struct RunArguments {
 struct SuiteArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Run 1 short round instead of 3 rounds, which takes under 40 seconds instead of about 2 minutes.
+    /// Run 1 short round instead of 3 rounds, which takes under 40 seconds instead of about 2
+    /// minutes.
     #[arg(long)]
     quick: bool,
     /// Also measure every other scenario once, which takes about 5 more minutes.
@@ -326,8 +343,8 @@ struct SuiteArguments {
 struct NodesArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// The first client port. The first HTTP port is this number plus 80, and the first Redis port is this number minus
-    /// 21.
+    /// The first client port. The first HTTP port is this number plus 80, and the first Redis port
+    /// is this number minus 21.
     #[arg(long, default_value_t = 7400, value_name = "PORT")]
     port: u16,
 }
@@ -408,7 +425,8 @@ enum Failure {
     Interrupted,
 }
 
-/// Removes the token from an argument that is a connection string, because reports record the command line.
+/// Removes the token from an argument that is a connection string, because reports record the
+/// command line.
 fn without_token(word: String) -> String {
     let parts =
         word.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.split_once('@')?.1)));

@@ -9,7 +9,8 @@ use crate::report::{Report, table};
 use crate::scenario::Scenario;
 use std::time::Duration;
 
-/// The duration of each measurement of the hardware's limits (the floor): network echoes or disk appends.
+/// The duration of each measurement of the hardware's limits (the floor): network echoes or disk
+/// appends.
 const FLOOR_LENGTH: Duration = Duration::from_millis(1500);
 /// The time over which the idle nodes' resource usage is measured.
 const IDLE_LENGTH: Duration = Duration::from_millis(1000);

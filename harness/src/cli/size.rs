@@ -1,6 +1,8 @@
-//! `tercet-bench size`: compares a cluster that has a large state with one that has the usual 100,000 keys.
+//! `tercet-bench size`: compares a cluster that has a large state with one that has the usual
+//! 100,000 keys.
 //!
-//! The two take turns under the same load, until the large one has made three snapshots of every replica.
+//! The two take turns under the same load, until the large one has made three snapshots of every
+//! replica.
 
 use super::bench::{cluster_config, create_data_dir};
 use super::restarts::print_figures;

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 #[derive(Args, Debug)]
 pub(super) struct SoakArguments {
-    /// Give each node 2 GiB of memory and 4 GiB of disk, in place of 256 MiB of each, and store 3 million keys.
+    /// Give each node 2 GiB of memory and 4 GiB of disk, in place of 256 MiB of each, and store 3
+    /// million keys.
     #[arg(long)]
     large: bool,
     /// The length of the run [default: 10; 30 with --large].
     #[arg(long, value_parser = value_parser!(u32).range(1..))]
     minutes: Option<u32>,
-    /// The cgroup under which to limit the nodes. With cgroup v2, it must have no process, and delegate the memory
-    /// controller [default: this process's].
+    /// The cgroup under which to limit the nodes. With cgroup v2, it must have no process, and
+    /// delegate the memory controller [default: this process's].
     #[arg(long, value_name = "DIR")]
     cgroup: Option<PathBuf>,
     #[command(flatten)]

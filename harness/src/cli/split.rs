@@ -15,7 +15,8 @@ const ENTRY_OVERHEAD_BYTES: u64 = 256;
 pub(super) struct SplitArguments {
     #[command(flatten)]
     cluster: ClusterArguments,
-    /// Size of the cache values in the shard that is split, in MiB. Each node needs about three times as much memory.
+    /// Size of the cache values in the shard that is split, in MiB. Each node needs about three
+    /// times as much memory.
     #[arg(long, default_value_t = 256, value_name = "MIB", value_parser = value_parser!(u64).range(1..=1 << 16))]
     state: u64,
     /// Size of each value.
@@ -23,8 +24,8 @@ pub(super) struct SplitArguments {
     payload: u32,
 }
 
-/// Runs the benchmark, and prints each measurement with its limit. Returns the number of measurements that missed their
-/// limit.
+/// Runs the benchmark, and prints each measurement with its limit. Returns the number of
+/// measurements that missed their limit.
 pub(super) fn split(arguments: &SplitArguments) -> Result<u64, Failure> {
     if arguments.cluster.nodes < 3 || arguments.cluster.shards.is_some_and(|it| it != SHARDS) {
         let why =

@@ -1,12 +1,12 @@
 //! `tercet-bench suite`, which `make bench` runs. One cluster serves all of these steps:
 //!
-//! 1. Each round measures every row of the results table, with its floor (the hardware's limit). The round then
-//!    measures put latency in an open loop, at increasing request rates.
+//! 1. Each round measures every row of the results table, with its floor (the hardware's limit).
+//!    The round then measures put latency in an open loop, at increasing request rates.
 //! 2. With `--full`, each scenario that is not in the table runs once.
 //! 3. Leaders are killed, to measure elections.
 //!
-//! The table shows the medians of the rounds. Rounds spread each row's measurements over time, so a slow minute on the
-//! host affects all rows alike.
+//! The table shows the medians of the rounds. Rounds spread each row's measurements over time, so a
+//! slow minute on the host affects all rows alike.
 
 use super::bench::{Bench, Runner, write};
 use super::{Failure, SuiteArguments};
@@ -23,7 +23,8 @@ type Shape = (usize, usize);
 const LONE: Shape = (1, 1);
 const PIPELINED: Shape = (64, 16);
 
-/// The variants in which each service is measured: an interface, with a connection count and pipeline depth.
+/// The variants in which each service is measured: an interface, with a connection count and
+/// pipeline depth.
 const VARIANTS: [(Via, Shape); 5] = [
     (Via::Wire, LONE),
     (Via::Wire, service::SHAPE),
@@ -32,8 +33,8 @@ const VARIANTS: [(Via, Shape); 5] = [
     (Via::Http, service::SHAPE),
 ];
 
-/// The loads that `--full` runs with the load generator. Each entry has the connections and depth, the scenarios to run
-/// with them, and the number of contended locks.
+/// The loads that `--full` runs with the load generator. Each entry has the connections and depth,
+/// the scenarios to run with them, and the number of contended locks.
 const SHAPES: [(Shape, &[Scenario], usize); 4] = [
     ((64, 1), &FURTHER, CONTENDED_NAMES),
     ((64, 1), &[Scenario::LocksContended], 1),
@@ -41,8 +42,8 @@ const SHAPES: [(Shape, &[Scenario], usize); 4] = [
     (PIPELINED, &[Scenario::LocksContended], 1),
 ];
 
-/// A load for the client library: the scenario, the numbers of clients and of threads per client, and the write rate if
-/// the load is open-loop.
+/// A load for the client library: the scenario, the numbers of clients and of threads per client,
+/// and the write rate if the load is open-loop.
 type ByClients = (Scenario, (usize, usize), Option<f64>);
 
 const BY_CLIENTS: [ByClients; 8] = [
@@ -56,11 +57,12 @@ const BY_CLIENTS: [ByClients; 8] = [
     (Scenario::Watch, (16, 1), Some(2_000.0)),
 ];
 
-/// One benchmark case: a scenario, its connection count and pipeline depth, and the payload size in bytes.
+/// One benchmark case: a scenario, its connection count and pipeline depth, and the payload size in
+/// bytes.
 pub(super) type Cell = (Scenario, (usize, usize), usize);
 
-/// The queue loads, in the order in which they run. The first also appears in the main results table. The last one
-/// leaves the largest backlog, whose deletion would disturb any load after it.
+/// The queue loads, in the order in which they run. The first also appears in the main results
+/// table. The last one leaves the largest backlog, whose deletion would disturb any load after it.
 pub(super) const QUEUES: [Cell; 8] = [
     (Scenario::Queue, (64, 16), PAYLOAD_BYTES),
     (Scenario::QueuePushDelivery, (2, 1), PAYLOAD_BYTES),
@@ -168,8 +170,8 @@ fn rows() -> Vec<(Scenario, Via, Shape)> {
     rows
 }
 
-/// Measures all rounds, and adds the results table's rows to the report. Returns the put latencies that were measured
-/// in an open loop at increasing request rates.
+/// Measures all rounds, and adds the results table's rows to the report. Returns the put latencies
+/// that were measured in an open loop at increasing request rates.
 fn measure_rounds(bench: &mut Bench, pace: &Pace) -> Result<Sweep, Failure> {
     let rows = rows();
     let mut measured = vec![Vec::new(); rows.len()];
@@ -206,7 +208,8 @@ fn measure_further(bench: &mut Bench, pace: &Pace) -> Result<(), Failure> {
                 .load(LoadConfig { names, ..load_config(pace, scenario, shape, FURTHER_LENGTH) })?;
         }
     }
-    // Record the nodes' resource usage now, so that it covers only the generator's loads with 128-byte payloads.
+    // Record the nodes' resource usage now, so that it covers only the generator's loads with
+    // 128-byte payloads.
     bench.record_usage();
     for (scenario, shape, rate) in BY_CLIENTS {
         bench.load(LoadConfig { rate, ..load_config(pace, scenario, shape, BY_CLIENTS_LENGTH) })?;

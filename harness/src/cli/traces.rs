@@ -7,13 +7,14 @@ use crate::traces::{Synthetic, distinct, policies, read};
 use clap::Args;
 use std::path::PathBuf;
 
-/// The cache capacities to measure. Each capacity is the trace's number of distinct keys divided by one of these
-/// values.
+/// The cache capacities to measure. Each capacity is the trace's number of distinct keys divided by
+/// one of these values.
 const ROOMS: [usize; 4] = [100, 30, 10, 3];
 /// The number of requests in a synthetic trace.
 const REQUESTS: usize = 1_000_000;
 
-/// An eviction policy, as a function that returns the number of cache hits for an access trace and a cache capacity.
+/// An eviction policy, as a function that returns the number of cache hits for an access trace and
+/// a cache capacity.
 type Policy = fn(&[u32], usize) -> usize;
 
 /// The measured policies. The engine's default is first.
@@ -36,8 +37,9 @@ pub(super) struct TracesArguments {
     picture: Option<PathBuf>,
 }
 
-/// Prints each eviction policy's hit rate in percent, for each trace and capacity. Returns the number of cases in which
-/// the engine's policy is clearly worse than LRU: `engine < 0.9 * lru - 1`, with both hit rates in percent.
+/// Prints each eviction policy's hit rate in percent, for each trace and capacity. Returns the
+/// number of cases in which the engine's policy is clearly worse than LRU:
+/// `engine < 0.9 * lru - 1`, with both hit rates in percent.
 pub(super) fn traces(arguments: &TracesArguments) -> Result<u64, Failure> {
     let mut traces = Vec::new();
     for path in &arguments.files {

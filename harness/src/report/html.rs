@@ -1,6 +1,7 @@
 //! The report as one web page, which loads nothing else and runs no script.
 //!
-//! All text enters the page through [`Page::element`], which escapes it. The pictures escape their own text.
+//! All text enters the page through [`Page::element`], which escapes it. The pictures escape their
+//! own text.
 
 use super::table::{self, Grid, LEGEND, Tone};
 use super::{ClusterReport, Report, ScenarioReport, grouped, picture, service, sweep, time};

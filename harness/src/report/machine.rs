@@ -126,7 +126,8 @@ fn date() -> String {
     rfc3339(since.map_or(0, |since| since.as_secs()))
 }
 
-/// Formats seconds since the Unix epoch as an RFC 3339 date, using Howard Hinnant's `civil_from_days`.
+/// Formats seconds since the Unix epoch as an RFC 3339 date, using Howard Hinnant's
+/// `civil_from_days`.
 fn rfc3339(seconds: u64) -> String {
     let (days, rest) = (seconds / 86_400, seconds % 86_400);
     let z = days + 719_468;

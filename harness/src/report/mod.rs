@@ -1,5 +1,6 @@
-//! The results of a run, as JSON, as a terminal table and as a web page. Results are shown beside their service-level
-//! targets and their floors. A floor is the best rate and latency that the hardware allows.
+//! The results of a run, as JSON, as a terminal table and as a web page. Results are shown beside
+//! their service-level targets and their floors. A floor is the best rate and latency that the
+//! hardware allows.
 //!
 //! ```text
 //! report.json        everything, for programs
@@ -48,17 +49,21 @@ pub struct Report {
     pub cluster: ClusterReport,
     /// The results of each benchmark scenario.
     pub scenarios: Vec<ScenarioReport>,
-    /// Latency as a function of offered load. It is measured only in a run of the full benchmark suite.
+    /// Latency as a function of offered load. It is measured only in a run of the full benchmark
+    /// suite.
     pub sweep: Option<sweep::Sweep>,
-    /// The verdicts on the service-level targets. They are evaluated only in a run of the full benchmark suite.
+    /// The verdicts on the service-level targets. They are evaluated only in a run of the full
+    /// benchmark suite.
     pub service_levels: Vec<service::Check>,
-    /// The total number of correctness violations that the checks found. Any violation fails the run.
+    /// The total number of correctness violations that the checks found. Any violation fails the
+    /// run.
     pub violations_total: u64,
     /// Notes and warnings for the reader.
     pub notes: Vec<String>,
 }
 
-/// The cluster's settings and resource usage. Lists of measurements have one value per node, except `election_ms`.
+/// The cluster's settings and resource usage. Lists of measurements have one value per node, except
+/// `election_ms`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterReport {
     /// The number of nodes.
@@ -79,7 +84,8 @@ pub struct ClusterReport {
     pub leaders_ms: f64,
     /// Each node's resident anonymous memory after the load, in bytes.
     pub rss_anon_bytes: Vec<u64>,
-    /// The peak total anonymous memory of all nodes, in bytes. It is sampled after each load of the suite's main table.
+    /// The peak total anonymous memory of all nodes, in bytes. It is sampled after each load of the
+    /// suite's main table.
     pub rss_anon_bytes_max: Option<u64>,
     /// For each leader that was killed, the time until a write succeeded again, in milliseconds.
     pub election_ms: Vec<f64>,
@@ -93,15 +99,15 @@ pub struct ClusterReport {
     pub write_bytes: Vec<u64>,
     /// The size of the WAL on disk after the load, in bytes.
     pub wal_bytes: Vec<u64>,
-    /// For each node, the longest CPU time that one incremental step of snapshot work took on a data thread, in
-    /// milliseconds. It is 0 if there was no snapshot.
+    /// For each node, the longest CPU time that one incremental step of snapshot work took on a
+    /// data thread, in milliseconds. It is 0 if there was no snapshot.
     pub snapshot_stall_ms_max: Vec<f64>,
     /// Before the load: anonymous memory of the idle nodes, in bytes.
     pub idle_rss_anon_bytes: Vec<u64>,
     /// Before the load: CPU time of the idle nodes, in percent of one CPU.
     pub idle_cpu_percent: Vec<f64>,
-    /// The time that a node took to restart and become ready, in milliseconds. The node is killed after all scenarios
-    /// have run.
+    /// The time that a node took to restart and become ready, in milliseconds. The node is killed
+    /// after all scenarios have run.
     pub restart_after_ms: Option<f64>,
     /// Nodes that did not stop gracefully and had to be killed.
     pub killed_at_stop: Vec<u32>,
@@ -124,8 +130,9 @@ pub struct Latency {
     pub mean: f64,
 }
 
-/// The results of one step or span of a scenario. A step is one kind of request, such as a put. A span is the time from
-/// one request to the reply to another, such as from a release to the next grant.
+/// The results of one step or span of a scenario. A step is one kind of request, such as a put. A
+/// span is the time from one request to the reply to another, such as from a release to the next
+/// grant.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct StepReport {
     /// The number of successful operations per second.
@@ -141,8 +148,8 @@ pub struct ScenarioReport {
     pub name: String,
     /// The interface through which the load was sent.
     pub via: Via,
-    /// The results of the individual rounds. This report's own rates and percentiles are the medians over these rounds.
-    /// Empty for a load that is not measured in rounds.
+    /// The results of the individual rounds. This report's own rates and percentiles are the
+    /// medians over these rounds. Empty for a load that is not measured in rounds.
     pub rounds: Vec<Round>,
     /// The number of contended locks, in a scenario that has any.
     pub names: Option<usize>,
@@ -150,7 +157,8 @@ pub struct ScenarioReport {
     pub connections: usize,
     /// The number of requests in flight per connection.
     pub depth: usize,
-    /// The kind of load loop: "closed" (each reply triggers the next request) or "open" (a fixed request rate).
+    /// The kind of load loop: "closed" (each reply triggers the next request) or "open" (a fixed
+    /// request rate).
     pub r#loop: &'static str,
     /// The target rate of an open-loop load, in requests per second.
     pub rate: Option<f64>,
@@ -189,21 +197,23 @@ pub struct ScenarioReport {
     pub floor: Option<Floor>,
     /// The measured throughput divided by the highest that the hardware allows (`floor`).
     pub ops_of_floor: Option<f64>,
-    /// The measured p50 latency, divided by the lowest p50 that the hardware allows (from `floor`). That lowest p50 is
-    /// measured with one request in flight, so the ratio is meaningful only for one connection at depth 1.
+    /// The measured p50 latency, divided by the lowest p50 that the hardware allows (from `floor`).
+    /// That lowest p50 is measured with one request in flight, so the ratio is meaningful only for
+    /// one connection at depth 1.
     pub p50_of_floor: Option<f64>,
     /// The fraction of reads that near caches answered.
     pub hit_rate: Option<f64>,
-    /// The highest possible hit rate, given that each write invalidates its key in every near cache.
+    /// The highest possible hit rate, given that each write invalidates its key in every near
+    /// cache.
     pub hit_rate_max: Option<f64>,
-    /// The speedup from near caches: this load's throughput, divided by that of the same load without near caches. Both
-    /// are measured in the same run.
+    /// The speedup from near caches: this load's throughput, divided by that of the same load
+    /// without near caches. Both are measured in the same run.
     pub ops_of_off: Option<f64>,
-    /// The slowdown that a noisy tenant causes: this load's p99 time from send to delivery, divided by the p99 of the
-    /// same load without that tenant. Both are measured in the same run.
+    /// The slowdown that a noisy tenant causes: this load's p99 time from send to delivery, divided
+    /// by the p99 of the same load without that tenant. Both are measured in the same run.
     pub p99_of_alone: Option<f64>,
-    /// A key that is kept for compatibility with the released JSON format. It is always null, which means that the
-    /// scenario has no goal.
+    /// A key that is kept for compatibility with the released JSON format. It is always null, which
+    /// means that the scenario has no goal.
     pub target: (),
     /// CPU seconds of all nodes per 1,000 operations.
     pub node_cpu_s_per_1000: f64,
@@ -221,8 +231,8 @@ pub struct ScenarioReport {
     pub redelivered: u64,
     /// The number of messages that were left in the queues and drained at the end.
     pub drained: u64,
-    /// The number of requests that were due in an open-loop load but were never sent, because the pipelines were still
-    /// full when the load ended.
+    /// The number of requests that were due in an open-loop load but were never sent, because the
+    /// pipelines were still full when the load ended.
     pub unserved: u64,
     /// The number of deadlock cycles that were created on purpose.
     pub circles: u64,
@@ -259,7 +269,8 @@ impl StepReport {
 }
 
 impl ScenarioReport {
-    /// Returns the scenario's name. A non-default number of contended locks or queue payload size is appended.
+    /// Returns the scenario's name. A non-default number of contended locks or queue payload size
+    /// is appended.
     pub fn label(&self) -> String {
         match self.names.filter(|names| *names != CONTENDED_NAMES) {
             Some(names) => format!("{} on {names}", self.name),
@@ -270,12 +281,12 @@ impl ScenarioReport {
         }
     }
 
-    /// Returns a table row for each step and span of the scenario (see `StepReport`): its name, its rate and latencies,
-    /// and a remark. Returns no rows unless `told_by_step` is set.
+    /// Returns a table row for each step and span of the scenario (see `StepReport`): its name, its
+    /// rate and latencies, and a remark. Returns no rows unless `told_by_step` is set.
     ///
-    /// A span's remark gives its p50 as a multiple of the p50 in `self.floor`, the least time that the hardware needs
-    /// for one commit and a round trip. The `get` step's remark is the near caches' hit rate, if the load uses near
-    /// caches.
+    /// A span's remark gives its p50 as a multiple of the p50 in `self.floor`, the least time that
+    /// the hardware needs for one commit and a round trip. The `get` step's remark is the near
+    /// caches' hit rate, if the load uses near caches.
     pub fn parts(&self) -> Vec<(&'static str, &StepReport, String)> {
         if !self.told_by_step {
             return Vec::new();
@@ -298,10 +309,12 @@ impl ScenarioReport {
         steps.chain(self.spans.iter().map(|(name, it)| (*name, it, of_floor(it)))).collect()
     }
 
-    /// Records how this load compares with `off`, a baseline run of the same load with one feature turned off.
+    /// Records how this load compares with `off`, a baseline run of the same load with one feature
+    /// turned off.
     ///
-    /// If `off` has queue send-to-delivery times (`Span::Dwell`), it ran without the noisy tenant, and this sets
-    /// `p99_of_alone`. Otherwise it ran without near caches, and this sets `ops_of_off`.
+    /// If `off` has queue send-to-delivery times (`Span::Dwell`), it ran without the noisy tenant,
+    /// and this sets `p99_of_alone`. Otherwise it ran without near caches, and this sets
+    /// `ops_of_off`.
     pub fn compare(&mut self, off: &ScenarioReport) {
         let dwell = |it: &Self| Some(it.spans.get(Span::Dwell.name())?.latency_us.p99);
         match dwell(off) {
@@ -310,8 +323,8 @@ impl ScenarioReport {
         }
     }
 
-    /// Builds the report from a load's results, the nodes' resource usage, and `floor`, the best performance that the
-    /// hardware allows.
+    /// Builds the report from a load's results, the nodes' resource usage, and `floor`, the best
+    /// performance that the hardware allows.
     pub fn of(
         config: &LoadConfig,
         load: &LoadReport,
@@ -413,7 +426,8 @@ pub fn percent(share: f64) -> String {
     format!("{:.1} %", 100.0 * share)
 }
 
-/// Formats a latency, given in microseconds, in a suitable unit: `140 ns`, `87 us`, `1.24 ms`, `2.10 s`.
+/// Formats a latency, given in microseconds, in a suitable unit: `140 ns`, `87 us`, `1.24 ms`,
+/// `2.10 s`.
 pub fn time(us: f64) -> String {
     match us {
         us if us > 0.0 && us < 1.0 => format!("{:.0} ns", us * 1e3),

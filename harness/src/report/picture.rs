@@ -8,7 +8,8 @@ use std::path::Path;
 
 /// The picture's size, in pixels.
 const SIZE: (u32, u32) = (1100, 520);
-/// The right end of the percentile axis, as `1 / (1 - quantile)`. It corresponds to the 99.999th percentile.
+/// The right end of the percentile axis, as `1 / (1 - quantile)`. It corresponds to the 99.999th
+/// percentile.
 const RAREST: f64 = 100_000.0;
 
 /// A colour-blind-safe palette (Okabe and Ito, 2008).
@@ -86,7 +87,8 @@ pub fn offered_load(sweep: &Sweep) -> Result<String, String> {
     Ok(svg)
 }
 
-/// Draws the latency distributions of `scenarios` on two logarithmic axes, and returns the SVG text.
+/// Draws the latency distributions of `scenarios` on two logarithmic axes, and returns the SVG
+/// text.
 ///
 /// # Errors
 /// The drawing's error, as text.
@@ -141,8 +143,8 @@ pub fn percentiles(scenarios: &[&ScenarioReport]) -> Result<String, String> {
     Ok(svg)
 }
 
-/// One chart panel: a trace's name, and one curve per policy. A curve has the policy's name and its (capacity, hit rate
-/// in percent) points.
+/// One chart panel: a trace's name, and one curve per policy. A curve has the policy's name and its
+/// (capacity, hit rate in percent) points.
 pub type RatesPanel<'a> = (&'a str, Vec<(&'a str, Vec<(f64, f64)>)>);
 
 /// Draws hit rate against capacity into an SVG file, with a panel for each trace.
@@ -199,11 +201,12 @@ fn label(it: &ScenarioReport) -> String {
     format!("{} {} x {}", it.label(), it.connections, it.depth)
 }
 
-/// Converts a latency distribution to plot points: x is `1 / (1 - quantile)`, and y is the latency in microseconds.
+/// Converts a latency distribution to plot points: x is `1 / (1 - quantile)`, and y is the latency
+/// in microseconds.
 fn points(it: &ScenarioReport) -> Vec<(f64, f64)> {
     let rare = |share: f64| (1.0 / (1.0 - share).max(1.0 / RAREST)).min(RAREST);
-    // Omit a quantile if a single round has too few operations to measure it. For example, the 99.9th percentile needs
-    // 1,000 operations.
+    // Omit a quantile if a single round has too few operations to measure it. For example, the
+    // 99.9th percentile needs 1,000 operations.
     let known = (it.operations as f64 / it.rounds.len().max(1) as f64).max(2.0);
     let points = it.distribution.iter().map(|(share, us)| (rare(*share), us.max(0.1)));
     points.filter(|(rare, _)| *rare <= known).collect()

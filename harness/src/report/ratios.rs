@@ -6,8 +6,9 @@ use paired::{Comparison, Goal};
 
 /// Renders a table with one row for each variant (side) of each comparison.
 ///
-/// A side can have several measured values. The first is the main result, and fills the median, ratio and range
-/// columns. Each further value, such as CPU time, gets an extra column whose heading comes from `details`.
+/// A side can have several measured values. The first is the main result, and fills the median,
+/// ratio and range columns. Each further value, such as CPU time, gets an extra column whose
+/// heading comes from `details`.
 pub fn render(comparisons: &[Comparison], details: &[&'static str]) -> String {
     let head = [&["row", "side", "median", "ratio", "range", "goal"], details].concat();
     let rows = comparisons.iter().flat_map(|it| (0..it.sides().len()).map(|side| row(it, side)));

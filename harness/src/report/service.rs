@@ -1,4 +1,5 @@
-//! The service-level targets, which any modern machine must meet. Missing a target fails the benchmark suite.
+//! The service-level targets, which any modern machine must meet. Missing a target fails the
+//! benchmark suite.
 
 use super::targets::Targets;
 use super::{Report, ScenarioReport, grouped, time};
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 /// The scenarios on which the targets for locks, queues and the cache are judged.
 pub const SERVICES: [Scenario; 4] =
     [Scenario::Locks, Scenario::Queue, Scenario::CachePut, Scenario::CacheGet];
-/// The number of connections and the pipeline depth at which the services are checked against their targets.
+/// The number of connections and the pipeline depth at which the services are checked against their
+/// targets.
 pub const SHAPE: (usize, usize) = (64, 1);
 
 /// The performance targets, as read from `targets.toml`.
@@ -37,8 +39,9 @@ pub struct Check {
     pub met: bool,
 }
 
-/// Checks a suite's report against each target. A target without a measurement counts as missed, unless it does not
-/// apply to the cluster's size: the election target needs at least 3 nodes, and the memory target at most 3.
+/// Checks a suite's report against each target. A target without a measurement counts as missed,
+/// unless it does not apply to the cluster's size: the election target needs at least 3 nodes, and
+/// the memory target at most 3.
 pub fn judge(report: &Report) -> Vec<Check> {
     let (limits, cluster) = (&Targets::known().service_level, &report.cluster);
     let rows = |scenarios: &[Scenario]| -> Vec<&ScenarioReport> {
@@ -69,8 +72,8 @@ pub fn judge(report: &Report) -> Vec<Check> {
 }
 
 impl Check {
-    /// Creates the check for `target`. `outcome` has the measurement as text and whether the target was met, or is
-    /// `None` if nothing was measured.
+    /// Creates the check for `target`. `outcome` has the measurement as text and whether the target
+    /// was met, or is `None` if nothing was measured.
     fn new(target: String, outcome: Option<(String, bool)>) -> Check {
         let (measured, met) = outcome.unwrap_or_else(|| ("not measured".into(), false));
         Check { target, measured, met }
@@ -94,7 +97,8 @@ fn p95(subject: &str, rows: &[&ScenarioReport], limit_us: f64) -> Check {
     Check::new(format!("{subject}: p95 under {} ms", limit_us / 1e3), outcome)
 }
 
-/// Checks that no request failed. A failed request has no latency, so the other targets would not notice it.
+/// Checks that no request failed. A failed request has no latency, so the other targets would not
+/// notice it.
 fn errors(report: &Report) -> Check {
     let failed = report.scenarios.iter().filter(|it| !it.rounds.is_empty() && it.errors_total > 0);
     let failed: Vec<_> =

@@ -1,9 +1,9 @@
 //! The latency of puts against offered load.
 //!
-//! Each round first measures the saturation rate, which is the throughput of a closed loop without pipelining. It then
-//! sends puts one by one in an open loop, at fixed fractions of that rate.
-//! Latency counts from the time at which a request was due, so a stall is
-//! charged to every request that it delayed.
+//! Each round first measures the saturation rate, which is the throughput of a closed loop without
+//! pipelining. It then sends puts one by one in an open loop, at fixed fractions of that rate.
+//! Latency counts from the time at which a request was due, so a stall is charged to every request
+//! that it delayed.
 
 use super::{ScenarioReport, time};
 use paired::Spread;
@@ -34,11 +34,11 @@ pub struct Sweep {
     pub lone_p50_us: Spread,
     /// The saturation rate: the puts per second that a closed loop achieves.
     pub saturation_per_s: Spread,
-    /// The p99 latency at half the saturation rate, divided by the same round's median put latency with one request in
-    /// flight. Like `met`, it is only in the JSON.
+    /// The p99 latency at half the saturation rate, divided by the same round's median put latency
+    /// with one request in flight. Like `met`, it is only in the JSON.
     pub half_p99_of_lone_p50: Spread,
-    /// True if `half_p99_of_lone_p50` is at most 5. No report shows this field; it is kept for compatibility with the
-    /// released JSON format.
+    /// True if `half_p99_of_lone_p50` is at most 5. No report shows this field; it is kept for
+    /// compatibility with the released JSON format.
     pub met: bool,
     /// The results of the open-loop loads, in order of increasing rate.
     pub points: Vec<ScenarioReport>,

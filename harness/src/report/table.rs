@@ -28,8 +28,8 @@ An operation is one request: a lock takes 2 and a message 3. 64x16 is 64 connect
 Figures are medians, and the spread is the slowest and the fastest round. The floor is a loopback echo plus, for writes, a durable
 append without Tercet; at 1x1 it compares the p50, otherwise the rate.";
 
-/// Renders a report as text: the scenarios measured once, those measured in rounds, and the results of the checks.
-/// Empty sections are omitted.
+/// Renders a report as text: the scenarios measured once, those measured in rounds, and the results
+/// of the checks. Empty sections are omitted.
 pub fn render(report: &Report) -> String {
     let mut parts = Vec::new();
     let (once, in_rounds) = (details(report), summary(report));
@@ -68,8 +68,8 @@ pub(super) fn summary(report: &Report) -> Grid {
     }
 }
 
-/// Returns the table of scenarios that were measured only once. Each separately timed part of a scenario gets an extra
-/// row.
+/// Returns the table of scenarios that were measured only once. Each separately timed part of a
+/// scenario gets an extra row.
 pub(super) fn details(report: &Report) -> Grid {
     let mut rows = Vec::new();
     for it in report.scenarios.iter().filter(|it| it.rounds.is_empty()) {
@@ -171,11 +171,11 @@ fn checks(it: &ScenarioReport) -> String {
     }
 }
 
-/// Formats the "of floor" cell, which compares a result with the best that the hardware allows. It compares the p50 if
-/// one request is in flight at a time, and otherwise the throughput.
+/// Formats the "of floor" cell, which compares a result with the best that the hardware allows. It
+/// compares the p50 if one request is in flight at a time, and otherwise the throughput.
 ///
-/// If the scenario has a baseline, such as the same load without near caches, the cell compares with the baseline
-/// instead.
+/// If the scenario has a baseline, such as the same load without near caches, the cell compares
+/// with the baseline instead.
 fn floor(scenario: &ScenarioReport) -> String {
     if let Some(over) = scenario.ops_of_off {
         return format!("{over:.2} x without near caches");

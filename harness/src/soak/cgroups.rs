@@ -5,7 +5,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The nodes' cgroups. They are removed when this value is dropped, which must be after the nodes have ended.
+/// The nodes' cgroups. They are removed when this value is dropped, which must be after the nodes
+/// have ended.
 pub(super) struct Cgroups(Vec<PathBuf>);
 
 impl Cgroups {

@@ -1,8 +1,10 @@
-//! The soak test: three nodes under a kernel memory limit and on small ext4 volumes, for many minutes.
+//! The soak test: three nodes under a kernel memory limit and on small ext4 volumes, for many
+//! minutes.
 //!
-//! The nodes hold a standing [`Stock`]. [`witnesses`] use every service on every port, and remember what was acknowledged.
-//! Two [`floods`] run at all times. In each cycle of floods, node 2 or 3 is killed. Once, a node's disk is wiped, and once the
-//! shards split. Node 1 is never restarted, so that a leak shows.
+//! The nodes hold a standing [`Stock`]. [`witnesses`] use every service on every port, and remember
+//! what was acknowledged. Two [`floods`] run at all times. In each cycle of floods, node 2 or 3 is
+//! killed. Once, a node's disk is wiped, and once the shards split. Node 1 is never restarted, so
+//! that a leak shows.
 
 mod cgroups;
 mod floods;
@@ -180,7 +182,8 @@ impl Run<'_> {
             let path = file?.path();
             if path.is_dir() { std::fs::remove_dir_all(path)? } else { std::fs::remove_file(path)? }
         }
-        // The other nodes usually choose the direct writer. This one depends on the page cache, which the limit includes.
+        // The other nodes usually choose the direct writer. This one depends on the page cache,
+        // which the limit includes.
         self.cluster.spawn(node, &["--wal", "mapped"])?;
         self.command(&["cluster", "replace-node", &node.to_string(), &address, "--timeout", "60s"])
     }
@@ -240,7 +243,8 @@ impl Run<'_> {
         }
     }
 
-    /// Saves each node's metrics beside its log. They show what its memory is used for, which the log does not.
+    /// Saves each node's metrics beside its log. They show what its memory is used for, which the
+    /// log does not.
     fn save_metrics(&self) {
         for (node, process) in (1..).zip(self.cluster.nodes()) {
             let path = self.cluster.data_dir().join(format!("node-{node}.metrics"));

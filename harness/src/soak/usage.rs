@@ -14,10 +14,11 @@ pub(super) struct Sample {
     pub is_restarting: bool,
 }
 
-/// Use is flat if its mean in the last quarter exceeds that in the third by at most 5 % of the limit.
+/// Use is flat if its mean in the last quarter exceeds that in the third by at most 5 % of the
+/// limit.
 ///
-/// The means leave out restarts. A node holds only part of its state then, so a slow restart in the third quarter
-/// would look like growth.
+/// The means leave out restarts. A node holds only part of its state then, so a slow restart in the
+/// third quarter would look like growth.
 pub(super) fn figures(samples: &[Sample], plan: &Plan) -> Vec<Figure> {
     let mut figures = Vec::new();
     for (what, name, limit) in
@@ -45,7 +46,8 @@ pub(super) fn figures(samples: &[Sample], plan: &Plan) -> Vec<Figure> {
 mod tests {
     use super::*;
 
-    /// Checks a run of 600 s. `node_2` gives that node's memory at each second, and whether it is restarting.
+    /// Checks a run of 600 s. `node_2` gives that node's memory at each second, and whether it is
+    /// restarting.
     fn is_flat(node_2: impl Fn(u64) -> (f64, bool)) -> bool {
         let sample = |node, second| {
             let (memory, is_restarting) = if node == 2 { node_2(second) } else { (200.0, false) };

@@ -1,4 +1,5 @@
-//! A slow client on each port, which takes locks, counts in a key and pushes messages, and remembers what was acknowledged.
+//! A slow client on each port, which takes locks, counts in a key and pushes messages, and
+//! remembers what was acknowledged.
 
 use super::Result;
 use super::ports::Ports;
@@ -19,7 +20,8 @@ const PORTS: [(&str, &str); 3] =
 pub(super) struct Witnesses<'a> {
     ports: &'a Ports,
     client: Client,
-    /// For each port, the rounds that began, the increments that were acknowledged, and the rounds without an error.
+    /// For each port, the rounds that began, the increments that were acknowledged, and the rounds
+    /// without an error.
     counts: [[AtomicU64; 3]; 3],
     /// The payloads that were acknowledged, and those that were received.
     messages: [Mutex<BTreeSet<Vec<u8>>>; 2],

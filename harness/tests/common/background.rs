@@ -1,5 +1,5 @@
-//! A background load that checks its results for violations. It is light enough to leave most of the CPU time to the
-//! test.
+//! A background load that checks its results for violations. It is light enough to leave most of
+//! the CPU time to the test.
 
 use fixture::Nodes;
 use harness::load::{self, Go, LoadConfig, LoadReport, Owners};
@@ -78,7 +78,8 @@ impl BackgroundLoad {
         wait::until_seen(&format!("{goal} requests are answered"), answered, |&it| it >= goal);
     }
 
-    /// Waits for further progress, ends the load, and asserts that it saw no violation. Returns its report.
+    /// Waits for further progress, ends the load, and asserts that it saw no violation. Returns its
+    /// report.
     #[track_caller]
     pub fn assert_no_violation(self) -> LoadReport {
         self.await_progress();

@@ -41,7 +41,8 @@ impl Balancer {
         answer
     }
 
-    /// Sends a request, and asserts that the response is a problem document with this status and code.
+    /// Sends a request, and asserts that the response is a problem document with this status and
+    /// code.
     #[track_caller]
     pub fn fails(&self, status: u16, code: &str, line: &str, body: &str) -> Answer {
         let answer = self.is(status, line, body);

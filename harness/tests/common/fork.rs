@@ -8,10 +8,12 @@ unsafe extern "C" {
     safe fn _exit(status: c_int) -> !;
 }
 
-/// Runs `holds` in a forked child process, and returns its result. `holds` must not panic. It also must not take a lock
-/// that another thread may have held at the fork, because that thread does not exist in the child.
+/// Runs `holds` in a forked child process, and returns its result. `holds` must not panic. It also
+/// must not take a lock that another thread may have held at the fork, because that thread does not
+/// exist in the child.
 pub fn holds_in_child(holds: impl FnOnce() -> bool) -> bool {
-    // SAFETY: the child runs `holds` and exits without running a destructor. The system allocator is fork-safe.
+    // SAFETY: the child runs `holds` and exits without running a destructor. The system allocator
+    // is fork-safe.
     let child = unsafe { fork() };
     assert!(child >= 0, "a process can be made");
     if child == 0 {

@@ -23,7 +23,8 @@ pub struct Browser {
 
 impl Browser {
     pub fn start() -> Browser {
-        // With `--port=0`, chromedriver picks a port on ::1, and exits if that port is in use on 127.0.0.1.
+        // With `--port=0`, chromedriver picks a port on ::1, and exits if that port is in use on
+        // 127.0.0.1.
         let mut reserved = Vec::new();
         let port = reserve(0, &mut reserved).expect("a port is free").port();
         let mut command = Command::new("chromedriver");

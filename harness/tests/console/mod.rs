@@ -1,4 +1,5 @@
-//! Tests the web console of three real nodes in a real browser. Set TERCET_PICTURES=DIR to save screenshots in DIR.
+//! Tests the web console of three real nodes in a real browser. Set TERCET_PICTURES=DIR to save
+//! screenshots in DIR.
 
 mod browser;
 mod proxy;
@@ -19,8 +20,8 @@ use std::process::Command;
 use std::time::Duration;
 use wait::TIMEOUT;
 
-/// Each console page, with CSS selectors and the text expected in each selected element under the example shop
-/// workload.
+/// Each console page, with CSS selectors and the text expected in each selected element under the
+/// example shop workload.
 const PAGES: [(&str, &[(&str, &str)]); 12] = [
     (
         "locks",
@@ -95,8 +96,8 @@ const PAGES: [(&str, &[(&str, &str)]); 12] = [
         ],
     ),
 ];
-/// A name that would run code if it were treated as markup or passed to a shell. It also has invalid UTF-8 and a
-/// right-to-left override.
+/// A name that would run code if it were treated as markup or passed to a shell. It also has
+/// invalid UTF-8 and a right-to-left override.
 const HOSTILE: &[u8] =
     b"-\"'><img src=x onerror=alert(1)></text></svg><script>alert(1)</script>\n\ndata: $(exit)&%2F?#\xff\xe2\x80\xae";
 const HOSTILE_SHOWN: &str = r#"-"'><img src=x onerror=alert(1)></text></svg><script>alert(1)</script>\n\ndata: $(exit)&%2F?#\xff\u{202e}"#;
@@ -113,8 +114,8 @@ impl Scene {
         let mut setup = setup.shards(6);
         std::fs::create_dir_all(&setup.config.data_dir).expect("the directory is made");
 
-        // Start the nodes through a script that passes one setting in a file and one in the environment, so that the
-        // node page shows both sources.
+        // Start the nodes through a script that passes one setting in a file and one in the
+        // environment, so that the node page shows both sources.
         let [file, starter] =
             ["toml", "sh"].map(|it| setup.config.data_dir.join("tercetd").with_extension(it));
         let script = format!(
@@ -122,8 +123,9 @@ impl Scene {
             program("tercetd").display(),
             file.display()
         );
-        // Let `sh` write the script, so that this process never has the file open for writing. A child that another
-        // thread forks could inherit that descriptor, and executing the script would then fail with ETXTBSY.
+        // Let `sh` write the script, so that this process never has the file open for writing. A
+        // child that another thread forks could inherit that descriptor, and executing the script
+        // would then fail with ETXTBSY.
         let write = r#"echo 'segments-max = 8' >"$1" && printf %s "$0" >"$2" && chmod +x "$2""#;
         let written =
             Command::new("sh").args(["-c", write, &script]).args([&file, &starter]).status();
@@ -166,8 +168,8 @@ impl Scene {
         self.browser.resize(1280, 800);
     }
 
-    /// Clicks the action whose label starts with `verb`, and confirms it. Returns the CLI command that the dialog
-    /// showed.
+    /// Clicks the action whose label starts with `verb`, and confirms it. Returns the CLI command
+    /// that the dialog showed.
     fn confirm(&self, verb: &str) -> String {
         self.browser.click(&format!("[aria-label^='{verb}']"));
         let [title, command] =
@@ -267,7 +269,8 @@ fn a_hostile_name_is_text_on_every_page_and_in_every_command() {
     );
     assert_eq!(client.cache().get(HOSTILE).wait().unwrap(), None, "{command} does the same");
     assert_eq!(browser.complaints(), json!([]));
-    // Inject markup directly into the page, as if escaping had failed. Its script must still not run.
+    // Inject markup directly into the page, as if escaping had failed. Its script must still not
+    // run.
     browser.eval(
         "document.body.insertAdjacentHTML('beforeend', '<img src=x onerror=\"window.ran=1\">')",
     );
@@ -318,7 +321,8 @@ fn an_action_asks_first_and_can_be_done_by_the_keyboard_alone() {
     }
     push_a_test_message_and_purge_one_subscription(&scene, &mail);
     scene.open("cluster");
-    // Wait until all shards have their preferred leaders, so that leadership no longer moves by itself.
+    // Wait until all shards have their preferred leaders, so that leadership no longer moves by
+    // itself.
     browser.until("[...document.querySelectorAll('#nodes [data-column=Leads]')].every(it => it.innerText == 2)");
     a_follower_takes_over(&scene);
 }
@@ -452,7 +456,8 @@ fn an_open_page_shows_a_dead_leader_and_outlives_the_majority() {
         .until(&format!("!{leads} && document.querySelectorAll('.is-leader').length == 7"));
     scene.picture("failover", 1280);
 
-    // Pause a node to test detection by timeout. Unlike a dead node, a paused one does not refuse connections.
+    // Pause a node to test detection by timeout. Unlike a dead node, a paused one does not refuse
+    // connections.
     scene.cluster.signal(3, Signal::STOP).unwrap();
 
     scene.browser.until_shown("#health", "Node 3 at");

@@ -1,5 +1,5 @@
-//! A reverse proxy that serves one node under a path prefix. It supports only requests without a body, which is what
-//! the console sends.
+//! A reverse proxy that serves one node under a path prefix. It supports only requests without a
+//! body, which is what the console sends.
 
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -25,8 +25,8 @@ impl Proxy {
         Proxy { url, unprefixed }
     }
 
-    /// Returns the requests that lacked the proxy's path prefix, except browsers' automatic requests for
-    /// `/favicon.ico`.
+    /// Returns the requests that lacked the proxy's path prefix, except browsers' automatic
+    /// requests for `/favicon.ico`.
     pub fn unprefixed(&self) -> Vec<String> {
         self.unprefixed.try_iter().filter(|line| !line.contains("/favicon.ico")).collect()
     }

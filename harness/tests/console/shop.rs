@@ -15,8 +15,8 @@ use wait::TIMEOUT;
 const WARES: [&str; 8] = ["cups", "honey", "jam", "kettle", "milk", "scones", "sugar", "tea"];
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// A sample online-shop workload that gives the console something to show. Its locks and waits last until it is
-/// dropped.
+/// A sample online-shop workload that gives the console something to show. Its locks and waits last
+/// until it is dropped.
 pub struct Shop {
     _kept: Vec<Box<dyn Any>>,
     closes: Arc<AtomicBool>,

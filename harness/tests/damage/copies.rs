@@ -68,7 +68,8 @@ fn status_names_a_reverted_majority_and_the_intact_node_keeps_its_writes() {
     let written = commit(&cluster.status_of(leader));
     cluster.await_status(3, "it has all writes", |it| commit(it) >= written);
 
-    // An orderly stop stores the commit index at once. A running node does so within about a second.
+    // An orderly stop stores the commit index at once. A running node does so within about a
+    // second.
     cluster.kill(1).expect("a node dies");
     cluster.kill(2).expect("a node dies");
     cluster.stop_node(3).expect("a node stops");

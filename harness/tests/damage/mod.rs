@@ -1,4 +1,5 @@
-//! Damaged, reverted and deleted files. A node recovers its replicas from the other nodes, or says what to do.
+//! Damaged, reverted and deleted files. A node recovers its replicas from the other nodes, or says
+//! what to do.
 
 mod copies;
 mod running;
@@ -201,7 +202,8 @@ fn a_wal_whose_newest_segment_is_zeroed_is_quarantined_and_recovered_from_peers(
     });
 }
 
-/// Stops a node that has several WAL segments, destroys the newest with `lose`, and checks that the node recovers.
+/// Stops a node that has several WAL segments, destroys the newest with `lose`, and checks that the
+/// node recovers.
 fn without_the_newest_segment(lose: impl Fn(&Path)) {
     let mut cluster = start(&["--segment-size", "20MiB"]);
     let client = cluster.client();
@@ -225,8 +227,9 @@ fn without_the_newest_segment(lose: impl Fn(&Path)) {
 #[test]
 fn an_engine_whose_directory_is_gone_is_refused_instead_of_bootstrapped_again() {
     let mut cluster = start(&[]);
-    // Wait until the manifest lists the cluster's nodes. The restarted node infers from that list that it has served
-    // before. Without the list, it would take the missing engine directory for a first start.
+    // Wait until the manifest lists the cluster's nodes. The restarted node infers from that list
+    // that it has served before. Without the list, it would take the missing engine directory for a
+    // first start.
     let manifest = engine_dir(&cluster).with_file_name("MANIFEST");
     let text = || fs::read_to_string(&manifest).unwrap_or_default();
     wait::until_seen("the manifest lists the nodes", text, |it| it.contains("\nnodes = "));
@@ -313,7 +316,8 @@ fn assert_named(cluster: &Nodes, code: &str) {
     assert_eq!(cluster.status_of(DAMAGED)["renewed_engines"][0], 0);
 }
 
-/// Waits until every Raft group has three voters, and the damaged node has none of the incarnations in `old`.
+/// Waits until every Raft group has three voters, and the damaged node has none of the incarnations
+/// in `old`.
 fn await_new_incarnations(cluster: &Nodes, old: &Incarnations) -> Incarnations {
     let of_group = |group: &Value| {
         let members = group["members"].as_array().filter(|members| members.len() == 3)?;

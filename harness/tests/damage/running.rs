@@ -16,7 +16,8 @@ fn a_node_without_peers_replaces_its_damaged_files_from_memory() {
     let has_snapshot = || !snapshots(&cluster, 1, 1).is_empty();
     let written_keys = write_until(&cluster.client(), "there is a snapshot", has_snapshot);
 
-    // A file that the node is replacing anyway does not count as damaged, so each is damaged until one does.
+    // A file that the node is replacing anyway does not count as damaged, so each is damaged until
+    // one does.
     let await_repair = |name: &str, damage: &dyn Fn()| {
         wait::until(name, || {
             let scrub = &cluster.status_of(1)["scrub"];
@@ -87,7 +88,8 @@ fn flip_in_memory(pid: u64, value: &[u8]) {
         let end = rest.split_once(' ').expect("a range ends").0;
         let [start, end] = [start, end].map(|it| u64::from_str_radix(it, 16).expect("an address"));
 
-        // Most of the address space is only reserved. The highest bit of a page's entry says that it is present.
+        // Most of the address space is only reserved. The highest bit of a page's entry says that
+        // it is present.
         let mut entries = vec![0; (end - start) as usize / 4096 * 8];
         pages.read_exact_at(&mut entries, start / 4096 * 8).expect("the map is readable");
         let addresses = (start..end).step_by(4096).zip(entries.chunks(8));

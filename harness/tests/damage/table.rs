@@ -1,7 +1,9 @@
-//! `make damage`: each kind of file meets each kind of fault, on one and on three nodes, after a stop and after a kill.
+//! `make damage`: each kind of file meets each kind of fault, on one and on three nodes, after a
+//! stop and after a kill.
 //!
-//! Where a node refuses to start, the test follows the remedy in its message. Three nodes must lose nothing. One node may
-//! lose only what it reports, or the end of its WAL after a kill, and must never issue a number twice.
+//! Where a node refuses to start, the test follows the remedy in its message. Three nodes must lose
+//! nothing. One node may lose only what it reports, or the end of its WAL after a kill, and must
+//! never issue a number twice.
 
 use super::{copy, flip_in_the_middle, restore, segments_of, tercetd};
 use client::{Client, Code};
@@ -106,7 +108,8 @@ impl Table {
         cluster.restart(1, &roomy).expect("it starts");
         write_filler(&client, 18);
 
-        // The older copy has the same newest segment as the final one, so that a revert only cuts it short.
+        // The older copy has the same newest segment as the final one, so that a revert only cuts
+        // it short.
         cluster.stop_node(1).expect("a node stops");
         copy(&dir_of(&cluster, 1), &dir_of(&cluster, 1).with_extension("older"));
         cluster.restart(1, &roomy).expect("it starts");
@@ -179,7 +182,8 @@ impl Table {
         self.await_voters(remedy)
     }
 
-    /// Waits until every node votes in every group. With three nodes, then makes node 1 lead, so that its data is read.
+    /// Waits until every node votes in every group. With three nodes, then makes node 1 lead, so
+    /// that its data is read.
     fn await_voters(&mut self, remedy: Remedy) -> Remedy {
         let cluster = &self.cluster;
         let nodes = cluster.nodes().len();

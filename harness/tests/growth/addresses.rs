@@ -1,5 +1,5 @@
-//! Tests in which clients reach a one-node cluster at an address that it does not advertise, and the cluster grows to
-//! two nodes.
+//! Tests in which clients reach a one-node cluster at an address that it does not advertise, and
+//! the cluster grows to two nodes.
 
 use super::start;
 use fixture::program;

@@ -19,8 +19,8 @@ fn a_split_finishes_after_one_node_and_then_all_nodes_were_killed() {
     succeed(&cluster, "split --shards 16 --no-wait");
     await_status(&cluster, "a shard has split", |status| status["shards"].as_u64() > Some(2));
     cluster.kill(3).unwrap();
-    // The split stalls, because the next shard to split waits for its replica on the dead node 3. All keys must stay
-    // readable meanwhile.
+    // The split stalls, because the next shard to split waits for its replica on the dead node 3.
+    // All keys must stay readable meanwhile.
     fail(&cluster, "split --timeout 2s", 6, "tercet cluster split --shards 16");
     fail(&cluster, "split --shards 32", 1, "must wait for the split to 16");
     written_keys.assert_present(&client);

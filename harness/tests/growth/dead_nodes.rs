@@ -17,15 +17,16 @@ fn a_removal_names_the_other_dead_node_and_both_are_removed_together() {
     cluster.kill(spares[1]).unwrap();
     await_healthy(&cluster);
     cluster.kill(second).unwrap();
-    // Removing `first` moves its replica to a node that has none. The only such node is `second`, which is dead. The
-    // command must therefore time out, and suggest removing `second` too.
+    // Removing `first` moves its replica to a node that has none. The only such node is `second`,
+    // which is dead. The command must therefore time out, and suggest removing `second` too.
     fail(
         &cluster,
         &format!("remove-node {first} --timeout 5s"),
         6,
         &format!("remove-node {second}`"),
     );
-    // Also name `spares[1]`, which was removed above. That must not prevent the removal of `first` and `second`.
+    // Also name `spares[1]`, which was removed above. That must not prevent the removal of `first`
+    // and `second`.
     succeed(&cluster, &format!("remove-node {first} {second} {} --timeout 2m", spares[1]));
     cluster.kill(first).unwrap();
     assert_eq!(rows(&await_healthy(&cluster), "nodes").len(), 2);

@@ -8,8 +8,8 @@ use harness::cluster::resp::{Reply, Resp};
 use serde_json::{Value, json};
 use wait::TIMEOUT;
 
-/// Returns the cluster's settings, topology epoch, shard count and split progress. A refused command must change none
-/// of them.
+/// Returns the cluster's settings, topology epoch, shard count and split progress. A refused
+/// command must change none of them.
 fn shape(cluster: &Nodes) -> [Value; 4] {
     let status = await_status(cluster, "a node answers", Value::is_object);
     let [epoch, shards, split] = ["epoch", "shards", "split"].map(|key| status[key].clone());
@@ -60,9 +60,9 @@ fn a_split_warns_only_while_redis_databases_contain_keys() {
     let mut redis = Resp::connect(address, &cluster.servers().credentials, TIMEOUT).unwrap();
     let ok = Reply::Text("OK".into());
 
-    // `split` warns if a Redis database contains keys. Set up two cases that must not trigger the warning: a key in
-    // database 0 that is deleted again, and a key in the namespace `redis16`, which only looks like the name of a Redis
-    // database.
+    // `split` warns if a Redis database contains keys. Set up two cases that must not trigger the
+    // warning: a key in database 0 that is deleted again, and a key in the namespace `redis16`,
+    // which only looks like the name of a Redis database.
     assert_eq!(redis.call(&["SET", "a", "1"]).unwrap(), ok);
     assert_eq!(redis.call(&["DEL", "a"]).unwrap(), Reply::Integer(1));
     let policy = Policy { bytes_max: 1 << 20, ..Policy::DEFAULT };

@@ -1,5 +1,5 @@
-//! A background workload that uses locks, a topic and near caches through the client library. The test fails if any
-//! call fails or any consistency check is violated.
+//! A background workload that uses locks, a topic and near caches through the client library. The
+//! test fails if any call fails or any consistency check is violated.
 
 use super::name_in;
 use client::topic::{ConsumerOptions, Outgoing, Policy};
@@ -12,7 +12,8 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 use wait::TIMEOUT;
 
-/// The number of locks, keys and message groups. There is a lock and a key in each shard of the grown cluster.
+/// The number of locks, keys and message groups. There is a lock and a key in each shard of the
+/// grown cluster.
 const NAMES: usize = 12;
 const TOPIC: &str = "growth/topic";
 /// The pause between the steps of a worker, which leaves most of the CPU time to the nodes.
@@ -35,7 +36,8 @@ struct History {
     locks: [Mutex<(bool, u64)>; NAMES],
     /// For each lock, the number of counter increments made while holding it.
     increments: [AtomicU64; NAMES],
-    /// For each message group, the number of acknowledged sends. `consumed` counts the group's consumed messages.
+    /// For each message group, the number of acknowledged sends. `consumed` counts the group's
+    /// consumed messages.
     sent: [AtomicU64; NAMES],
     consumed: [AtomicU64; NAMES],
     /// The counters with which [`RisingCheck`] detects a stale read of a key.
@@ -84,8 +86,8 @@ impl Load {
         self.client.topic(TOPIC).grow(NAMES as u32).wait().expect("the topic grows");
     }
 
-    /// Waits until each worker has finished `NAMES` more steps, which is one full cycle over the locks, keys or message
-    /// groups.
+    /// Waits until each worker has finished `NAMES` more steps, which is one full cycle over the
+    /// locks, keys or message groups.
     pub fn await_progress(&mut self) {
         let before: Vec<u64> = self.workers.iter().map(|(_, steps)| steps.load(SeqCst)).collect();
         for ((thread, steps), before) in self.workers.iter().zip(before) {
@@ -123,7 +125,8 @@ impl Load {
         }
     }
 
-    /// Starts a worker thread called `name`, which calls `step` with each index in `0..NAMES`, over and over.
+    /// Starts a worker thread called `name`, which calls `step` with each index in `0..NAMES`, over
+    /// and over.
     fn spawn(
         &mut self,
         name: &'static str,
@@ -150,8 +153,8 @@ impl Drop for Load {
 }
 
 impl History {
-    /// Increments a counter under a lock. Checks that the lock is exclusive, that its fencing tokens increase, and that
-    /// the increment is applied once.
+    /// Increments a counter under a lock. Checks that the lock is exclusive, that its fencing
+    /// tokens increase, and that the increment is applied once.
     fn increment_under_lock(&self, client: &Client, at: usize) -> Result<(), Error> {
         let guard = client.lock(name("lock", at)).wait(TIMEOUT).acquire().wait()?;
         let state = || self.locks[at].lock().expect("no other worker has failed");
@@ -187,8 +190,8 @@ impl History {
         Ok(())
     }
 
-    /// Counts a consumed message, and asserts that it is the next one of its group. Redeliveries are not expected,
-    /// because no consumer dies and no delivery times out.
+    /// Counts a consumed message, and asserts that it is the next one of its group. Redeliveries
+    /// are not expected, because no consumer dies and no delivery times out.
     fn consume(&self, group: usize, number: u64) {
         assert_eq!(number, self.consumed[group].fetch_add(1, SeqCst), "group {group}");
     }

@@ -74,7 +74,8 @@ fn add(cluster: &mut Nodes, flags: &[&str]) -> Value {
     succeed(cluster, &format!("add-node {}", cluster.addresses()[node as usize - 1]))
 }
 
-/// Runs `tercet cluster` with the arguments in `line`. Returns its exit status, standard output and standard error.
+/// Runs `tercet cluster` with the arguments in `line`. Returns its exit status, standard output and
+/// standard error.
 fn run(cluster: &Nodes, line: &str) -> (i32, String, String) {
     let mut command = cluster.tool();
     command.args(["cluster"]).args(line.split(' '));
@@ -94,7 +95,8 @@ fn succeed(cluster: &Nodes, line: &str) -> Value {
     serde_json::from_str(&out).expect("the result is JSON")
 }
 
-/// Runs `tercet cluster`, and asserts that it fails with exit status `status` and a message that contains `reason`.
+/// Runs `tercet cluster`, and asserts that it fails with exit status `status` and a message that
+/// contains `reason`.
 #[track_caller]
 fn fail(cluster: &Nodes, line: &str, status: i32, reason: &str) {
     let (actual, out, error) = run(cluster, line);
@@ -116,8 +118,8 @@ fn await_healthy(cluster: &Nodes) -> Value {
     await_status(cluster, "the cluster is healthy", |status| status["settled"] == true)
 }
 
-/// Waits until the periodic comparison of replica states has covered every replica of a data shard. Asserts that no
-/// replica has diverged.
+/// Waits until the periodic comparison of replica states has covered every replica of a data shard.
+/// Asserts that no replica has diverged.
 fn assert_replicas_agree(cluster: &Nodes) {
     let is_checked = |group: &Value| group["group"] == 0 || group["checked_index"] != 0;
     for node in cluster.nodes() {

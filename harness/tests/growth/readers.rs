@@ -1,5 +1,5 @@
-//! Tests of operations that begin before a shard split and continue after it: watches, listings, backups, and the
-//! session of a client that does not support splits.
+//! Tests of operations that begin before a shard split and continue after it: watches, listings,
+//! backups, and the session of a client that does not support splits.
 
 use super::{add, name_in, start, succeed};
 use client::cache::{Position, Watch};
@@ -13,7 +13,8 @@ use wire::{Code, Header};
 
 const KEYS: usize = 3 * wire::limits::CACHE_ROWS_MAX as usize;
 
-/// Reads `count` changes, and asserts that no more follow. Returns each key's change numbers in the order of arrival.
+/// Reads `count` changes, and asserts that no more follow. Returns each key's change numbers in the
+/// order of arrival.
 fn changes(watch: &mut Watch, count: usize) -> BTreeMap<Vec<u8>, Vec<u64>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for _ in 0..count {
@@ -51,8 +52,9 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
     for ((prefix, watch), stored) in watches.iter_mut().zip(stored) {
         let mut expected = written.clone();
         expected.retain(|key, _| key.starts_with(prefix.as_bytes()));
-        // Resume from two positions, which must both yield every change. `stored` was saved before the splits. The
-        // other is taken now from `watch`, which has not been read and so has not noticed the splits.
+        // Resume from two positions, which must both yield every change. `stored` was saved before
+        // the splits. The other is taken now from `watch`, which has not been read and so has not
+        // noticed the splits.
         for position in [stored.parse::<Position>().unwrap(), Watch::position(watch)] {
             let mut resumed = cache.watch_from(*prefix, &position).wait().unwrap();
             assert_eq!(changes(&mut resumed, 3 * expected.len()), expected, "from {position}");
@@ -64,8 +66,8 @@ fn a_watch_and_its_stored_position_miss_no_change_of_two_doublings() {
 #[test]
 fn a_watch_goes_on_at_a_replica_that_began_with_a_snapshot() {
     let mut cluster = start(1, 1);
-    // Split first. The new shard's log begins with a snapshot, so the replica added below must install a snapshot
-    // instead of replaying the log from its start.
+    // Split first. The new shard's log begins with a snapshot, so the replica added below must
+    // install a snapshot instead of replaying the log from its start.
     succeed(&cluster, "split");
     let (cache, key) = (cluster.client().cache(), name_in(1, 2, "key"));
     let position = Watch::position(&cache.watch("").wait().unwrap());

@@ -20,8 +20,8 @@ fn start(nodes: u32, shards: u32, flags: &str) -> (Nodes, Client) {
     (cluster, client)
 }
 
-/// Writes until the budget is used up, and returns the size of what was written, in MiB. Below `mib_min`, a refusal
-/// only means that a loan has not arrived yet.
+/// Writes until the budget is used up, and returns the size of what was written, in MiB. Below
+/// `mib_min`, a refusal only means that a loan has not arrived yet.
 fn fill(
     refusal: Code,
     mib_min: usize,

@@ -1,4 +1,5 @@
-//! Clients that started before a shard split: one that does not support splits, and HTTP callers that hold tokens.
+//! Clients that started before a shard split: one that does not support splits, and HTTP callers
+//! that hold tokens.
 
 use super::{fail, name_in, start, start_with, succeed};
 use fixture::{Nodes, Setup};
@@ -8,7 +9,8 @@ use wait::TIMEOUT;
 use wire::message::{CacheGet, CachePut, Expect, SessionOpen, Value};
 use wire::{Call, Code};
 
-/// A client of a release that predates splits. It keeps using the shard count that it received in the handshake.
+/// A client of a release that predates splits. It keeps using the shard count that it received in
+/// the handshake.
 struct OldClient {
     ask: Ask,
     shards: u32,
@@ -46,8 +48,8 @@ fn an_old_client_is_named_gets_retryable_errors_and_works_after_a_restart() {
     let (stays, moves) = (name_in(0, 2, "key"), name_in(1, 2, "key"));
     let mut old = OldClient::start(&cluster, [1; 16]);
     old.put(&moves).unwrap();
-    // Wait until `/status` lists the old client, so that `split` can detect it. A new connection appears there only
-    // after the node refreshes its status.
+    // Wait until `/status` lists the old client, so that `split` can detect it. A new connection
+    // appears there only after the node refreshes its status.
     cluster
         .await_status(1, "the old client is listed", |it| it.to_string().contains("tercet-bench"));
 
@@ -80,7 +82,8 @@ fn http_tokens_receipts_sessions_and_idempotency_keys_survive_a_split() {
         answer
     };
     let session = ask(0, 201, "POST /v1/sessions?ttl=5m").text("/session");
-    // Both names start in shard 1. The split leaves the first there, and moves the second to shard 3.
+    // Both names start in shard 1. The split leaves the first there, and moves the second to
+    // shard 3.
     let names = [1, 3].map(|shard| name_in(shard, 4, "name"));
     let increment = |name| format!("POST /v1/cache/{name}/increment\nIdempotency-Key: once");
     let before = names.each_ref().map(|name| {

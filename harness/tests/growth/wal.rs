@@ -1,4 +1,5 @@
-//! Tests that a new node uses little disk space at its first start, and that its WAL grows under load.
+//! Tests that a new node uses little disk space at its first start, and that its WAL grows under
+//! load.
 
 use crate::common::written::WrittenKeys;
 use fixture::{Nodes, Setup};
@@ -57,7 +58,8 @@ fn continues_in_a_filled_segment(path: &Path) -> bool {
 fn allocated(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| allocated(&entry.path())).sum(),
-        // Count a missing file as 0 bytes, because a temporary file may have been removed since it was listed.
+        // Count a missing file as 0 bytes, because a temporary file may have been removed since it
+        // was listed.
         Err(_) => fs::metadata(path).map_or(0, |metadata| metadata.blocks() * 512),
     }
 }

@@ -87,8 +87,8 @@ fn mangled_requests_end_no_node() {
     send_mangled_requests(&any, 600);
 }
 
-/// Sends `count` randomly corrupted requests. Checks that no response is a 5xx, and that each 4xx has a JSON problem
-/// document as its body.
+/// Sends `count` randomly corrupted requests. Checks that no response is a 5xx, and that each 4xx
+/// has a JSON problem document as its body.
 pub fn send_mangled_requests(any: &Balancer, count: u64) {
     const SESSION: &str = "6874747089abcdef0123456789abcdef";
     let good = [

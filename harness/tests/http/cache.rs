@@ -242,8 +242,8 @@ fn id_of(event: &str) -> &str {
 fn a_watch_resumes_at_another_node_without_a_gap() {
     let (_cluster, any) = &three_nodes();
     let (mut header, mut seen) = (String::new(), BTreeSet::new());
-    // Round 0 writes six keys, in several shards. Each later round resumes the watch from the last event id, reads one
-    // change, and drops the stream. No change may be missed or repeated.
+    // Round 0 writes six keys, in several shards. Each later round resumes the watch from the last
+    // event id, reads one change, and drops the stream. No change may be missed or repeated.
     for round in 0..=6 {
         let mut watch = any.begin(&format!("GET /v1/cache/-/watch?prefix=resumed/{header}"));
         assert_eq!(watch.head().expect("it is answered").status, 200);

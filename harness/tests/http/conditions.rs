@@ -3,7 +3,8 @@
 use super::{one_node, three_nodes};
 use serde_json::Value;
 
-/// The name of every lock, queue and key in `no_operation_ignores_a_false_condition`, percent-encoded.
+/// The name of every lock, queue and key in `no_operation_ignores_a_false_condition`,
+/// percent-encoded.
 const NAME: &str = "%7Bwalk%7D";
 
 #[test]
@@ -70,8 +71,9 @@ fn a_current_fence_is_accepted_by_reads_and_by_its_own_release() {
     any.fails(412, "guard-stale", &format!("GET /v1/cache/fenced{guard}"), "");
 }
 
-/// Sends a failing `If-Match`, a failing `If-None-Match` and a stale fencing token to every operation, and checks that
-/// none succeeds. The operations come from the OpenAPI document, so new routes are covered automatically.
+/// Sends a failing `If-Match`, a failing `If-None-Match` and a stale fencing token to every
+/// operation, and checks that none succeeds. The operations come from the OpenAPI document, so new
+/// routes are covered automatically.
 #[test]
 fn no_operation_ignores_a_false_condition() {
     let (_cluster, any) = three_nodes();
@@ -91,7 +93,8 @@ fn no_operation_ignores_a_false_condition() {
                     format!("{method} {target}\nContent-Type: application/json\n{condition}");
                 let mut http = any.connect();
                 http.send(&line, body.as_bytes()).expect("the node reads");
-                // Read only the head, because the body of a wrongly opened event stream would never end.
+                // Read only the head, because the body of a wrongly opened event stream would never
+                // end.
                 let status = http.head().expect("the node answers").status;
                 let header = condition.split(':').next().expect("it has a name");
                 let expected: &[u16] = match method.as_str() {

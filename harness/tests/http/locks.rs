@@ -5,7 +5,8 @@ use fixture::Setup;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Makes two tests of each claim. Below feature level 15, the gateway implements locks in another way.
+/// Makes two tests of each claim. Below feature level 15, the gateway implements locks in another
+/// way.
 macro_rules! at_both_levels {
     ($($claim:ident: $setup:expr,)*) => {$(
         mod $claim {
@@ -51,7 +52,8 @@ fn a_lock_is_acquired_renewed_and_released_at_different_nodes_at_level_14() {
 fn a_refusal_names_the_holder(any: &Balancer) {
     let fence = any.is(200, "POST /v1/locks/owned?note=host-7", "").text("/fence");
     for (code, query) in [("lock-held", ""), ("lock-timeout", "?wait=10ms")] {
-        // Retry until the refusal names the holder. A node omits the holder if looking it up takes too long.
+        // Retry until the refusal names the holder. A node omits the holder if looking it up takes
+        // too long.
         let line = format!("POST /v1/locks/owned{query}");
         let refused = any.until(&line, |answer| answer.text("/holder/fence") == fence);
         assert_eq!((refused.status, &*refused.text("/title")), (409, code));
@@ -193,8 +195,8 @@ fn the_younger_transaction_of_a_cycle_is_refused(any: &Balancer) {
     assert_eq!(waits.answer().expect("it is answered").status, 200);
 }
 
-/// Several threads share one session, and send their calls through different nodes. All locks are in one shard, so that
-/// the calls often reach that shard out of order.
+/// Several threads share one session, and send their calls through different nodes. All locks are
+/// in one shard, so that the calls often reach that shard out of order.
 fn one_session_is_used_at_all_nodes_at_once_and_no_call_has_another_s_answer(any: &Balancer) {
     let (session, holder) = (any.session("5m"), AtomicU64::new(0));
     let caller = |number: u64| {

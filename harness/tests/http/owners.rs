@@ -1,5 +1,5 @@
-//! Tests that an HTTP caller's locks, waits and retries stay correct when its requests reach different nodes, or when
-//! the node that serves a request dies.
+//! Tests that an HTTP caller's locks, waits and retries stay correct when its requests reach
+//! different nodes, or when the node that serves a request dies.
 
 use super::locks::waiters;
 use super::{Balancer, one_node, start, three_nodes};
@@ -40,9 +40,9 @@ fn a_session_finds_a_grant_whose_response_was_lost() {
     let acquire = |name: &str| format!("POST /v1/locks/{name}?session={session}");
     let mut tokens: Vec<_> =
         (0..9).map(|n| any.is(200, &acquire(&format!("own-{n}")), "").text("/token")).collect();
-    // Try to acquire a lock that the session already holds, as a caller does whose response was lost. The refusal must
-    // contain the existing grant's token. `until` repeats the request, because a node omits the token if looking up the
-    // holder takes too long.
+    // Try to acquire a lock that the session already holds, as a caller does whose response was
+    // lost. The refusal must contain the existing grant's token. `until` repeats the request,
+    // because a node omits the token if looking up the holder takes too long.
     any.until(&acquire("own-0"), |refused| refused.text("/token") == tokens[0]);
     let list = format!("GET /v1/sessions/{session}/locks");
     let page = any.is(200, &list, "");

@@ -11,13 +11,15 @@ fn configure(any: &Balancer, topic: &str, partitions: u32) {
     any.is(200, &format!("PUT /v1/queues/{topic}"), &policy);
 }
 
-/// Returns strings that hash to partition `wanted` out of `partitions`, for use as group names or deduplication ids.
+/// Returns strings that hash to partition `wanted` out of `partitions`, for use as group names or
+/// deduplication ids.
 fn keys(wanted: u32, partitions: u32) -> impl Iterator<Item = String> {
     let all = (0..).map(|it: u32| it.to_string());
     all.filter(move |it| partition::of(it.as_bytes(), partitions) == wanted)
 }
 
-/// Builds `count` ungrouped messages for each partition. A message's deduplication id selects its partition.
+/// Builds `count` ungrouped messages for each partition. A message's deduplication id selects its
+/// partition.
 fn spread(partitions: u32, count: usize, priority: u8) -> Vec<Value> {
     let draft = |key| json!({ "payload": key, "dedup": key, "priority": priority });
     (0..partitions).flat_map(|it| keys(it, partitions).take(count)).map(draft).collect()
@@ -124,8 +126,8 @@ fn a_node_follows_a_topic_that_changed_through_another() {
     configure(&other, "changing", 9);
     let id = each(&push(&other, "changing", "", &last(9)), "id");
     assert_eq!(each(&messages(&poll.answer().expect("it is answered").json()), "id"), id);
-    // The node `stale` last saw 9 partitions. Delete the topic through `other`, and then recreate it with 3. After each
-    // change, a push through `stale` must use the current partition count.
+    // The node `stale` last saw 9 partitions. Delete the topic through `other`, and then recreate
+    // it with 3. After each change, a push through `stale` must use the current partition count.
     other.is(204, "DELETE /v1/queues/changing", "");
     assert_eq!(partitions(&push(&stale, "changing", "", &last(9))), [0].into());
     configure(&other, "changing", 3);
@@ -180,8 +182,9 @@ fn a_keyed_batch_from_below_level_15_is_recognised_above_it() {
         cluster.restart(node, &["--level-max", "15"]).expect("it starts");
         cluster.wait_leaders().expect("each shard has a leader");
     }
-    // Wait until every shard is at feature level 15. From that level on, a batch with an `Idempotency-Key` goes to a
-    // single partition, so the loop detects the level by pushing until 20 batches in a row do so.
+    // Wait until every shard is at feature level 15. From that level on, a batch with an
+    // `Idempotency-Key` goes to a single partition, so the loop detects the level by pushing until
+    // 20 batches in a row do so.
     let mut keys = 0..;
     wait::until("every shard is at level 15", || {
         keys.by_ref().take(20).all(|key| partitions(&push("new", key)).len() == 1)

@@ -1,5 +1,5 @@
-//! Tests the nodes against their OpenAPI document with schemathesis. `make api-test` installs the tool and runs this
-//! test.
+//! Tests the nodes against their OpenAPI document with schemathesis. `make api-test` installs the
+//! tool and runs this test.
 
 use super::{Balancer, bad, start};
 use fixture::{Nodes, Setup};
@@ -14,7 +14,8 @@ const KILL_EVERY: Duration = Duration::from_secs(5);
 fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
     let examples = std::env::var("TERCET_EXAMPLES").expect("make api-test says how many");
     let (mut cluster, any) = start(Setup::failover(3));
-    // Run schemathesis's coverage phase only once, because it would send the same requests to every node.
+    // Run schemathesis's coverage phase only once, because it would send the same requests to every
+    // node.
     run(
         &mut cluster,
         1,
@@ -23,8 +24,8 @@ fn the_nodes_do_what_their_document_says_also_while_leaders_are_killed() {
         Faults::None,
     );
     run(&mut cluster, 2, &examples, &["--phases", "fuzzing,stateful"], Faults::None);
-    // The next runs kill nodes, so exclude backups and leadership transfers. Those operations are documented to fail
-    // when a node dies, and schemathesis would report their errors as bugs.
+    // The next runs kill nodes, so exclude backups and leadership transfers. Those operations are
+    // documented to fail when a node dies, and schemathesis would report their errors as bugs.
     let flags = [
         "--phases",
         "fuzzing,stateful",
@@ -90,7 +91,8 @@ fn schemathesis(cluster: &Nodes, node: u32, examples: &str, flags: &[&str]) -> C
         .expect("schemathesis starts")
 }
 
-/// Kills and restarts a node that leads a shard, sparing the node `asked`. Returns false if no other node leads one.
+/// Kills and restarts a node that leads a shard, sparing the node `asked`. Returns false if no
+/// other node leads one.
 fn kill_a_leader(cluster: &mut Nodes, asked: u32) -> bool {
     let leader = (0..3).filter_map(|shard| cluster.leader_of(shard)).find(|node| *node != asked);
     leader.is_some_and(|leader| {

@@ -10,14 +10,15 @@ fn start(nodes: u32) -> Nodes {
     Setup::replicated(nodes).cores(CORES as u32).shards(10).start()
 }
 
-/// Opens `count` connections to node 1. They are all open at once, so the node spreads them over its gateway threads.
+/// Opens `count` connections to node 1. They are all open at once, so the node spreads them over
+/// its gateway threads.
 fn connect(cluster: &Nodes, count: usize) -> Vec<Http> {
     let connect = |_| Http::connect(cluster.nodes()[0].http, TIMEOUT).expect("the node listens");
     (0..count).map(connect).collect()
 }
 
-/// Starts a cluster, makes each of node 1's gateways use every shard, and returns the sorted names of that node's
-/// threads.
+/// Starts a cluster, makes each of node 1's gateways use every shard, and returns the sorted names
+/// of that node's threads.
 fn threads_under_load(nodes: u32) -> Vec<String> {
     let cluster = start(nodes);
     for http in &mut connect(&cluster, 2 * CORES) {
@@ -43,15 +44,16 @@ fn a_node_has_one_gateway_thread_per_core_and_no_more_threads_in_a_larger_cluste
 #[test]
 fn the_memory_for_request_bodies_is_limited_per_node_and_not_per_thread() {
     let cluster = start(1);
-    // Check that the limit on buffered request bodies applies to the whole node. The unfinished uploads total 80 MiB,
-    // which exceeds it. Each gateway thread receives only about half of them, so nothing would be refused if each
-    // thread had the limit to itself.
+    // Check that the limit on buffered request bodies applies to the whole node. The unfinished
+    // uploads total 80 MiB, which exceeds it. Each gateway thread receives only about half of them,
+    // so nothing would be refused if each thread had the limit to itself.
     let head = format!("PUT /v1/cache/big HTTP/1.1\r\nContent-Length: {}\r\n\r\n", 2 << 20);
     let unfinished = [head.as_bytes(), &vec![0; 1 << 20]].concat();
     let mut uploads = connect(&cluster, 80);
     let mut probe = connect(&cluster, 1).remove(0);
 
-    // Ignore write errors, because the node may close a refused upload's connection while it is still being sent.
+    // Ignore write errors, because the node may close a refused upload's connection while it is
+    // still being sent.
     uploads.iter_mut().for_each(|http| drop(http.write(&unfinished)));
     let refused = std::thread::scope(|scope| {
         let (found, refusals) = std::sync::mpsc::channel();

@@ -12,8 +12,8 @@ use std::process::Command;
 /// The initial members, by host name.
 const NAMED: &str = "1=n1.test:7400,2=n2.test:7400,3=n3.test:7400";
 
-/// The test changes the address of node 1, because that node only accepts peer connections and never opens them. Its
-/// links therefore recover only if the other nodes learn its new address.
+/// The test changes the address of node 1, because that node only accepts peer connections and
+/// never opens them. Its links therefore recover only if the other nodes learn its new address.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients() {
@@ -28,12 +28,13 @@ fn a_node_that_comes_back_under_another_address_is_followed_by_nodes_and_clients
     done(&cluster, &["move-node", "1", &address]);
     wait_linked(&cluster);
 
-    // Make node 1 the leader, so that the client, which connected before the move, must learn the new address to write.
+    // Make node 1 the leader, so that the client, which connected before the move, must learn the
+    // new address to write.
     wait::until("node 1 leads", || tercet(&cluster, &["transfer-leader", "1", "1"]).0 == 0);
     written_keys.put(&client, 20, b"moved".into());
 
-    // Restart node 3, whose `--peers` still has node 1's old address. Node 2 stays down, so there is a majority only if
-    // node 3 finds node 1 at its new address.
+    // Restart node 3, whose `--peers` still has node 1's old address. Node 2 stays down, so there
+    // is a majority only if node 3 finds node 1 at its new address.
     cluster.kill(2).expect("a node dies");
     cluster.kill(3).expect("a node dies");
     cluster.restart(3, &[]).expect("it finds node 1");
@@ -59,16 +60,16 @@ fn a_cluster_all_of_whose_nodes_have_other_addresses_goes_on_there() {
     written_keys.assert_present(&cluster.client());
 }
 
-/// Each host name resolves to three addresses. The first refuses connections, the second drops all packets, and only
-/// the third reaches the node.
+/// Each host name resolves to three addresses. The first refuses connections, the second drops all
+/// packets, and only the third reaches the node.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn each_address_of_a_name_is_tried_by_initial_members_peers_and_clients() {
     let network = network(3);
     let hosts = Hosts::new();
-    // The system resolver sorts a name's addresses by the longest prefix in common with the caller's address, which
-    // could put the working address before the silent one. The two differ only in the last bit, so they tie and keep
-    // their order.
+    // The system resolver sorts a name's addresses by the longest prefix in common with the
+    // caller's address, which could put the working address before the silent one. The two differ
+    // only in the last bit, so they tie and keep their order.
     hosts.write(|node| {
         vec!["::1".parse().unwrap(), network.ip(10 * node + 1), network.ip(10 * node)]
     });
@@ -161,7 +162,8 @@ fn initial_members_with_other_core_counts_form_one_cluster() {
     WrittenKeys::put_many(&client, 20).assert_present(&client);
 }
 
-/// Restarts a node at the IP address whose last byte is `host`. Returns the node's new client address.
+/// Restarts a node at the IP address whose last byte is `host`. Returns the node's new client
+/// address.
 fn start_elsewhere(network: &Network, cluster: &mut Nodes, node: u32, host: u8) -> String {
     cluster.stop_node(node).expect("a node stops");
     readdress(network, cluster, node, host);

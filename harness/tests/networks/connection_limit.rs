@@ -38,7 +38,7 @@ fn clients_that_want_all_descriptors_keep_no_peer_and_no_probe_out_and_are_logge
     wait_answer(&cluster, 1, "/readyz", 503, "no free client connections");
     let log = cluster.log(1);
     assert_eq!(log.matches("the client connection limit is reached").count(), 1, "{log}");
-    // Allow one warning that an accept failed. The node closes connections beyond its limit, but the kernel may accept
-    // a whole burst first, and so use up the node's file descriptors.
+    // Allow one warning that an accept failed. The node closes connections beyond its limit, but
+    // the kernel may accept a whole burst first, and so use up the node's file descriptors.
     assert!(log.matches("connections are not accepted").count() <= 1, "{log}");
 }

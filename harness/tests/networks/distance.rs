@@ -40,8 +40,8 @@ fn assert_advice_holds(way: Impairment) {
     (1..=3).for_each(|node| cluster.spawn(node, &flags).expect("it starts"));
     wait_linked(&cluster);
 
-    // Wait until each Raft group has its preferred leader. Until then, a voluntary leadership transfer could change the
-    // terms that are compared below.
+    // Wait until each Raft group has its preferred leader. Until then, a voluntary leadership
+    // transfer could change the terms that are compared below.
     let is_placed =
         |node| rows(&cluster, node, "groups").iter().all(|it| it["leader"] == it["preferred"]);
     wait::until("the preferred nodes lead", || (1..=3).all(is_placed));

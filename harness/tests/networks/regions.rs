@@ -57,15 +57,16 @@ fn a_distant_non_voting_node_serves_reads_there_and_never_slows_a_write() {
     let advises = |node| cluster.log(node).contains("Start every node with");
     assert!(!advises(FAR), "the distance needs no longer election timeout");
 
-    // Writes must continue with only nodes 1 and 2. The distant node `FAR` is a learner, so the shard has three voters,
-    // and these two nodes are a majority.
+    // Writes must continue with only nodes 1 and 2. The distant node `FAR` is a learner, so the
+    // shard has three voters, and these two nodes are a majority.
     network.link(FAR, Link::Down).unwrap();
     cluster.kill(3).unwrap();
     assert!(write("alone") < ROUND_TRIP / 2);
     written_keys.assert_present(&client);
 }
 
-/// Returns true if node 1 leads the shard, which has three voters and an up-to-date learner in the distant region.
+/// Returns true if node 1 leads the shard, which has three voters and an up-to-date learner in the
+/// distant region.
 fn is_observed(cluster: &Nodes) -> bool {
     rows(cluster, 1, "groups").iter().filter(|group| group["group"] == 1).any(|group| {
         let list = |key: &str| group[key].as_array().cloned().unwrap_or_default();

@@ -9,8 +9,9 @@ use std::io::Read;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// A Python script that takes a Linux file lease on each WAL file of a data directory, which blocks other processes
-/// from opening the files. It then prints an empty line, and holds the leases until its stdin closes.
+/// A Python script that takes a Linux file lease on each WAL file of a data directory, which blocks
+/// other processes from opening the files. It then prints an empty line, and holds the leases until
+/// its stdin closes.
 const LEASE: &str = "
 import fcntl, glob, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
@@ -22,9 +23,9 @@ print(flush=True)
 sys.stdin.read()
 ";
 
-/// The test detects an election by the pause that it causes in writes. It uses election timeouts of 3 to 4 s, so that a
-/// delay on a busy host cannot be mistaken for such a pause. `make measure WHAT=restarts` measures how long a restart
-/// really pauses writes.
+/// The test detects an election by the pause that it causes in writes. It uses election timeouts of
+/// 3 to 4 s, so that a delay on a busy host cannot be mistaken for such a pause.
+/// `make measure WHAT=restarts` measures how long a restart really pauses writes.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_rolling_restart_of_three_machines_waits_for_no_election_and_fails_no_write() {
@@ -75,8 +76,8 @@ fn a_node_lives_while_it_is_cut_off_and_names_whom_it_does_not_hear() {
     wait_answer(&cluster, 3, "/readyz", 200, "");
 }
 
-/// The test stalls the node's WAL replay with the `LEASE` script. The node blocks on opening a WAL file until the
-/// script releases its file lease.
+/// The test stalls the node's WAL replay with the `LEASE` script. The node blocks on opening a WAL
+/// file until the script releases its file lease.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_is_live_while_it_reads_its_wal_and_says_so() {

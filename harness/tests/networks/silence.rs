@@ -19,7 +19,8 @@ fn a_client_whose_machine_vanished_is_let_go_after_a_minute_and_an_idle_one_is_n
     let (mut idle, _vanishing) = (visit(), machine.within(visit).expect("it connects from there"));
     wait::until("both are counted", || connections() == Some(2));
     drop(machine);
-    // Allow 70 s for the 60 s TCP timeout, because a kernel timer may fire late by an eighth of its duration.
+    // Allow 70 s for the 60 s TCP timeout, because a kernel timer may fire late by an eighth of its
+    // duration.
     let gone_at = Instant::now();
     wait::until_eq("one is let go", connections, Some(1));
     let took = gone_at.elapsed();
@@ -58,8 +59,8 @@ fn a_leader_whose_machine_vanished_is_given_up_by_peers_and_clients_within_secon
     written_keys.assert_present(&client);
 }
 
-/// The test cuts off node 2, because it opens one of its peer connections and accepts the other. That covers
-/// reconnecting in both directions.
+/// The test cuts off node 2, because it opens one of its peer connections and accepts the other.
+/// That covers reconnecting in both directions.
 #[test]
 #[ignore = "make networks runs it: it needs root"]
 fn a_node_whose_packets_were_dropped_for_90_seconds_catches_up_within_two() {

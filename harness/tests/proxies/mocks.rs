@@ -1,5 +1,5 @@
-//! Tests nginx and HAProxy in front of mock nodes. Unlike a real node, a mock records how often each request arrives,
-//! and over which connection.
+//! Tests nginx and HAProxy in front of mock nodes. Unlike a real node, a mock records how often
+//! each request arrives, and over which connection.
 
 use super::proxy::{Kind, Proxy};
 
@@ -8,11 +8,12 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-/// The requests that the mock nodes received, except health checks, as (request line, the proxy's source address).
+/// The requests that the mock nodes received, except health checks, as (request line, the proxy's
+/// source address).
 type Seen = Arc<Mutex<Vec<(String, SocketAddr)>>>;
 
-/// Starts three mock nodes behind a proxy. The first `unready` nodes fail `/readyz`. All run until the test process
-/// exits.
+/// Starts three mock nodes behind a proxy. The first `unready` nodes fail `/readyz`. All run until
+/// the test process exits.
 fn start(kind: Kind, unready: usize) -> (Proxy, Seen) {
     let seen = Seen::default();
     let nodes = [0, 1, 2].map(|node| {
@@ -29,7 +30,8 @@ fn start(kind: Kind, unready: usize) -> (Proxy, Seen) {
     (Proxy::start(kind, &nodes), seen)
 }
 
-/// Serves requests that have no body. A request for `/dies` closes the connection without a response.
+/// Serves requests that have no body. A request for `/dies` closes the connection without a
+/// response.
 fn serve(mut stream: &TcpStream, is_ready: bool, seen: &Seen) -> Option<()> {
     let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
     loop {

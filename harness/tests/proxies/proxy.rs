@@ -1,4 +1,5 @@
-//! Runs a proxy with its configuration file from `deploy/proxy`, changing only the addresses in that file.
+//! Runs a proxy with its configuration file from `deploy/proxy`, changing only the addresses in
+//! that file.
 
 use super::ROOT;
 use fixture::{TestDir, program};
@@ -12,13 +13,13 @@ use std::path::PathBuf;
 use std::process::Child;
 use wait::TIMEOUT;
 
-/// The addresses that the tests replace in the `deploy/proxy` files: the proxy's listen address, then those of the
-/// three nodes.
+/// The addresses that the tests replace in the `deploy/proxy` files: the proxy's listen address,
+/// then those of the three nodes.
 const ADDRESSES: [&str; 4] =
     ["127.0.0.1:8480", "127.0.0.1:7480", "127.0.0.1:7481", "127.0.0.1:7482"];
 
-/// The main nginx configuration, used instead of `/etc/nginx/nginx.conf`. It makes nginx run as a single process under
-/// the current user, and write only to the test's directory.
+/// The main nginx configuration, used instead of `/etc/nginx/nginx.conf`. It makes nginx run as a
+/// single process under the current user, and write only to the test's directory.
 const NGINX_MAIN: &str = "daemon off; master_process off; pid nginx.pid; events {}
 http {
     access_log off;
@@ -41,8 +42,8 @@ impl Kind {
         }
     }
 
-    /// Finds the proxy's executable. Debian installs nginx and HAProxy in `/usr/sbin`, which an ordinary user's `PATH`
-    /// lacks.
+    /// Finds the proxy's executable. Debian installs nginx and HAProxy in `/usr/sbin`, which an
+    /// ordinary user's `PATH` lacks.
     fn path(self) -> PathBuf {
         let dirs = format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default());
         let mut paths = std::env::split_paths(&dirs).map(|dir| dir.join(self.program()));

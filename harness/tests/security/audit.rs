@@ -7,7 +7,8 @@ use std::fs;
 use std::process::Command;
 use wire::auth::{Permission, Quota, Verb};
 
-/// The number of denied requests that the test sends. The audit log must record only a sample of them.
+/// The number of denied requests that the test sends. The audit log must record only a sample of
+/// them.
 const DENIALS: usize = 300;
 
 /// Starts three nodes that append to one audit log.
@@ -22,8 +23,8 @@ fn audit_log(secure: &Secure) -> String {
     fs::read_to_string(secure.dir.join("audit.jsonl")).expect("the audit log exists")
 }
 
-/// Waits for an audit record with this principal, action and outcome, whose `object` field contains the given
-/// substring.
+/// Waits for an audit record with this principal, action and outcome, whose `object` field contains
+/// the given substring.
 #[track_caller]
 fn await_record(secure: &Secure, [principal, action, object, outcome]: [&str; 4]) {
     let matches = |line: &str| {

@@ -1,5 +1,5 @@
-//! Tests TLS misconfigurations and bad handshakes. The error must be reported clearly on the side that can fix it,
-//! client or node. Other connections must be unaffected.
+//! Tests TLS misconfigurations and bad handshakes. The error must be reported clearly on the side
+//! that can fix it, client or node. Other connections must be unaffected.
 
 use super::secure::{Secure, printed, replace, tercet, write_pair};
 use super::steady::Steady;
@@ -11,7 +11,8 @@ use std::process::Command;
 use tls::testing::Ca;
 use wait::TIMEOUT;
 
-/// Runs `misbehave` against a secure node, and checks that the calls of another client succeed meanwhile.
+/// Runs `misbehave` against a secure node, and checks that the calls of another client succeed
+/// meanwhile.
 fn beside_a_client(misbehave: impl FnOnce(&Secure)) {
     let secure = Secure::start(Setup::one_node());
     let steady = Steady::begin(&secure.servers(&secure.tenant("app")), "steady");
@@ -57,7 +58,8 @@ fn a_wrong_ca_is_named() {
     });
 }
 
-/// Sends `bytes` to the client port and the HTTP port, and checks that the node closes both connections.
+/// Sends `bytes` to the client port and the HTTP port, and checks that the node closes both
+/// connections.
 fn assert_closed_after(bytes: &[u8]) {
     let assert_closed = |port: SocketAddr| {
         let mut tcp = TcpStream::connect(port).expect("the node listens");

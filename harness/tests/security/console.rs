@@ -5,7 +5,8 @@ use fixture::Setup;
 use harness::cluster::http::Answer;
 use wire::auth::{Permission, Quota, Verb};
 
-/// The `Origin` header of a same-origin request. It matches the `Host: node` header that the harness sends.
+/// The `Origin` header of a same-origin request. It matches the `Host: node` header that the
+/// harness sends.
 const OWN: &str = "Origin: https://node";
 const FOREIGN: &str = "Origin: https://other.example";
 

@@ -9,7 +9,8 @@ use wire::Code;
 
 const ISSUER: &str = "https://issuer.example";
 
-/// Starts a node with the principal `app`, which accepts the certificates of `ca` and the JWTs of `issuer`.
+/// Starts a node with the principal `app`, which accepts the certificates of `ca` and the JWTs of
+/// `issuer`.
 fn start(ca: &Ca, issuer: &JwtIssuer) -> Secure {
     let setup = Setup::one_node();
     let [clients, keys] = ["clients.pem", "jwks.json"].map(|file| setup.dir().join(file));
@@ -25,7 +26,8 @@ fn start(ca: &Ca, issuer: &JwtIssuer) -> Secure {
     secure
 }
 
-/// Checks that the credentials have exactly the rights of the principal `app`, on the client port and the HTTP port.
+/// Checks that the credentials have exactly the rights of the principal `app`, on the client port
+/// and the HTTP port.
 #[track_caller]
 fn assert_is_app(secure: &Secure, credentials: &Credentials) {
     let cache = secure.client(credentials).cache();
@@ -45,8 +47,9 @@ fn assert_refused(secure: &Secure, credentials: &Credentials, code: Code) {
     );
 }
 
-/// Checks that writing `content` to `file`, the node's client CA or JWT keys, revokes `credentials`. Connections that
-/// are already open must be refused, on both the client port and the HTTP port.
+/// Checks that writing `content` to `file`, the node's client CA or JWT keys, revokes
+/// `credentials`. Connections that are already open must be refused, on both the client port and
+/// the HTTP port.
 #[track_caller]
 fn assert_withdrawn_by(secure: &Secure, credentials: &Credentials, file: &str, content: &[u8]) {
     let mut wire = secure.hello(1, credentials).expect("the credential is still valid");

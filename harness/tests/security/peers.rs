@@ -1,4 +1,5 @@
-//! Checks that a node is treated as a peer only if the cluster's CA issued its certificate for that node's id.
+//! Checks that a node is treated as a peer only if the cluster's CA issued its certificate for that
+//! node's id.
 
 use super::requests::Examples;
 use super::secure::{Secure, replace};
@@ -38,7 +39,8 @@ fn a_plain_or_wrongly_signed_peer_is_refused() {
     steady.end();
 }
 
-/// Sends one frame, and returns the kind of the answer, or `None` if the node closes the connection without one.
+/// Sends one frame, and returns the kind of the answer, or `None` if the node closes the connection
+/// without one.
 fn answer_to(mut socket: Socket, kind: Kind, body: &[u8]) -> Option<Kind> {
     let (mut frame, mut header) = (Vec::new(), [0; wire::header::HEADER_BYTES]);
     wire::frame(&mut frame, &Header::new(kind, 1), |out| out.extend(body));
@@ -67,8 +69,8 @@ fn no_peer_frame_is_answered_without_a_node_certificate() {
     }
     target.set_nonblocking(true).expect("it is open");
     assert!(target.accept().is_err(), "the node followed a `Reach` without a credential");
-    // A token of the form `principal:ID` asks to act on behalf of that principal. Only a node's gateway may do so, so
-    // an ordinary client must be refused.
+    // A token of the form `principal:ID` asks to act on behalf of that principal. Only a node's
+    // gateway may do so, so an ordinary client must be refused.
     assert_eq!(secure.refusal(&secure.admin().with_token("principal:1")), Some(Code::NotAllowed));
 }
 
@@ -102,8 +104,8 @@ fn a_certificate_must_be_the_clusters_and_for_the_senders_id() {
     assert!(is_answered(own, 2));
     assert!(!is_answered(own, 3), "the certificate is for another id");
 
-    // Build a node secret that trusts the cluster's CA, but issues its own certificate from a new CA that the cluster
-    // does not trust.
+    // Build a node secret that trusts the cluster's CA, but issues its own certificate from a new
+    // CA that the cluster does not trust.
     let mut secret = tls::NodeSecret::from_bytes(&std::fs::read(own).expect("it is readable"))
         .expect("it is valid");
     secret.add_ca();

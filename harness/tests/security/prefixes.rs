@@ -1,5 +1,6 @@
-//! Tests that a tenant needs permissions on only one prefix to use cache fills and request-reply. The client library
-//! creates auxiliary keys and queues for both, and their names must stay under that prefix.
+//! Tests that a tenant needs permissions on only one prefix to use cache fills and request-reply.
+//! The client library creates auxiliary keys and queues for both, and their names must stay under
+//! that prefix.
 
 use super::secure::{Secure, everything_under};
 use client::topic::{Condition, ConsumerOptions, Policy, SubscriptionOptions};

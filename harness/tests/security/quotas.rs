@@ -1,4 +1,5 @@
-//! Tests that each kind of quota refuses the tenant that exceeds it with `busy`, and affects no other tenant.
+//! Tests that each kind of quota refuses the tenant that exceeds it with `busy`, and affects no
+//! other tenant.
 
 use super::secure::{Secure, code_of, everything_under};
 use super::steady::waiters;
@@ -93,8 +94,9 @@ fn a_quota_of_requests_limits_only_its_tenant() {
         served.expect("the other tenant is served");
         flood.join().expect("it does not panic").expect("its connection stays open")
     });
-    // The tenant may be served `RATE` requests for each second of the flood. Add 1.5 seconds: one for the unused quota
-    // that a tenant can save up and spend in a burst, and half a second of margin.
+    // The tenant may be served `RATE` requests for each second of the flood. Add 1.5 seconds: one
+    // for the unused quota that a tenant can save up and spend in a burst, and half a second of
+    // margin.
     let most = f64::from(RATE) * (flood.seconds + 1.5);
     assert!(
         flood.served > 0 && (flood.served as f64) < most && flood.refused > flood.served,

@@ -1,6 +1,7 @@
 //! Tests the authorization of every request kind in the protocol catalog.
 //!
-//! Each request is the catalog's example, with its lock, queue and key names moved under `a/`. It is sent by:
+//! Each request is the catalog's example, with its lock, queue and key names moved under `a/`. It
+//! is sent by:
 //! - a caller without a credential;
 //! - a principal without permissions;
 //! - another tenant, which has every verb on `b/`;
@@ -29,8 +30,8 @@ enum Expectation {
     Owner,
     /// A principal that has these permissions.
     Needs(&'static [Verb]),
-    /// Any principal that has these verbs on at least one prefix may make the request. The request names no key, and
-    /// the reply omits whatever the principal may not read.
+    /// Any principal that has these verbs on at least one prefix may make the request. The request
+    /// names no key, and the reply omits whatever the principal may not read.
     Filtered(&'static [Verb]),
     /// No client may make the request.
     Nobody,
@@ -74,7 +75,8 @@ fn expectation(name: &str) -> Expectation {
 pub struct Examples {
     /// The session that makes the calls.
     pub caller: [u8; 16],
-    /// The session id for all fields that do not identify the caller, such as `owner`, or the `session` of a heartbeat.
+    /// The session id for all fields that do not identify the caller, such as `owner`, or the
+    /// `session` of a heartbeat.
     pub named: [u8; 16],
     /// The value to use for address fields. A node may really connect to this address.
     pub address: String,
@@ -118,7 +120,8 @@ impl Examples {
         [strings, fixed].concat()
     }
 
-    /// Returns the value to use for a byte string field of an example message, or `None` to keep the example's value.
+    /// Returns the value to use for a byte string field of an example message, or `None` to keep
+    /// the example's value.
     fn bytes(&self, message: &str, field: &str) -> Option<Vec<u8>> {
         let enclosed =
             |name| self.body(catalog::all().find(|it| it.name == name).expect("it is declared"));
@@ -158,12 +161,14 @@ struct Trials {
     other: Credentials,
     principals: BTreeMap<&'static [Verb], Credentials>,
     sessions: u128,
-    /// A local listener whose address replaces the made-up address in the examples, because a node may connect to it.
+    /// A local listener whose address replaces the made-up address in the examples, because a node
+    /// may connect to it.
     listener: TcpListener,
 }
 
 impl Trials {
-    /// Returns the credentials of a principal whose only permissions are `verbs` on the name prefix `a/`.
+    /// Returns the credentials of a principal whose only permissions are `verbs` on the name prefix
+    /// `a/`.
     fn principal(&mut self, verbs: &'static [Verb]) -> Credentials {
         let name = format!("right-{}", self.principals.len());
         let on_a =
@@ -174,7 +179,8 @@ impl Trials {
         self.principals.entry(verbs).or_insert_with(add).clone()
     }
 
-    /// Connects with `credentials` and opens a new session. Returns the connection and the session id.
+    /// Connects with `credentials` and opens a new session. Returns the connection and the session
+    /// id.
     fn session(&mut self, credentials: &Credentials) -> (Ask, [u8; 16]) {
         self.sessions += 1;
         let open = SessionOpen { session: self.sessions.to_le_bytes(), ttl_ms: 60_000 };
@@ -188,8 +194,8 @@ impl Trials {
         Examples { caller, named, address }.body(message)
     }
 
-    /// Sends one kind of request as each type of caller. Returns a description of each outcome that contradicts
-    /// `expectation`.
+    /// Sends one kind of request as each type of caller. Returns a description of each outcome that
+    /// contradicts `expectation`.
     fn mismatches(&mut self, message: &'static Message) -> Vec<String> {
         use Expectation::*;
         let expected = expectation(message.name);
@@ -212,7 +218,8 @@ impl Trials {
             code_of(ask.call(message.kind, 0, |out| out.extend(body)))
         };
 
-        // Skip the hello, which would be refused without a credential, and send the request as the first frame.
+        // Skip the hello, which would be refused without a credential, and send the request as the
+        // first frame.
         let address = self.secure.cluster.addresses()[0];
         for (who, credentials) in
             [("in plain text", Credentials::none()), ("without a token", &right.with_token(""))]
@@ -251,12 +258,12 @@ impl Trials {
     }
 }
 
-/// Returns true if a request passed validation and authorization. It may still have failed, for example because its
-/// lock is not held.
+/// Returns true if a request passed validation and authorization. It may still have failed, for
+/// example because its lock is not held.
 fn is_admitted(message: &Message, code: Option<Code>) -> bool {
     use Code::*;
-    // These examples name a subscription that does not exist, and a key outside the Redis databases. So even an authorized
-    // caller gets `BadMessage`.
+    // These examples name a subscription that does not exist, and a key outside the Redis
+    // databases. So even an authorized caller gets `BadMessage`.
     if matches!(message.name, "PushesRead" | "CacheHold") {
         return code == Some(BadMessage);
     }

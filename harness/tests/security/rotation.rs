@@ -8,7 +8,8 @@ use tls::testing::Ca;
 
 const DAY_S: i64 = 86_400;
 
-/// Returns true if the client and HTTP ports of every node complete a handshake with these credentials.
+/// Returns true if the client and HTTP ports of every node complete a handshake with these
+/// credentials.
 fn all_accept(secure: &Secure, credentials: &Credentials) -> bool {
     let accepts = |node| {
         secure.hello(node, credentials).is_ok()
@@ -88,8 +89,8 @@ fn the_ca_is_rotated_with_no_failed_call_and_no_lost_lock() {
     let pins_new = step(&mut secure, "--retire-ca");
     steady.assert_goes_on();
     assert!(all_accept(&secure, &pins_new));
-    // Restart a node to force new connections between nodes. Peer links and HTTP gateways must then complete
-    // handshakes under the new CA.
+    // Restart a node to force new connections between nodes. Peer links and HTTP gateways must then
+    // complete handshakes under the new CA.
     secure.restart(1, &[]);
     for node in 1..=3 {
         let put = secure.http(node, &pins_new).ask("PUT /v1/cache/app/key", b"x");

@@ -1,9 +1,9 @@
-//! Tests the authorization of every HTTP operation. Each is sent without a credential, with another tenant's
-//! credential, and with an authorized one.
+//! Tests the authorization of every HTTP operation. Each is sent without a credential, with another
+//! tenant's credential, and with an authorized one.
 //!
-//! The tables here must cover the node's OpenAPI document, including the non-API paths in `x-other-paths`. Each
-//! operation uses its own lock, queue or key under `alpha/`. The authorized tenant has every verb on `alpha/`, and the
-//! other tenant has every verb on `beta/`.
+//! The tables here must cover the node's OpenAPI document, including the non-API paths in
+//! `x-other-paths`. Each operation uses its own lock, queue or key under `alpha/`. The authorized
+//! tenant has every verb on `alpha/`, and the other tenant has every verb on `beta/`.
 
 use super::secure::Secure;
 use fixture::Setup;
@@ -104,8 +104,8 @@ const OPERATIONS: &[Operation] = {
     ]
 };
 
-/// The pages outside the API, as (path in the OpenAPI document's `x-other-paths`, permitted callers, paths that the
-/// test requests).
+/// The pages outside the API, as (path in the OpenAPI document's `x-other-paths`, permitted
+/// callers, paths that the test requests).
 #[rustfmt::skip]
 const PAGES: &[(&str, Access, &[&str])] = &[
     ("/livez", Access::Public, &["/livez"]),
@@ -132,8 +132,8 @@ struct Trials {
 }
 
 impl Trials {
-    /// Creates the session, lock, queue or key that the operation needs. Returns the request line and the body, with
-    /// their placeholders filled in.
+    /// Creates the session, lock, queue or key that the operation needs. Returns the request line
+    /// and the body, with their placeholders filled in.
     fn prepare(&self, number: usize, &(operation, _, query, body): &Operation) -> (String, String) {
         let (name, plain) = (format!("alpha%2F{number}"), format!("alpha/{number}"));
         let make = |line: String, body| {
@@ -173,8 +173,8 @@ impl Trials {
         texts.into()
     }
 
-    /// Sends a request to node 1, and returns the response. For an event stream, reads only the head, because the body
-    /// never ends.
+    /// Sends a request to node 1, and returns the response. For an event stream, reads only the
+    /// head, because the body never ends.
     fn ask(&self, credentials: &Credentials, line: &str, body: &str) -> Answer {
         let mut http = self.secure.http(1, credentials);
         http.send(line, body.as_bytes()).expect("the node reads");
@@ -214,8 +214,8 @@ impl Trials {
             let shows_alpha = text.contains("alpha");
             let is_filtered = match who {
                 "of another tenant" if access == Filtered => !shows_alpha,
-                // The tenant must see its own names. The wait-for graph is exempt: no lock has a waiter, so the graph
-                // is empty.
+                // The tenant must see its own names. The wait-for graph is exempt: no lock has a
+                // waiter, so the graph is empty.
                 "with the right token" if access == Filtered => {
                     shows_alpha || line.ends_with("graph")
                 }

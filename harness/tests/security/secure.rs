@@ -51,7 +51,8 @@ pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-/// Runs `tercet` in `dir`, with `servers` in its environment. The words of `line` are separated by spaces.
+/// Runs `tercet` in `dir`, with `servers` in its environment. The words of `line` are separated by
+/// spaces.
 pub fn tercet(dir: &Path, servers: &str, line: &str) -> Output {
     let mut command = Command::new(program("tercet"));
     command.current_dir(dir).args(line.split(' ')).env_remove(Servers::VARIABLE);
@@ -67,7 +68,8 @@ pub fn tercet_ok(dir: &Path, servers: &str, line: &str) -> String {
     String::from_utf8_lossy(&output.stdout).trim().into()
 }
 
-/// Returns the node secret's path and the admin credentials that `tercet init` has written into `dir`.
+/// Returns the node secret's path and the admin credentials that `tercet init` has written into
+/// `dir`.
 pub fn secret_in(dir: &Path) -> Secret {
     let admin = credentials(&format!("@{}", dir.join("admin.tercet").display()));
     Secret { file: dir.join("node-secret.pem"), admin }
@@ -148,8 +150,8 @@ impl Secure {
         ask.greet(credentials, 0, [0; 16], wire::header::PROTOCOL_MAX).map(|_| ask)
     }
 
-    /// Connects to node 1 with these credentials. Returns the error code if the node refuses the hello, or `None` if it
-    /// accepts.
+    /// Connects to node 1 with these credentials. Returns the error code if the node refuses the
+    /// hello, or `None` if it accepts.
     #[track_caller]
     pub fn refusal(&self, credentials: &Credentials) -> Option<Code> {
         code_of(self.hello(1, credentials))
@@ -174,7 +176,8 @@ impl Secure {
         answer
     }
 
-    /// Writes a CA file, and returns credentials that trust that CA and use the same token as `credentials`.
+    /// Writes a CA file, and returns credentials that trust that CA and use the same token as
+    /// `credentials`.
     pub fn trusting(&self, name: &str, ca_pem: &[u8], credentials: &Credentials) -> Credentials {
         let file = self.dir.join(name);
         replace(&file, ca_pem);

@@ -11,7 +11,8 @@ use wire::Code;
 
 #[test]
 fn three_commands_give_a_secure_cluster() {
-    // Start and stop the nodes once, only to learn their ports, which `tercet init --servers` needs.
+    // Start and stop the nodes once, only to learn their ports, which `tercet init --servers`
+    // needs.
     let mut cluster = Setup::replicated(3).start();
     cluster.kill_all();
     let (dir, addresses) = (cluster.data_dir().to_owned(), servers(&cluster).join(","));

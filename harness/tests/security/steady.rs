@@ -1,5 +1,5 @@
-//! A background client that continuously uses a lock, a key and a queue. Tests run it while they change the security
-//! configuration, to check that no call fails.
+//! A background client that continuously uses a lock, a key and a queue. Tests run it while they
+//! change the security configuration, to check that no call fails.
 
 use client::{Client, Error, LockGuard};
 use harness::cluster::Servers;
@@ -9,7 +9,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 use wait::TIMEOUT;
 
-/// A background thread that calls each service in turn, using names under `app/`. It stops at the first failed call.
+/// A background thread that calls each service in turn, using names under `app/`. It stops at the
+/// first failed call.
 pub struct Steady {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<Result<(), Error>>>,
@@ -22,8 +23,8 @@ struct Shared {
 }
 
 impl Steady {
-    /// Starts the thread, which names its lock, key and queue after `label`. Threads that run at the same time need
-    /// different labels.
+    /// Starts the thread, which names its lock, key and queue after `label`. Threads that run at
+    /// the same time need different labels.
     pub fn begin(servers: &Servers, label: &str) -> Steady {
         let client = servers.config().deadline(TIMEOUT).connect().expect("a client connects");
         let (shared, name) = (Arc::<Shared>::default(), format!("app/{label}"));
@@ -80,7 +81,8 @@ fn round(client: &Client, name: &str, number: u64) -> Result<(), Error> {
     guard.release().wait()
 }
 
-/// Asserts that the client still considers `guard` held, and that the cluster lists it as the lock's only holder.
+/// Asserts that the client still considers `guard` held, and that the cluster lists it as the
+/// lock's only holder.
 #[track_caller]
 pub fn assert_held(client: &Client, guard: &LockGuard) {
     assert!(guard.lost().is_none(), "{:?}", guard.lost());

@@ -17,8 +17,8 @@ use wire::message::{Hello, Welcome};
 
 const CLIENTS: usize = 10_000;
 const THREADS: usize = 4;
-/// The session TTL of the client that must keep its lock. It is shorter than the burst of handshakes, so the session
-/// survives only if its heartbeats are served meanwhile.
+/// The session TTL of the client that must keep its lock. It is shorter than the burst of
+/// handshakes, so the session survives only if its heartbeats are served meanwhile.
 const TTL: Duration = Duration::from_secs(2);
 
 #[test]
@@ -31,8 +31,8 @@ fn ten_thousand_reconnects_at_once_cost_no_lease_and_no_election() {
     let steady = Steady::begin(&secure.servers(&app), "steady");
     let holder = secure.servers(&app).config().session_ttl(TTL).connect().expect("it connects");
     let guard = holder.lock("app/held").acquire().wait().expect("the lock is free");
-    // In a cluster's first seconds, leadership moves to the preferred replicas. Wait for that, so that those
-    // elections are not counted below.
+    // In a cluster's first seconds, leadership moves to the preferred replicas. Wait for that, so
+    // that those elections are not counted below.
     std::thread::sleep(Duration::from_secs(5));
     let leader =
         secure.cluster.wait_leaders().expect("it has one").leader_of(0).expect("it has one");
@@ -64,11 +64,11 @@ fn campaigns(secure: &Secure, node: u32) -> f64 {
     values.reduce(|sum, value| sum + value).expect("the metric exists")
 }
 
-/// Opens one thread's share of the `CLIENTS` TLS connections. To create a burst, it starts all their handshakes with
-/// `nodes[0]` before it completes any.
+/// Opens one thread's share of the `CLIENTS` TLS connections. To create a burst, it starts all
+/// their handshakes with `nodes[0]` before it completes any.
 ///
-/// A failed connection is retried at each node in turn, because the limit on open files may keep one node from
-/// accepting them all.
+/// A failed connection is retried at each node in turn, because the limit on open files may keep
+/// one node from accepting them all.
 fn storm(
     nodes: &[SocketAddr],
     connector: &Connector,

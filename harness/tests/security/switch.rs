@@ -42,8 +42,8 @@ fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
     holder.detach();
     let resumed = secure.servers(&app).config().deadline(TIMEOUT).resume(session).connect();
     let holder = resumed.expect("the session is resumed with a token");
-    // Write a key in the lock's shard, to keep the session and its lock alive there. A client renews a resumed
-    // session only in the shards that it has written to.
+    // Write a key in the lock's shard, to keep the session and its lock alive there. A client
+    // renews a resumed session only in the shards that it has written to.
     holder.cache().put(LOCK, "").wait().expect("the session is alive in the lock's shard");
 
     for node in 1..=3 {
@@ -59,8 +59,8 @@ fn a_cluster_goes_from_open_to_required_with_no_failed_call_and_no_lost_lock() {
     assert_eq!(secure.refusal(plain), Some(Code::CredentialMissing));
 }
 
-/// Writes several keys through each node's HTTP port. Each node must reach every shard's leader, even one that runs in
-/// a different security mode.
+/// Writes several keys through each node's HTTP port. Each node must reach every shard's leader,
+/// even one that runs in a different security mode.
 #[track_caller]
 fn assert_every_gateway_serves(secure: &Secure, credentials: &Credentials) {
     for node in 1..=3 {

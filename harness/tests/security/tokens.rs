@@ -83,8 +83,8 @@ fn revocation_ends_a_wait_and_a_stream() {
 
     secure.revoke(&tenant);
     let failure = wait.wait().expect_err("the wait fails");
-    // The client must report an unknown outcome, because it cannot tell whether the lock was granted just before the
-    // node closed its connection.
+    // The client must report an unknown outcome, because it cannot tell whether the lock was
+    // granted just before the node closed its connection.
     assert!(failure.is_outcome_unknown() && failure.to_string().contains("revoked"), "{failure}");
     let answer = http_wait.answer().expect("the node answers");
     assert_eq!((answer.status, &*answer.text("/title")), (401, "credential-revoked"));
@@ -102,9 +102,9 @@ fn revocation_refuses_renewals_and_frees_no_lock_early() {
     let token = secure.is(200, &tenant, "POST /v1/locks/holding%2Flease?ttl=5m", "").text("/token");
     let next = admin.lock("holding/lock").wait(TIMEOUT).acquire();
 
-    // Note when the lock's lease ends, to check below that the lock is not freed earlier. This must precede the
-    // revocation: once the client gives up on the revoked token, `guard` reports the lock as lost, although the lease
-    // still runs.
+    // Note when the lock's lease ends, to check below that the lock is not freed earlier. This must
+    // precede the revocation: once the client gives up on the revoked token, `guard` reports the
+    // lock as lost, although the lease still runs.
     let promised_until = Instant::now() + guard.remaining();
     secure.revoke(&tenant);
     let next = next.wait().expect("the lock is free once the session has expired");

@@ -1,4 +1,5 @@
-//! Locks and the cache through the Redis port, which has no queues. Each command goes to the next node in turn.
+//! Locks and the cache through the Redis port, which has no queues. Each command goes to the next
+//! node in turn.
 
 use super::three_nodes;
 use harness::cluster::resp::{Reply, Resp};

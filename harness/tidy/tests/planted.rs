@@ -136,6 +136,29 @@ fn files_and_functions_have_a_size() {
 }
 
 #[test]
+fn comments_and_blank_lines_do_not_count_towards_a_size() {
+    let paragraphs = |n: usize| "// A reason.\na;\n\n".repeat(n);
+    assert_eq!(finds(file_size, "a.rs", &paragraphs(800)), 0);
+    assert_eq!(finds(file_size, "a.rs", &paragraphs(801)), 1);
+
+    let function = |n: usize| format!("fn f() {{\n{}}}\n", paragraphs(n));
+    assert_eq!(finds(function_size, "a.rs", &function(68)), 0);
+    assert_eq!(finds(function_size, "a.rs", &function(69)), 1);
+}
+
+#[test]
+fn a_comment_is_wrapped_unless_it_is_a_table_or_an_example() {
+    let line = |columns: usize| format!("    /// {}\n", "µ".repeat(columns - 8));
+    assert_eq!(finds(comment_width, "a.rs", &line(100)), 0);
+    assert_eq!(finds(comment_width, "a.rs", &line(101)), 1);
+    assert_eq!(finds(comment_width, "a.rs", &line(101).replace("/// ", "/// |")), 0);
+
+    let example = format!("/// ```\n{}/// ```\n", line(101));
+    assert_eq!(finds(comment_width, "a.rs", &example), 0);
+    assert_eq!(finds(comment_width, "a.rs", &(example + &line(101))), 1);
+}
+
+#[test]
 fn a_module_opens_with_what_it_is() {
     assert_eq!(finds(module_doc, "engine/src/raft/mod.rs", "use core::fmt;"), 1);
     assert_eq!(finds(module_doc, "engine/src/raft/mod.rs", "//! Raft."), 0);

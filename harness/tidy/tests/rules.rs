@@ -2,13 +2,15 @@
 
 use super::source::{Source, partner};
 
-/// The maximum number of lines in a file.
+/// The maximum number of lines of code in a file.
 const FILE_LINES_MAX: usize = 800;
-/// The maximum number of lines in a function.
+/// The maximum number of lines of code in a function.
 const FUNCTION_LINES_MAX: usize = 70;
-/// The maximum number of lines in a test. It is higher than the limit for other functions, because a scenario reads
-/// best in one piece.
+/// The maximum number of lines of code in a test. It is higher than the limit for other functions,
+/// because a scenario reads best in one piece.
 const TEST_LINES_MAX: usize = 120;
+/// The maximum width of a line that has only a comment. rustfmt leaves comments alone.
+const COMMENT_COLUMNS_MAX: usize = 100;
 /// The exceptions to `FUNCTION_LINES_MAX`, as (file, function name, maximum lines).
 const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("server/src/control/mod.rs", "run", 80),
@@ -18,8 +20,8 @@ const FUNCTIONS_MAY: &[(&str, &str, usize)] = &[
     ("harness/sim/src/checkers/invariants.rs", "on_turn", 87),
 ];
 
-/// The files that may encode integers by hand: `wire::bytes` itself, and the message layout, where using `wire::bytes`
-/// would cost a function call per field.
+/// The files that may encode integers by hand: `wire::bytes` itself, and the message layout, where
+/// using `wire::bytes` would cost a function call per field.
 const CODEC_MAY: &[&str] = &["wire/src/bytes.rs", "wire/src/schema/layout.rs"];
 
 /// The paths that may use `unsafe`: the `node` crate, the checksum, and the one test that forks.
@@ -53,6 +55,7 @@ pub const RULES: &[Rule] = &[
     ("glommio", glommio_only_where_listed),
     ("file-size", file_size),
     ("function-size", function_size),
+    ("comment-width", comment_width),
     ("module-doc", module_doc),
     ("unfinished", unfinished),
     ("unwrap", unwrap_only_in_tests),
@@ -69,8 +72,8 @@ fn at(source: &Source, byte: usize, what: &str) -> String {
     format!("{}:{}: {what}", source.path, source.line(byte))
 }
 
-/// Keeps the engine deterministic: no `extern crate` but `alloc`, no `std`, and no hash table whose order depends on a
-/// random or address-derived seed.
+/// Keeps the engine deterministic: no `extern crate` but `alloc`, no `std`, and no hash table whose
+/// order depends on a random or address-derived seed.
 pub fn pure(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     if !is_pure(&source.path) {
@@ -103,7 +106,8 @@ pub fn pure(source: &Source) -> Vec<String> {
     found
 }
 
-/// A module must not import a higher layer, so that it can be read, tested and replaced independently.
+/// A module must not import a higher layer, so that it can be read, tested and replaced
+/// independently.
 pub fn layers(source: &Source) -> Vec<String> {
     let mut found = Vec::new();
     let Some((part, above)) = LAYERS.iter().find(|(part, _)| under(&source.path, part)) else {
@@ -126,11 +130,13 @@ pub fn layers(source: &Source) -> Vec<String> {
     found
 }
 
-/// The isolated modules of the state machine: each service, the cross-shard outbox, and the sessions that they share.
+/// The isolated modules of the state machine: each service, the cross-shard outbox, and the
+/// sessions that they share.
 const WALLED: [&str; 5] = ["cache", "sessions", "locks", "outbox", "queues"];
 
-/// Keeps the modules in `WALLED` independent. Each may import `sessions`, but no other module of that list, and not
-/// `Machine`. Field access needs no check, because the compiler enforces privacy.
+/// Keeps the modules in `WALLED` independent. Each may import `sessions`, but no other module of
+/// that list, and not `Machine`. Field access needs no check, because the compiler enforces
+/// privacy.
 pub fn machine_walls(source: &Source) -> Vec<String> {
     let Some(own) = WALLED.iter().find(|own| under(&source.path, &format!("machine/{own}"))) else {
         return Vec::new();
@@ -187,13 +193,13 @@ pub fn glommio_only_where_listed(source: &Source) -> Vec<String> {
     hits.map(|b| at(source, b, "this file may not name glommio; see GLOMMIO_MAY")).collect()
 }
 
-/// Reports a file that has more than `FILE_LINES_MAX` lines.
+/// Reports a file that has more than `FILE_LINES_MAX` lines of code.
 pub fn file_size(source: &Source) -> Vec<String> {
-    let lines = source.text.lines().count();
+    let lines = lines_of_code(&source.code);
     if lines <= FILE_LINES_MAX {
         return Vec::new();
     }
-    vec![format!("{}: {lines} lines; split it (at most {FILE_LINES_MAX})", source.path)]
+    vec![format!("{}: {lines} lines of code; split it (at most {FILE_LINES_MAX})", source.path)]
 }
 
 /// Reports each function that exceeds its line limit.
@@ -207,15 +213,40 @@ pub fn function_size(source: &Source) -> Vec<String> {
             None => FUNCTION_LINES_MAX,
         };
         if f.lines > most {
-            let what = format!("`{}` has {} lines; split it (at most {most})", f.name, f.lines);
+            let what = format!("`{}` has {} lines of code; split it (at most {most})", f.name, f.lines);
             found.push(at(source, f.at, &what));
         }
     }
     found
 }
 
-/// Finds source files that are never compiled, and whose tests would therefore silently not run. Each file must be a
-/// Cargo target, or be declared with `mod` by its parent.
+/// Counts the lines that are not empty in `code`, whose comments and literals are blanked out.
+fn lines_of_code(code: &str) -> usize {
+    code.lines().filter(|line| !line.trim().is_empty()).count()
+}
+
+/// Reports comments that need wrapping. Tables and examples cannot be wrapped, and are exempt.
+pub fn comment_width(source: &Source) -> Vec<String> {
+    let mut found = Vec::new();
+    let mut is_in_example = false;
+    for (number, line) in source.text.lines().enumerate() {
+        let Some(comment) = line.trim_start().strip_prefix("//") else { continue };
+        let text = comment.trim_start_matches(['/', '!']).trim_start();
+        if text.starts_with("```") {
+            is_in_example = !is_in_example;
+        }
+
+        let is_prose = !is_in_example && !text.starts_with('|');
+        if is_prose && line.chars().count() > COMMENT_COLUMNS_MAX {
+            let path = &source.path;
+            found.push(format!("{path}:{}: wrap at {COMMENT_COLUMNS_MAX} columns", number + 1));
+        }
+    }
+    found
+}
+
+/// Finds source files that are never compiled, and whose tests would therefore silently not run.
+/// Each file must be a Cargo target, or be declared with `mod` by its parent.
 pub fn not_compiled(sources: &[Source], manifests: &[(String, String)]) -> Vec<String> {
     let is_target = |path: &str| {
         let listed = manifests.iter().any(|(manifest, text)| {
@@ -277,14 +308,14 @@ fn functions(source: &Source) -> Vec<Function> {
         found.push(Function {
             name: name.unwrap_or_default().to_string(),
             at,
-            lines: source.line(end - 1) + 1 - source.line(at),
+            lines: lines_of_code(&source.code[at..end]),
         });
     }
     found
 }
 
-/// The offset of the opening brace of the function whose `fn` is at `byte`; `None` for a declaration or a function
-/// pointer type.
+/// The offset of the opening brace of the function whose `fn` is at `byte`; `None` for a
+/// declaration or a function pointer type.
 fn body_of(code: &str, byte: usize) -> Option<usize> {
     let name = code[byte + 2..].trim_start();
     if !name.starts_with(|c: char| c.is_alphabetic() || c == '_') {
@@ -320,8 +351,8 @@ pub fn unfinished(source: &Source) -> Vec<String> {
         let hits = source.find(word).into_iter();
         found.extend(hits.map(|b| at(source, b, &format!("`{what}` is left"))));
     }
-    // Look for markers such as `TODO` in `source.text`, which still has its comments. Skip `harness/tidy`, because this
-    // rule and its tests contain the markers.
+    // Look for markers such as `TODO` in `source.text`, which still has its comments. Skip
+    // `harness/tidy`, because this rule and its tests contain the markers.
     if source.path.starts_with("harness/tidy") {
         return found;
     }
@@ -335,13 +366,15 @@ pub fn unfinished(source: &Source) -> Vec<String> {
     found
 }
 
-/// Requires `expect` instead of `unwrap` outside tests, because its message says why the call cannot fail.
+/// Requires `expect` instead of `unwrap` outside tests, because its message says why the call
+/// cannot fail.
 pub fn unwrap_only_in_tests(source: &Source) -> Vec<String> {
     let hits = source.find(".unwrap()").into_iter().filter(|b| !source.in_test(*b));
     hits.map(|b| at(source, b, "`unwrap` outside tests: say why it holds with `expect`")).collect()
 }
 
-/// Forbids debug assertions in the crates that are built without them in every profile, where they would never run.
+/// Forbids debug assertions in the crates that are built without them in every profile, where they
+/// would never run.
 pub fn no_dead_debug_assert(source: &Source) -> Vec<String> {
     if !["engine/", "wire/", "harness/sim/"].iter().any(|it| source.path.starts_with(it)) {
         return Vec::new();
@@ -368,8 +401,8 @@ pub fn limits_documented(source: &Source) -> Vec<String> {
     found
 }
 
-/// Forbids paths and package registries that exist only on one development host. This applies to all files, not only
-/// Rust.
+/// Forbids paths and package registries that exist only on one development host. This applies to
+/// all files, not only Rust.
 pub fn no_machine(path: &str, text: &str) -> Vec<String> {
     // The strings are split, so that the rule does not match this file.
     let needles = [

@@ -1,7 +1,7 @@
 //! A source file, and the same text with comments and literals blanked out.
 //!
-//! Blanking replaces each byte with a space and keeps newlines, so byte offsets and line numbers are the same in both
-//! texts.
+//! Blanking replaces each byte with a space and keeps newlines, so byte offsets and line numbers
+//! are the same in both texts.
 
 use std::ops::Range;
 
@@ -34,7 +34,8 @@ impl Source {
         self.tests.iter().any(|r| r.contains(&at))
     }
 
-    /// Returns the offsets at which `needle` occurs in the code, with no adjacent letter, digit or underscore.
+    /// Returns the offsets at which `needle` occurs in the code, with no adjacent letter, digit or
+    /// underscore.
     pub fn find(&self, needle: &str) -> Vec<usize> {
         let bytes = self.code.as_bytes();
         let word = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
@@ -49,8 +50,8 @@ impl Source {
     }
 }
 
-/// Returns `text` with each byte of its comments and literals blanked out. Newlines are kept, so offsets and line
-/// numbers do not change.
+/// Returns `text` with each byte of its comments and literals blanked out. Newlines are kept, so
+/// offsets and line numbers do not change.
 fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut code = bytes.to_vec();
@@ -67,7 +68,8 @@ fn blank(text: &str) -> String {
     String::from_utf8_lossy(&code).into_owned()
 }
 
-/// Returns the end offset of the comment or literal that begins at `at`, or `at` if none begins there.
+/// Returns the end offset of the comment or literal that begins at `at`, or `at` if none begins
+/// there.
 fn literal_end(bytes: &[u8], at: usize) -> usize {
     let rest = &bytes[at..];
     let touches = at > 0 && (bytes[at - 1].is_ascii_alphanumeric() || bytes[at - 1] == b'_');
@@ -82,7 +84,8 @@ fn literal_end(bytes: &[u8], at: usize) -> usize {
     }
     match rest[0] {
         b'"' => quoted_end(bytes, at, b'"'),
-        // `'` starts a character literal (`'a'`) or a lifetime (`'a`). Only the literal has a closing quote.
+        // `'` starts a character literal (`'a'`) or a lifetime (`'a`). Only the literal has a
+        // closing quote.
         b'\'' if rest.get(1) == Some(&b'\\') => quoted_end(bytes, at, b'\''),
         b'\'' => {
             let long = std::str::from_utf8(&rest[1..rest.len().min(5)]);
@@ -116,7 +119,8 @@ fn block_end(bytes: &[u8], mut at: usize) -> usize {
     at
 }
 
-/// Returns the end offset of the raw string (`r"`, `r#"`, `br"`, ...) that begins at `at`, if one does.
+/// Returns the end offset of the raw string (`r"`, `r#"`, `br"`, ...) that begins at `at`, if one
+/// does.
 fn raw_end(bytes: &[u8], at: usize) -> Option<usize> {
     let mut i = at;
     if matches!(bytes.get(i), Some(b'b' | b'c')) {
@@ -167,8 +171,8 @@ pub fn partner(code: &str, open: usize) -> usize {
     code.len()
 }
 
-/// Returns the byte ranges of test-only code: a whole test file, or the items under `#[cfg(test)]`, `#[cfg(all(test,
-/// ...))]` or `#[test]`.
+/// Returns the byte ranges of test-only code: a whole test file, or the items under `#[cfg(test)]`,
+/// `#[cfg(all(test, ...))]` or `#[test]`.
 fn test_ranges(path: &str, code: &str) -> Vec<Range<usize>> {
     let parts: Vec<&str> = path.split('/').collect();
     let file = parts.last().copied().unwrap_or_default();

@@ -6,15 +6,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The maximum number of Rust files directly in one folder.
 pub const FOLDER_FILES_MAX: usize = 21;
 
-/// The folders with a stricter import rule: no cycle is allowed even between individual files, including those in
-/// subfolders.
+/// The folders with a stricter import rule: no cycle is allowed even between individual files,
+/// including those in subfolders.
 const LAYERED: &[&str] = &["client/src/runtime"];
 
 /// A path of modules or items. The first segment is the crate's source folder.
 type ItemPath = Vec<String>;
 
-/// The import graph. Maps each module to the sibling modules that it imports, each with the file and line of one such
-/// import.
+/// The import graph. Maps each module to the sibling modules that it imports, each with the file
+/// and line of one such import.
 type Imports = BTreeMap<ItemPath, BTreeMap<ItemPath, String>>;
 
 /// Reports source folders that need subfolders.
@@ -29,8 +29,8 @@ pub fn crowded_folders(sources: &[Source]) -> Vec<String> {
         .collect()
 }
 
-/// Reports import cycles between sibling modules, if at least one module in the cycle is a folder. A folder and all its
-/// contents count as one module. Test code is ignored.
+/// Reports import cycles between sibling modules, if at least one module in the cycle is a folder.
+/// A folder and all its contents count as one module. Test code is ignored.
 ///
 /// Two things are allowed, except in a [`LAYERED`] folder:
 /// - a cycle that consists only of files in the same folder;
@@ -65,8 +65,8 @@ fn module(path: &str) -> Option<ItemPath> {
 
 fn imports(modules: &BTreeMap<ItemPath, &Source>) -> Imports {
     let paths: Vec<_> = modules.iter().flat_map(|(it, source)| paths_in(it, source)).collect();
-    // Record the name that each `use` binds, so that an import of a re-exported item can be traced to the module that
-    // defines it.
+    // Record the name that each `use` binds, so that an import of a re-exported item can be traced
+    // to the module that defines it.
     let mut aliases = BTreeMap::new();
     for used in &paths {
         aliases.extend(used.binds.clone().map(|name| ([used.from, &[name]].concat(), &used.to)));
@@ -103,8 +103,8 @@ struct Used<'a> {
     place: String,
 }
 
-/// Returns the paths in a file's `use` declarations, and any other paths in the file that start with `crate` or
-/// `super`.
+/// Returns the paths in a file's `use` declarations, and any other paths in the file that start
+/// with `crate` or `super`.
 fn paths_in<'a>(module: &'a [String], source: &Source) -> Vec<Used<'a>> {
     let mut found = Vec::new();
     let mut starts = [source.find("use"), source.find("crate::"), source.find("super::")].concat();
@@ -147,8 +147,8 @@ fn leaves(tree: &str) -> Vec<String> {
     found
 }
 
-/// Converts `path`, as written in `module`, to an absolute path. A path into another crate is treated as relative to
-/// `module`, so the result matches no module and adds no import.
+/// Converts `path`, as written in `module`, to an absolute path. A path into another crate is
+/// treated as relative to `module`, so the result matches no module and adds no import.
 fn absolute(module: &[String], path: &str) -> ItemPath {
     let mut absolute = module.to_vec();
     for name in path.split("::").map(str::trim) {

@@ -12,7 +12,8 @@ const ROOTS: &[&str] = &[
     "wire", "client", "cli", "engine", "node", "server", "harness", "docs", "docker", "deploy",
     ".ci", ".cargo", ".config", "tls",
 ];
-/// The directories under `ROOTS` that are skipped, because their contents are generated or recorded.
+/// The directories under `ROOTS` that are skipped, because their contents are generated or
+/// recorded.
 const GENERATED: &[&str] = &["harness/compat/releases", "harness/fuzz/corpus"];
 /// The top-level files that are checked.
 const FILES: &[&str] = &[
@@ -103,8 +104,8 @@ fn the_tree_names_no_machine() {
     report(&found);
 }
 
-/// Catches files that were emptied by accident: an empty CI script, for example, would succeed without checking
-/// anything. Python's marker file `py.typed` is meant to be empty.
+/// Catches files that were emptied by accident: an empty CI script, for example, would succeed
+/// without checking anything. Python's marker file `py.typed` is meant to be empty.
 #[test]
 fn no_file_is_empty() {
     let empty = files().into_iter().filter(|(_, text)| text.trim().is_empty());
@@ -131,8 +132,8 @@ fn links(package: &str) -> String {
 #[test]
 fn the_pure_engine_and_the_simulator_link_nothing_of_the_world() {
     let runtime = &["glommio-ng", "io-uring", "memmap2"][..];
-    // foldhash, hashbrown's default hasher, is forbidden because it seeds itself from memory addresses, which is
-    // nondeterministic.
+    // foldhash, hashbrown's default hasher, is forbidden because it seeds itself from memory
+    // addresses, which is nondeterministic.
     let world = &["glommio-ng", "io-uring", "memmap2", "crossbeam", "getrandom", "foldhash"][..];
     for (package, refused) in [("engine", world), ("simulator", runtime)] {
         let tree = links(package);

@@ -1,10 +1,11 @@
 //! The way in which tests wait for real threads and processes.
 //!
-//! A test waits for an event, and never for a duration in which the event should occur. All waits share one deadline,
-//! [`TIMEOUT`], whose only purpose is to end a test that has failed.
+//! A test waits for an event, and never for a duration in which the event should occur. All waits
+//! share one deadline, [`TIMEOUT`], whose only purpose is to end a test that has failed.
 //!
-//! A test may sleep to let a TTL or an outage pass, and may assert that something took *at least* some time. A slow
-//! host breaks neither. An upper bound on a duration belongs in a test in virtual time.
+//! A test may sleep to let a TTL or an outage pass, and may assert that something took *at least*
+//! some time. A slow host breaks neither. An upper bound on a duration belongs in a test in virtual
+//! time.
 
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
@@ -12,16 +13,17 @@ use std::time::{Duration, Instant};
 /// The time limit of every wait, and of every request whose timeout is not the subject of its test.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The longest stall of the host that a test must survive. A TTL that must not expire between two steps of a test, but
-/// must expire later, is this long.
+/// The longest stall of the host that a test must survive. A TTL that must not expire between two
+/// steps of a test, but must expire later, is this long.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// The pause between two observations doubles from the first of these bounds to the second, so that short waits end
-/// promptly and long ones use little CPU time.
+/// The pause between two observations doubles from the first of these bounds to the second, so that
+/// short waits end promptly and long ones use little CPU time.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Repeats `observe` until its result satisfies `holds`, and returns that result. `what` describes the event.
+/// Repeats `observe` until its result satisfies `holds`, and returns that result. `what` describes
+/// the event.
 ///
 /// # Panics
 /// After [`TIMEOUT`], with `what` and the last result.

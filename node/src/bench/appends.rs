@@ -1,8 +1,9 @@
-//! A benchmark of durable appends, using the server's WAL writers without an engine. Its result is a lower bound for
-//! the latency of a client's write.
+//! A benchmark of durable appends, using the server's WAL writers without an engine. Its result is
+//! a lower bound for the latency of a client's write.
 //!
-//! One thread appends to one WAL segment through its own I/O ring. Like an engine, it starts each write at the next
-//! page boundary, and has one write in flight at a time. All writes have the same size.
+//! One thread appends to one WAL segment through its own I/O ring. Like an engine, it starts each
+//! write at the next page boundary, and has one write in flight at a time. All writes have the same
+//! size.
 
 use crate::io::ring::{Park, Ring, RingError, SMALL_SIZES};
 use crate::storage::wal::{PAGE_BYTES, Wal, Writer, segments};
@@ -19,8 +20,9 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 /// The timeout of one append.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
-/// Measures durable appends for the duration `length`, and returns the latency of each. Each append follows a sleep of
-/// `pause`, and writes `bytes` bytes, rounded up to whole pages. The WAL segment is created in `dir` and left there.
+/// Measures durable appends for the duration `length`, and returns the latency of each. Each append
+/// follows a sleep of `pause`, and writes `bytes` bytes, rounded up to whole pages. The WAL segment
+/// is created in `dir` and left there.
 ///
 /// # Errors
 /// When the disk or the ring fails, or `bytes` is more than a segment.
@@ -63,8 +65,9 @@ pub fn measure(
 }
 
 fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::Result<()> {
-    // SAFETY: `page` stays borrowed and unchanged until the loop below receives the write's completion. Each early
-    // return from the loop first calls `cancel_all`, after which the write's memory may be freed.
+    // SAFETY: `page` stays borrowed and unchanged until the loop below receives the write's
+    // completion. Each early return from the loop first calls `cancel_all`, after which the write's
+    // memory may be freed.
     unsafe { wal.start(ring, write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);

@@ -1,4 +1,5 @@
-//! Atomic counters in memory that several processes map, so that a checker can read them without exchanging messages.
+//! Atomic counters in memory that several processes map, so that a checker can read them without
+//! exchanging messages.
 
 use memmap2::MmapRaw;
 use rustix::fs::{MemfdFlags, SealFlags};
@@ -32,7 +33,8 @@ impl SharedNumbers {
     /// # Errors
     /// When the file was not created by [`SharedNumbers::new`].
     pub fn open(file: File) -> io::Result<SharedNumbers> {
-        // Require the seal against shrinking, because truncating the file would invalidate the mapped memory.
+        // Require the seal against shrinking, because truncating the file would invalidate the
+        // mapped memory.
         if !rustix::fs::fcntl_get_seals(&file)?.contains(SealFlags::SHRINK) {
             return Err(io::Error::other("the shared-memory file is not sealed against shrinking"));
         }
@@ -54,8 +56,8 @@ impl Deref for SharedNumbers {
 
     fn deref(&self) -> &[AtomicU64] {
         let count = self.map.len() / size_of::<AtomicU64>();
-        // SAFETY: the mapping is page-aligned and lives as long as `self`, its file cannot shrink, any bytes are a
-        // valid `u64`, and every process writes them only atomically.
+        // SAFETY: the mapping is page-aligned and lives as long as `self`, its file cannot shrink,
+        // any bytes are a valid `u64`, and every process writes them only atomically.
         unsafe { std::slice::from_raw_parts(self.map.as_ptr().cast(), count) }
     }
 }

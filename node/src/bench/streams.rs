@@ -1,11 +1,11 @@
-//! A safe interface to many connections on one ring, for load generators and echo servers. It uses the same [`Ring`] and
-//! [`BufferRing`] as the server.
+//! A safe interface to many connections on one ring, for load generators and echo servers. It uses
+//! the same [`Ring`] and [`BufferRing`] as the server.
 //!
 //! # How it works
 //!
-//! Each socket is identified by a slot, its index in the table of streams. [`Streams::send`] takes the caller's full
-//! buffer, and hands back the empty buffer of the previous send. It therefore neither copies nor allocates, and the
-//! caller can prepare more bytes while a send is in flight.
+//! Each socket is identified by a slot, its index in the table of streams. [`Streams::send`] takes
+//! the caller's full buffer, and hands back the empty buffer of the previous send. It therefore
+//! neither copies nor allocates, and the caller can prepare more bytes while a send is in flight.
 //!
 //! [`Streams::poll`] submits the queued operations, waits, and reports these events:
 //!
@@ -15,9 +15,10 @@
 //!
 //! # Invariants
 //!
-//! - The bytes of a send do not move until it completes: their buffer is in `in_flight`, which is touched only while `sending`
-//!   is false.
-//! - A slot is free only when its socket has no submission in flight, so a late completion never refers to a new socket.
+//! - The bytes of a send do not move until it completes: their buffer is in `in_flight`, which is
+//!   touched only while `sending` is false.
+//! - A slot is free only when its socket has no submission in flight, so a late completion never
+//!   refers to a new socket.
 
 use crate::io::ring::{BufferRing, Completion, Park, Ring, RingError, RingStats, Sizes};
 use std::io;
@@ -63,7 +64,8 @@ pub struct Streams {
     buffers: BufferRing,
     streams: Vec<Stream>,
     completions: Vec<Completion>,
-    /// The number of sends queued since the last wait on the ring. `sends` counts all sends in flight.
+    /// The number of sends queued since the last wait on the ring. `sends` counts all sends in
+    /// flight.
     sends_new: u32,
     sends: u32,
 }
@@ -103,8 +105,8 @@ impl Streams {
         stream.socket.is_some() && !stream.sending && !stream.closing
     }
 
-    /// Sends `bytes` with the next poll, and leaves the vector empty. Does nothing if a send is in flight or the stream
-    /// is closed. [`Event::Sent`] signals when to retry.
+    /// Sends `bytes` with the next poll, and leaves the vector empty. Does nothing if a send is in
+    /// flight or the stream is closed. [`Event::Sent`] signals when to retry.
     ///
     /// # Errors
     /// When the submission queue is full.
@@ -132,7 +134,8 @@ impl Streams {
         Ok(())
     }
 
-    /// Submits the queued operations, waits for an event or for `timeout`, and passes each event to `on`.
+    /// Submits the queued operations, waits for an event or for `timeout`, and passes each event to
+    /// `on`.
     ///
     /// # Errors
     /// When the ring is broken.
@@ -142,9 +145,10 @@ impl Streams {
         timeout: Duration,
         mut on: impl FnMut(usize, Event<'_>),
     ) -> io::Result<()> {
-        // A send normally completes as soon as it is submitted, which would end the wait before any data has arrived.
-        // `inline` tells `wait` to disregard one completion for each new send. If a send from an earlier poll is still
-        // unfinished, `inline` is 0, so that any completion ends the wait.
+        // A send normally completes as soon as it is submitted, which would end the wait before any
+        // data has arrived. `inline` tells `wait` to disregard one completion for each new send. If
+        // a send from an earlier poll is still unfinished, `inline` is 0, so that any completion
+        // ends the wait.
         let inline = if self.sends == self.sends_new { self.sends_new } else { 0 };
         self.sends_new = 0;
         self.ring.wait(park, inline, timeout)?;
@@ -227,8 +231,8 @@ impl Streams {
         stream.sending = true;
         self.sends_new += 1;
         self.sends += 1;
-        // SAFETY: the bytes are in `in_flight`, which is not touched while `sending` is true, and which
-        // `drop` frees only after the kernel is done with it.
+        // SAFETY: the bytes are in `in_flight`, which is not touched while `sending` is true, and
+        // which `drop` frees only after the kernel is done with it.
         unsafe { self.ring.send(socket, rest, SEND | slot as u64) }
     }
 }
@@ -244,8 +248,8 @@ impl Drop for Streams {
             }
         }
         for stream in self.streams.iter_mut().filter(|stream| stream.sending) {
-            // This send has not completed, so the kernel may still read its buffer. Leak the buffer instead of freeing
-            // it.
+            // This send has not completed, so the kernel may still read its buffer. Leak the buffer
+            // instead of freeing it.
             std::mem::forget(std::mem::take(&mut stream.in_flight));
         }
     }

@@ -6,7 +6,8 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 use tls::{Remote, Security, Session};
 
-/// A blocking connection whose reads all share one deadline, so that a slow sender cannot prolong the exchange.
+/// A blocking connection whose reads all share one deadline, so that a slow sender cannot prolong
+/// the exchange.
 pub struct Channel {
     stream: TcpStream,
     tls: Option<Session>,
@@ -14,8 +15,9 @@ pub struct Channel {
 }
 
 impl Channel {
-    /// Connects to a node. The connect, the TLS handshake and the subsequent exchange each time out after `time`. If
-    /// TLS is optional, a node that answers the handshake in plain text is dialled again without TLS.
+    /// Connects to a node. The connect, the TLS handshake and the subsequent exchange each time out
+    /// after `time`. If TLS is optional, a node that answers the handshake in plain text is dialled
+    /// again without TLS.
     pub fn dial(
         security: Option<&Security>,
         address: impl ToSocketAddrs,
@@ -46,8 +48,8 @@ impl Channel {
         Ok(Channel { stream, tls, until: Instant::now() + time })
     }
 
-    /// Waits for the first byte of an accepted connection, and leaves it unread. Returns true if that byte starts a TLS
-    /// handshake.
+    /// Waits for the first byte of an accepted connection, and leaves it unread. Returns true if
+    /// that byte starts a TLS handshake.
     pub fn starts_tls(&mut self) -> io::Result<bool> {
         self.arm_timeout()?;
         let mut first = [0];
@@ -92,15 +94,15 @@ impl Channel {
             return Ok(());
         };
         let received = session.receive(piece, plaintext);
-        // Flush the TLS session's output before returning any error. The output may be handshake messages, or the alert
-        // that reports the error to the other side.
+        // Flush the TLS session's output before returning any error. The output may be handshake
+        // messages, or the alert that reports the error to the other side.
         let written = self.write(&[]);
         received?;
         written
     }
 
-    /// Completes the TLS handshake. No plaintext can arrive during it, because a node sends data only in reply to a
-    /// request.
+    /// Completes the TLS handshake. No plaintext can arrive during it, because a node sends data
+    /// only in reply to a request.
     fn handshake(&mut self) -> io::Result<()> {
         self.write(&[])?;
         while self.tls.as_ref().is_some_and(Session::is_handshaking) {
@@ -127,7 +129,8 @@ fn connect(address: impl ToSocketAddrs, time: Duration) -> io::Result<(TcpStream
     let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
     let addresses = Vec::from_iter(address.to_socket_addrs()?);
     for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
-        // Split the remaining time among the addresses, so that an unresponsive address cannot use all of it.
+        // Split the remaining time among the addresses, so that an unresponsive address cannot use
+        // all of it.
         let left = until.saturating_duration_since(Instant::now()) / untried;
         if left.is_zero() {
             break;

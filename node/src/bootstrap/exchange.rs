@@ -1,5 +1,6 @@
-//! Request-response exchanges between nodes that have no established peer link, as during bootstrap. An exchange sends
-//! whole frames over its own blocking socket, with a timeout on every operation.
+//! Request-response exchanges between nodes that have no established peer link, as during
+//! bootstrap. An exchange sends whole frames over its own blocking socket, with a timeout on every
+//! operation.
 
 use super::Driver;
 use super::channel::Channel;
@@ -60,8 +61,9 @@ pub enum ExchangeError {
 }
 
 impl From<io::Error> for ExchangeError {
-    /// Converts a TLS failure to `Refused`, and any other I/O error to `Unreachable`. `Refused` has a text, which a
-    /// bootstrapping node reports while it waits for that peer. The operator thus sees why TLS failed.
+    /// Converts a TLS failure to `Refused`, and any other I/O error to `Unreachable`. `Refused` has
+    /// a text, which a bootstrapping node reports while it waits for that peer. The operator thus
+    /// sees why TLS failed.
     fn from(error: io::Error) -> ExchangeError {
         match tls::Error::of(&error) {
             Some(tls) => {
@@ -78,11 +80,12 @@ impl From<Refusal> for ExchangeError {
     }
 }
 
-/// Sends `question.hello` to a peer, and then the roll call in `question.call`, if any (see `call`). Returns the answer
-/// to the hello, and the reply to the roll call if one arrived.
+/// Sends `question.hello` to a peer, and then the roll call in `question.call`, if any (see
+/// `call`). Returns the answer to the hello, and the reply to the roll call if one arrived.
 ///
-/// If the peer belongs to a cluster and this node does not, the peer may also send an announcement: the member list and
-/// bootstrap record that this node needs in order to join. The announcement is passed directly to `driver`.
+/// If the peer belongs to a cluster and this node does not, the peer may also send an announcement:
+/// the member list and bootstrap record that this node needs in order to join. The announcement is
+/// passed directly to `driver`.
 pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option<RollCallReply>) {
     let PeerQuestion { address, hello, .. } = question;
     let has_cluster = hello.cluster != ClusterId::NONE.0;
@@ -93,7 +96,8 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         let answer = exchange.hello(hello)?;
         if !has_cluster && answer.cluster != ClusterId::NONE.0 {
             exchange.engines = answer.engines;
-            // Ignore a missing or truncated announcement, because the peer sends it again when this node next asks.
+            // Ignore a missing or truncated announcement, because the peer sends it again when this
+            // node next asks.
             let _ = exchange.receive_announcement(driver);
         }
         Ok(answer)
@@ -109,25 +113,27 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     (answer, question.call.and_then(|it| call(security, address, &it, time).ok()))
 }
 
-/// Returns the engine count that this node needs in order to join the cluster of the member at `address`. Below feature
-/// level `SCALING`, all nodes need the same count, so this is the member's count.
+/// Returns the engine count that this node needs in order to join the cluster of the member at
+/// `address`. Below feature level `SCALING`, all nodes need the same count, so this is the member's
+/// count.
 ///
-/// Returns `None` if the member cannot be queried, or if the cluster's feature level allows any count.
+/// Returns `None` if the member cannot be queried, or if the cluster's feature level allows any
+/// count.
 fn required_engines(security: Option<&Security>, address: &str, time: Duration) -> Option<u32> {
     let (mut exchange, welcome) = ask_as_client(security, address, time).ok()?;
     let mut level = || {
         exchange.send(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
-        // An older build answers `ClusterRead` with an error. The level is then `None`, which counts as below
-        // `SCALING`.
+        // An older build answers `ClusterRead` with an error. The level is then `None`, which
+        // counts as below `SCALING`.
         let reply = ClusterState::view(exchange.receive_reply(ClusterState::KIND).ok()?).ok()?;
         Some(Level(State::decode(reply.state).ok()?.level))
     };
     level().is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
 }
 
-/// Sends a roll call to the node at `address`, and returns its reply. A roll call says that the sender's cluster
-/// expects member `call.to` at that address. If that member has lost its disk, this stops it from founding a second
-/// cluster.
+/// Sends a roll call to the node at `address`, and returns its reply. A roll call says that the
+/// sender's cluster expects member `call.to` at that address. If that member has lost its disk,
+/// this stops it from founding a second cluster.
 pub fn call(
     security: Option<&Security>,
     address: impl ToSocketAddrs,
@@ -139,7 +145,8 @@ pub fn call(
     RollCallReply::view(exchange.receive_reply(RollCallReply::KIND)?).map_err(malformed)
 }
 
-/// Exchanges hellos with the node at `address`, with a timeout of `time`. Returns that node's hello.
+/// Exchanges hellos with the node at `address`, with a timeout of `time`. Returns that node's
+/// hello.
 pub fn ask_within(
     security: Option<&Security>,
     address: &str,
@@ -149,7 +156,8 @@ pub fn ask_within(
     Exchange::open(security, address, time)?.hello(hello)
 }
 
-/// Greets the node at `address` with `hello`, and returns its identity. The incarnation is zero if it refuses the greeting.
+/// Greets the node at `address` with `hello`, and returns its identity. The incarnation is zero if
+/// it refuses the greeting.
 pub fn identify(
     security: Option<&Security>,
     address: &str,
@@ -157,7 +165,8 @@ pub fn identify(
     time: Duration,
 ) -> Result<PeerHello, ExchangeError> {
     match ask_within(security, address, hello, time) {
-        // A member refuses a stranger. Connect as a client instead, because the `Welcome` reply also identifies the node.
+        // A member refuses a stranger. Connect as a client instead, because the `Welcome` reply
+        // also identifies the node.
         Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
@@ -169,8 +178,8 @@ pub fn identify(
 
 /// Connects to `address` as a client, and returns the connection and its `Welcome`.
 ///
-/// Over TLS, a caller with a node certificate may name a principal whose rights it uses. This function names the
-/// built-in administrator, because that principal exists in every access policy.
+/// Over TLS, a caller with a node certificate may name a principal whose rights it uses. This
+/// function names the built-in administrator, because that principal exists in every access policy.
 fn ask_as_client(
     security: Option<&Security>,
     address: &str,
@@ -193,8 +202,9 @@ fn ask_as_client(
     Ok((exchange, welcome))
 }
 
-/// Tells the node at `address` to join this node's cluster. Sends `hello`, and then `frames`, the encoded announcement
-/// of the cluster. Succeeds only if the other node replies that it now belongs to the cluster.
+/// Tells the node at `address` to join this node's cluster. Sends `hello`, and then `frames`, the
+/// encoded announcement of the cluster. Succeeds only if the other node replies that it now belongs
+/// to the cluster.
 pub fn announce(
     security: Option<&Security>,
     address: &str,
@@ -263,8 +273,8 @@ impl Exchange {
 
     fn receive_hello(&mut self) -> Result<PeerHello, ExchangeError> {
         let hello = PeerHello::view(self.receive_reply(PeerHello::KIND)?).map_err(malformed)?;
-        // Check that the node id in the hello matches the peer's certificate. Pass no `Security`, because
-        // `Channel::dial` has already enforced the security mode.
+        // Check that the node id in the hello matches the peer's certificate. Pass no `Security`,
+        // because `Channel::dial` has already enforced the security mode.
         gate::check_node(gate::admit_peer(None, self.channel.remote())?, hello.node)?;
         Ok(hello)
     }
@@ -283,7 +293,8 @@ impl Exchange {
         Ok(body)
     }
 
-    /// Receives the announcement that a member sends after its hello: the member list, then the bootstrap record.
+    /// Receives the announcement that a member sends after its hello: the member list, then the
+    /// bootstrap record.
     fn receive_announcement(&mut self, driver: &Arc<Driver>) -> io::Result<()> {
         for _ in 0..FRAMES_MAX {
             let Ok((header, body)) = self.receive()? else { return Ok(()) };
@@ -297,11 +308,12 @@ impl Exchange {
         Ok(())
     }
 
-    /// Handles one frame of an announcement, with which a member tells this node to join its cluster. The frames are
-    /// `PeerHello`, `Nodes` (the member list) and `Birth` (the bootstrap record). A malformed body is ignored.
+    /// Handles one frame of an announcement, with which a member tells this node to join its
+    /// cluster. The frames are `PeerHello`, `Nodes` (the member list) and `Birth` (the bootstrap
+    /// record). A malformed body is ignored.
     ///
-    /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other frames, or if
-    /// `driver` has stopped.
+    /// Returns this node's hello as the reply to `PeerHello` and `Birth`. Returns `None` for other
+    /// frames, or if `driver` has stopped.
     fn on_announcement_frame(
         &mut self,
         driver: &Arc<Driver>,
@@ -317,9 +329,9 @@ impl Exchange {
                 self.nodes = Nodes::view(body).map_or(vec![], |m| m.nodes.to_vec());
                 None
             }
-            // Apply the announcement and build the reply in one `feed` call. If the announcement makes this node a
-            // member, `driver` may stop at once. A second `feed` would then return `None`, and the peer would get no
-            // reply.
+            // Apply the announcement and build the reply in one `feed` call. If the announcement
+            // makes this node a member, `driver` may stop at once. A second `feed` would then
+            // return `None`, and the peer would get no reply.
             Birth::KIND => driver.feed(|it, _| {
                 if let Ok(bootstrap) = Birth::view(body) {
                     it.on_announcement(&bootstrap, &self.nodes, self.engines);
@@ -342,8 +354,8 @@ impl Exchange {
             (false, _) => None,
         };
         if let Some(refusal) = refusal {
-            // Read the pending input before sending the refusal. Closing a socket with unread input resets the
-            // connection, and the other side would then lose the refusal.
+            // Read the pending input before sending the refusal. Closing a socket with unread input
+            // resets the connection, and the other side would then lose the refusal.
             self.channel.read(&mut Vec::new())?;
             return self.deny(Cause::Mode, &refusal);
         }
@@ -360,8 +372,8 @@ impl Exchange {
         self.refuse_with(0, refusal.code, &refusal.text)
     }
 
-    /// Checks that the connection may send a frame. Only a peer may send peer frames, and a node id in the frame must
-    /// match its certificate.
+    /// Checks that the connection may send a frame. Only a peer may send peer frames, and a node id
+    /// in the frame must match its certificate.
     fn admit(&self, security: Option<&Security>, kind: Kind, body: &[u8]) -> Result<(), Refusal> {
         if !matches!(kind, PeerHello::KIND | Nodes::KIND | Birth::KIND | RollCall::KIND) {
             return Ok(());
@@ -378,8 +390,8 @@ impl Exchange {
         }
     }
 
-    /// Answers a client that connects during bootstrap, normally with `NotReady`. `hello` is the client's first frame,
-    /// or `None` if that frame was not a valid `Hello`.
+    /// Answers a client that connects during bootstrap, normally with `NotReady`. `hello` is the
+    /// client's first frame, or `None` if that frame was not a valid `Hello`.
     fn answer_client(
         &mut self,
         driver: &Arc<Driver>,
@@ -388,7 +400,8 @@ impl Exchange {
     ) -> io::Result<()> {
         let mut may_see_peers = true;
         let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
-        // A member's link sends its first messages right after its hello. Its certificate is its credential.
+        // A member's link sends its first messages right after its hello. Its certificate is its
+        // credential.
         let is_link = hello.is_none() && matches!(remote, Remote::Node(_));
         if let Some(security) = driver.security.as_ref().filter(|_| !is_link) {
             let presented = hello.as_ref().map_or(&[][..], |hello| hello.credentials);
@@ -396,9 +409,9 @@ impl Exchange {
                 Ok(credential) => credential,
                 Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
             };
-            // The `NotReady` reply can list the peers that this node is waiting for. If security is required, only the
-            // built-in administrator may see that list. No other principal can be recognised, because no access policy
-            // is loaded yet.
+            // The `NotReady` reply can list the peers that this node is waiting for. If security is
+            // required, only the built-in administrator may see that list. No other principal can
+            // be recognised, because no access policy is loaded yet.
             may_see_peers = !security.is_required()
                 || matches!(
                     credential,
@@ -409,9 +422,10 @@ impl Exchange {
                     return self.refuse(0, Code::BadFrame);
                 };
                 request = question.request;
-                // `tercet cluster add-node` sends a `PeerHello` to learn a new node's id and incarnation, so answer
-                // with this node's hello. A node without a cluster cannot verify the client's token. Answering anyway
-                // is safe: neither value is a secret, and the request's body is not parsed.
+                // `tercet cluster add-node` sends a `PeerHello` to learn a new node's id and
+                // incarnation, so answer with this node's hello. A node without a cluster cannot
+                // verify the client's token. Answering anyway is safe: neither value is a secret,
+                // and the request's body is not parsed.
                 if question.kind == PeerHello::KIND
                     && let Some(own) = driver.feed(|it, _| it.hello())
                     && own.cluster == ClusterId::NONE.0
@@ -428,7 +442,8 @@ impl Exchange {
         self.refuse_with(request, Code::NotReady, &text)
     }
 
-    /// Receives a frame, and sends its reply if it needs one. Returns true if the exchange continues.
+    /// Receives a frame, and sends its reply if it needs one. Returns true if the exchange
+    /// continues.
     fn answer_one(&mut self, driver: &Arc<Driver>) -> io::Result<bool> {
         let (Header { kind, request, .. }, body) = match self.receive()? {
             Err(e) => {
@@ -469,8 +484,9 @@ impl Exchange {
         Ok(false)
     }
 
-    /// Sends `hello` as the reply to `request`. It is normally this node's own hello. If the request asked which node
-    /// listens at some address (a probe), it is the hello of the node found there.
+    /// Sends `hello` as the reply to `request`. It is normally this node's own hello. If the
+    /// request asked which node listens at some address (a probe), it is the hello of the node
+    /// found there.
     pub fn answer_hello(&mut self, request: u64, hello: &PeerHello) -> io::Result<()> {
         let mut out = Vec::new();
         wire::frame(&mut out, &Header::new(PeerHello::KIND, request), |b| hello.encode(b));
@@ -498,8 +514,8 @@ impl Exchange {
         self.channel.write(&out)
     }
 
-    /// Waits for the next frame, and returns its header and body. The outer error is an I/O failure, and the inner
-    /// error is an invalid frame.
+    /// Waits for the next frame, and returns its header and body. The outer error is an I/O
+    /// failure, and the inner error is an invalid frame.
     fn receive(&mut self) -> io::Result<Result<(Header, &[u8]), WireError>> {
         self.bytes.drain(..self.used);
         self.used = 0;

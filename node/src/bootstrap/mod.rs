@@ -1,15 +1,15 @@
-//! The I/O with which a starting node founds or joins a cluster. The [`Bootstrap`] state machine makes the decisions,
-//! and this module drives it with blocking sockets, threads and files.
+//! The I/O with which a starting node founds or joins a cluster. The [`Bootstrap`] state machine
+//! makes the decisions, and this module drives it with blocking sockets, threads and files.
 //!
-//! Bootstrap finishes before any engine starts, and the data plane then takes over the listening socket. The thread
-//! that calls `join_cluster` accepts connections and runs the state machine's timers. Each exchange with a peer (a
-//! short request-response connection) has its own thread. [`RollCalls`] and [`Prober`] use such exchanges in a running
-//! node.
+//! Bootstrap finishes before any engine starts, and the data plane then takes over the listening
+//! socket. The thread that calls `join_cluster` accepts connections and runs the state machine's
+//! timers. Each exchange with a peer (a short request-response connection) has its own thread.
+//! [`RollCalls`] and [`Prober`] use such exchanges in a running node.
 //!
 //! # Invariants
 //!
-//! - One lock covers both an input to the state machine and the save of the resulting state, so no response reveals
-//!   state that is not durable.
+//! - One lock covers both an input to the state machine and the save of the resulting state, so no
+//!   response reveals state that is not durable.
 //! - After a failed save the node sends no further responses.
 //! - A client that connects during bootstrap gets [`wire::Code::NotReady`] at once.
 //! - The security checks of [`gate`](crate::net::gate) apply as in a running node.
@@ -91,12 +91,13 @@ pub struct JoinPlan<'a> {
     pub security: Option<Arc<Security>>,
 }
 
-/// Blocks until the node belongs to a cluster, and returns its manifest with the initial members' current addresses. A
-/// node that is already a member only checks that its peers are in the same cluster.
+/// Blocks until the node belongs to a cluster, and returns its manifest with the initial members'
+/// current addresses. A node that is already a member only checks that its peers are in the same
+/// cluster.
 ///
 /// # Errors
-/// [`JoinError`] if the data directory or the listening socket is unusable, the cluster's feature level is too new, or
-/// the node is asked to stop.
+/// [`JoinError`] if the data directory or the listening socket is unusable, the cluster's feature
+/// level is too new, or the node is asked to stop.
 pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let JoinPlan { listener, dir, manifest, peers, advertised, level_max, stop, .. } = plan;
     let JoinPlan { cache_bytes_asked, engines_asked, startup, security, .. } = plan;
@@ -121,8 +122,8 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     let outcome = driver.serve(listener, stop);
     let announcers = {
         let mut state = driver.lock();
-        // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that outlives this call
-        // cannot keep the data directory locked.
+        // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that
+        // outlives this call cannot keep the data directory locked.
         state.running = None;
         std::mem::take(&mut state.announcers)
     };
@@ -142,7 +143,8 @@ struct Driver {
 }
 
 struct State {
-    /// The bootstrap in progress. `None` after a failure, and once the listening socket has passed to the data plane.
+    /// The bootstrap in progress. `None` after a failure, and once the listening socket has passed
+    /// to the data plane.
     running: Option<Running>,
     outcome: Option<Result<Manifest, JoinError>>,
     announcers: Vec<JoinHandle<()>>,
@@ -151,8 +153,9 @@ struct State {
 struct Running {
     bootstrap: Bootstrap,
     dir: Arc<DataDir>,
-    /// The manifest as read at startup. It is not updated when the node joins a cluster. `with_record` therefore adds
-    /// the current membership state from `bootstrap` before the manifest is saved or returned.
+    /// The manifest as read at startup. It is not updated when the node joins a cluster.
+    /// `with_record` therefore adds the current membership state from `bootstrap` before the
+    /// manifest is saved or returned.
     manifest: Manifest,
 }
 
@@ -195,10 +198,11 @@ impl Driver {
         }
     }
 
-    /// Calls `input` on the bootstrap state machine, performs the resulting actions, and returns the result of `input`.
+    /// Calls `input` on the bootstrap state machine, performs the resulting actions, and returns
+    /// the result of `input`.
     ///
-    /// Returns `None` if an action has failed, now or earlier, or if `join_cluster` has stopped the driver. The caller
-    /// must then not answer its peer.
+    /// Returns `None` if an action has failed, now or earlier, or if `join_cluster` has stopped the
+    /// driver. The caller must then not answer its peer.
     fn feed<T>(self: &Arc<Self>, input: impl FnOnce(&mut Bootstrap, Time) -> T) -> Option<T> {
         let mut state = self.lock();
         let mut running = state.running.take()?;
@@ -259,7 +263,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Asks which process listens at `address`. This needs a thread of its own, because a name lookup has no timeout.
+    /// Asks which process listens at `address`. This needs a thread of its own, because a name
+    /// lookup has no timeout.
     fn identify(self: &Arc<Self>, address: String, hello: PeerHello) -> Option<PeerHello> {
         let (answer, answered) = crossbeam::channel::bounded(1);
         let ask = move |driver: &Arc<Driver>| {
@@ -280,8 +285,8 @@ impl Driver {
     }
 }
 
-/// Converts a bootstrap error to the numbered error that the operator sees. `engines` is the node's current engine
-/// count.
+/// Converts a bootstrap error to the numbered error that the operator sees. `engines` is the node's
+/// current engine count.
 fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u32) -> JoinError {
     let (path, Manifest { node, cluster, .. }) = (dir.path().to_owned(), manifest);
     JoinError::Dir(match error {

@@ -1,9 +1,9 @@
-//! Address probes. Before an address is added to the member list, a [`wire::peer::Reach`] request asks this node to
-//! connect to it and report which node listens there.
+//! Address probes. Before an address is added to the member list, a [`wire::peer::Reach`] request
+//! asks this node to connect to it and report which node listens there.
 //!
-//! Resolving and connecting can take seconds, so each probe has its own thread. A probe's hello omits this node's id.
-//! Otherwise the probed node would take the connection for a new peer link, and replace its established link to this
-//! node.
+//! Resolving and connecting can take seconds, so each probe has its own thread. A probe's hello
+//! omits this node's id. Otherwise the probed node would take the connection for a new peer link,
+//! and replace its established link to this node.
 
 use super::exchange::{self, Exchange, NOBODY};
 use crate::mailbox::Question;
@@ -20,7 +20,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs each probe on its own thread.
 pub struct Prober {
-    /// Counts the running probes: each holds a clone, and `send` compares the reference count with `PROBES_MAX`.
+    /// Counts the running probes: each holds a clone, and `send` compares the reference count with
+    /// `PROBES_MAX`.
     running: Arc<()>,
     security: Option<Arc<Security>>,
 }
@@ -34,7 +35,8 @@ impl Prober {
     /// Starts a probe, and returns at once. The probe's thread replies to `asker`.
     pub fn send(&self, asker: Socket, question: Question) {
         let Question { request, address } = question;
-        // If the socket cannot be set up, drop the request. That only closes the asker's connection.
+        // If the socket cannot be set up, drop the request. That only closes the asker's
+        // connection.
         let Ok(mut asker) = Exchange::over(asker, PROBE_TIMEOUT) else { return };
         if Arc::strong_count(&self.running) > PROBES_MAX {
             let _ = asker.refuse(request, Code::Busy);

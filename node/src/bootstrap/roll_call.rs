@@ -1,11 +1,11 @@
 //! Sends and answers roll calls in a running node, as [`Attendance`] directs.
 //!
-//! A node sends roll calls to each member that it has no connection (link) to. A roll call tells whichever node listens
-//! at the member's address that this cluster expects the member there. This stops a member that has lost its disk from
-//! founding a second cluster.
+//! A node sends roll calls to each member that it has no connection (link) to. A roll call tells
+//! whichever node listens at the member's address that this cluster expects the member there. This
+//! stops a member that has lost its disk from founding a second cluster.
 //!
-//! Each address is called from its own thread, because a DNS lookup or a dead host can block for a long time, and must
-//! not delay the calls to other peers.
+//! Each address is called from its own thread, because a DNS lookup or a dead host can block for a
+//! long time, and must not delay the calls to other peers.
 
 use super::exchange::{self, Exchange, ExchangeError};
 use crate::net::Socket;
@@ -28,12 +28,12 @@ use wire::peer::{RollCall, RollCallReply};
 /// The interval between lookups of a peer's host name.
 const RESOLVE_EVERY: Duration = Duration::from_secs(1);
 
-/// Sends roll calls to the peers that have no link, and answers incoming roll calls. Dropping this value ends its
-/// threads.
+/// Sends roll calls to the peers that have no link, and answers incoming roll calls. Dropping this
+/// value ends its threads.
 pub struct RollCalls {
     attendance: Attendance,
-    /// Maps a peer's (id, address) to a sender for the thread that calls that peer. Dropping the sender ends the
-    /// thread.
+    /// Maps a peer's (id, address) to a sender for the thread that calls that peer. Dropping the
+    /// sender ends the thread.
     callers: BTreeMap<(u32, String), Sender<()>>,
     security: Option<Arc<Security>>,
 }
@@ -64,11 +64,12 @@ impl RollCalls {
         self.update_callers();
     }
 
-    /// Answers an incoming roll call. The reply fits the send buffer of a new socket, so this does not block.
+    /// Answers an incoming roll call. The reply fits the send buffer of a new socket, so this does
+    /// not block.
     ///
     /// # Errors
-    /// A [`Halt`] if the roll call shows that this node must stop, for example because it founded a second cluster
-    /// after losing its disk.
+    /// A [`Halt`] if the roll call shows that this node must stop, for example because it founded a
+    /// second cluster after losing its disk.
     pub fn on_call(&self, caller: Socket, call: &RollCall) -> Result<(), Halt> {
         let reply = self.attendance.on_call(call)?;
         // Ignore errors, because a peer that gets no reply repeats its roll call.
@@ -104,8 +105,8 @@ fn start_caller(
     started.ok().map(|_| sender)
 }
 
-/// Sends a roll call to one peer every `CALL_EVERY`, until the sender of `ended` is dropped. The first call also waits
-/// one period, because most links reconnect within that time.
+/// Sends a roll call to one peer every `CALL_EVERY`, until the sender of `ended` is dropped. The
+/// first call also waits one period, because most links reconnect within that time.
 fn call_periodically(
     security: Option<&Security>,
     address: &str,
@@ -134,8 +135,8 @@ fn call_periodically(
     }
 }
 
-/// True if a member of `manifest.cluster` answers at `address`. Also true if the node there requires TLS and this node
-/// has none: it cannot be asked then, and may be a member.
+/// True if a member of `manifest.cluster` answers at `address`. Also true if the node there
+/// requires TLS and this node has none: it cannot be asked then, and may be a member.
 pub fn is_member_at(
     manifest: &Manifest,
     address: &str,

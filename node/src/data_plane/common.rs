@@ -19,18 +19,19 @@ pub(super) struct Common {
     pub plan: Plan,
     pub addresses: AddressBook,
     pub posts: Vec<Post<ToCore>>,
-    /// For each data thread, the byte budget for the frames in its mailbox that engines on other threads have sent.
+    /// For each data thread, the byte budget for the frames in its mailbox that engines on other
+    /// threads have sent.
     pub across: Vec<AcrossAllowance>,
     pub counters: Vec<Arc<Counters>>,
     /// Each engine's use of memory and disk space at the last measurement.
     pub footprints: Vec<AtomicCell<Footprint>>,
     /// Request timings for the control plane, each with its engine.
     pub timings: ArrayQueue<(u32, Timing)>,
-    /// The job queue of the thread that writes each engine's `stamp` file. The file contains clock readings, from which
-    /// a restarted engine computes how long it was down.
+    /// The job queue of the thread that writes each engine's `stamp` file. The file contains clock
+    /// readings, from which a restarted engine computes how long it was down.
     pub stamps: Sender<stamps::Job>,
-    /// True once [`Common::stop`] was called. This is a flag rather than a message, so that a full mailbox cannot lose
-    /// it.
+    /// True once [`Common::stop`] was called. This is a flag rather than a message, so that a full
+    /// mailbox cannot lose it.
     pub stopping: AtomicBool,
     /// The first fatal error.
     pub broken: Latch,
@@ -47,7 +48,8 @@ impl Common {
         }
     }
 
-    /// Records a fatal error and wakes the control plane. This works even if the control plane's mailbox is full.
+    /// Records a fatal error and wakes the control plane. This works even if the control plane's
+    /// mailbox is full.
     pub fn fail(&self, engine: u32, reason: Fatal) {
         tracing::error!(engine, "{reason}");
         self.broken.set(engine, reason);

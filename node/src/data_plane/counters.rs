@@ -1,6 +1,8 @@
-//! The counters, gauges and histograms of a data thread: relaxed atomics that the control plane can read at any time.
+//! The counters, gauges and histograms of a data thread: relaxed atomics that the control plane can
+//! read at any time.
 //!
-//! Each [`Count`] has a single writer, so an increment is a load and a store, not a locked instruction.
+//! Each [`Count`] has a single writer, so an increment is a load and a store, not a locked
+//! instruction.
 
 use engine::timing::{Timing, Trace};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,8 +10,8 @@ use std::time::Duration;
 use wire::request::Family;
 use wire::{Kind, Request};
 
-/// The number of buckets in a [`Histogram`]. Their upper bounds are 1, 2, 4 and so on, and the last bucket is
-/// unbounded.
+/// The number of buckets in a [`Histogram`]. Their upper bounds are 1, 2, 4 and so on, and the last
+/// bucket is unbounded.
 pub const BUCKETS: usize = 32;
 /// The length of [`FAMILIES`].
 pub const FAMILY_COUNT: usize = Family::ALL.len() + 1;
@@ -115,12 +117,13 @@ pub struct Counters {
     pub tls_handshakes: Count,
     /// TLS handshakes that failed or timed out.
     pub tls_handshakes_failed: Count,
-    /// TLS handshakes that are queued for a later loop iteration, because each iteration limits its time for handshakes
-    /// (a gauge).
+    /// TLS handshakes that are queued for a later loop iteration, because each iteration limits its
+    /// time for handshakes (a gauge).
     pub tls_handshakes_waiting: Count,
     /// Plain-text connections that were refused because TLS is required.
     pub plain_text_refused: Count,
-    /// Connections that were refused for their credential or certificate before they reached an engine.
+    /// Connections that were refused for their credential or certificate before they reached an
+    /// engine.
     pub credentials_refused: Count,
     /// Peer links without TLS (a gauge).
     pub links_plain: Count,
@@ -134,15 +137,18 @@ pub struct Counters {
     pub write_bytes: Histogram,
     /// Frames received per loop iteration. Iterations that received no frames are not recorded.
     pub batch_frames: Histogram,
-    /// The CPU time of each incremental step of creating, installing or freeing a snapshot, in microseconds.
+    /// The CPU time of each incremental step of creating, installing or freeing a snapshot, in
+    /// microseconds.
     pub snapshot_us: Histogram,
     /// The largest sample of `snapshot_us` (a gauge).
     pub snapshot_us_max: Count,
     /// Snapshot bytes that this thread has passed to the control plane for writing.
     pub snapshot_bytes_sent: Count,
-    /// The part of `snapshot_bytes_sent` that has been written. Only the control plane updates this counter.
+    /// The part of `snapshot_bytes_sent` that has been written. Only the control plane updates this
+    /// counter.
     pub snapshot_bytes_written: Count,
-    /// Log and telemetry events (`Note`) that were dropped, because the control plane did not keep up.
+    /// Log and telemetry events (`Note`) that were dropped, because the control plane did not keep
+    /// up.
     pub notes_dropped: Count,
     /// Audit events that were dropped, because the control plane did not keep up.
     pub audit_dropped: Count,
@@ -152,8 +158,8 @@ pub struct Counters {
     pub spans_dropped: Count,
 }
 
-/// The index in [`FAMILIES`] of a frame kind. A kind that is neither a request nor a peer message counts as
-/// `connection`.
+/// The index in [`FAMILIES`] of a frame kind. A kind that is neither a request nor a peer message
+/// counts as `connection`.
 pub fn family(kind: Kind) -> usize {
     match Request::facts_of(kind) {
         Some(facts) => facts.family.index(),

@@ -1,4 +1,5 @@
-//! Notices that the data directory was deleted under a running node. Writes to its open files still succeed then.
+//! Notices that the data directory was deleted under a running node. Writes to its open files still
+//! succeed then.
 
 use super::DataPlane;
 use crate::fatal::Fatal;
@@ -8,8 +9,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 impl DataPlane {
-    /// Checks that every engine still has its WAL. Returns true if one is lost, now or earlier. The engines then stop
-    /// acknowledging writes. This blocks.
+    /// Checks that every engine still has its WAL. Returns true if one is lost, now or earlier. The
+    /// engines then stop acknowledging writes. This blocks.
     pub fn check_files(&self) -> bool {
         let common = &self.common;
         let engine_dir = |engine| segments::engine_dir(&common.plan.data_dir, engine);
@@ -19,8 +20,9 @@ impl DataPlane {
             return false;
         }
 
-        // A backup needs somewhere to write message pages. These directories also keep the next start from taking this for
-        // a new node, which would issue the same fences again. The deletion may still be in progress, so each call creates them.
+        // A backup needs somewhere to write message pages. These directories also keep the next
+        // start from taking this for a new node, which would issue the same fences again. The
+        // deletion may still be in progress, so each call creates them.
         let mut folders = dirs.iter().flat_map(|dir| [snapshots::dir(dir), pages::dir(dir)]);
         let created = folders.try_for_each(std::fs::create_dir_all);
 

@@ -1,11 +1,11 @@
 //! The data plane: starting its threads, sending them messages and stopping them.
 //!
-//! Each thread runs the event loop in `worker`, and waits for I/O on its own `Ring`. A node can have fewer CPUs than
-//! engines, because engine `e` runs on thread `e % threads`.
+//! Each thread runs the event loop in `worker`, and waits for I/O on its own `Ring`. A node can
+//! have fewer CPUs than engines, because engine `e` runs on thread `e % threads`.
 //!
-//! With io_uring, the event loop is the only task of a glommio executor. The loop yields to the executor only after
-//! another thread has woken it through its mailbox's eventfd (the doorbell). With epoll, the thread runs the loop
-//! without an executor, because glommio needs io_uring.
+//! With io_uring, the event loop is the only task of a glommio executor. The loop yields to the
+//! executor only after another thread has woken it through its mailbox's eventfd (the doorbell).
+//! With epoll, the thread runs the loop without an executor, because glommio needs io_uring.
 
 mod common;
 pub mod counters;
@@ -120,8 +120,8 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         }
     }
     drop(ready);
-    // Wait until every thread has reported whether its engines opened. A thread that panicked drops its sender without
-    // a report.
+    // Wait until every thread has reported whether its engines opened. A thread that panicked drops
+    // its sender without a report.
     let reports: Vec<Result<(), StartError>> = opened.iter().collect();
     let complete = reports.len() == count;
     let panicked = || (!complete).then(|| StartError::Executor("a thread panicked".into()));
@@ -134,11 +134,12 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     Err(failed)
 }
 
-/// The channel on which a thread reports whether its engines opened. A failed send means that the node is stopping.
+/// The channel on which a thread reports whether its engines opened. A failed send means that the
+/// node is stopping.
 type Ready = mpsc::Sender<Result<(), StartError>>;
 
-/// Pins the calling thread to its CPU, and runs the thread's engines. They run in a glommio task under io_uring, and
-/// directly on the thread under epoll.
+/// Pins the calling thread to its CPU, and runs the thread's engines. They run in a glommio task
+/// under io_uring, and directly on the thread under epoll.
 fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), Fatal> {
     let cpu = setup.common.plan.cpus.as_ref().map(|cpus| cpus[setup.thread]);
     let failed = match backend {
@@ -264,8 +265,9 @@ impl DataPlane {
                 result = result.and(Err(fatal));
             }
         }
-        // Send `None`, which makes the thread that writes the `stamp` files exit after its queued jobs, and wait for
-        // the thread. Ignore errors, because a panic of that thread was already reported.
+        // Send `None`, which makes the thread that writes the `stamp` files exit after its queued
+        // jobs, and wait for the thread. Ignore errors, because a panic of that thread was already
+        // reported.
         let _ = self.common.stamps.send(None);
         let _ = self.stamper.join();
         result

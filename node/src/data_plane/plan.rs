@@ -14,8 +14,9 @@ use std::sync::Arc;
 /// Makes an engine's configuration.
 pub type MakeConfig = dyn Fn(u32) -> EngineConfig + Send + Sync;
 
-/// Reads the snapshot identified by (engine, Raft group, log index), and passes its bytes to the callback in pieces.
-/// Returns false if that snapshot does not exist. It is called only while an engine opens.
+/// Reads the snapshot identified by (engine, Raft group, log index), and passes its bytes to the
+/// callback in pieces. Returns false if that snapshot does not exist. It is called only while an
+/// engine opens.
 pub type LoadSnapshot =
     dyn Fn(u32, GroupId, Index, &mut dyn FnMut(&[u8])) -> Result<bool, LoadError> + Send + Sync;
 
@@ -37,7 +38,8 @@ pub struct Plan {
     pub segment_bytes: u64,
     /// Makes the configuration of each engine.
     pub make_config: Box<MakeConfig>,
-    /// The configured "host:port" of each peer. It is tried before the address that the cluster has stored.
+    /// The configured "host:port" of each peer. It is tried before the address that the cluster has
+    /// stored.
     pub peers: Vec<(NodeId, String)>,
     /// The control plane's mailbox.
     pub to_control: Post<ToControl>,
@@ -47,8 +49,8 @@ pub struct Plan {
     pub buffer_limits: BufferLimits,
     /// Reads a snapshot file.
     pub load_snapshot: Box<LoadSnapshot>,
-    /// The hook that resets a damaged engine so that its peers can rebuild it. If `None`, a damaged engine prevents
-    /// startup.
+    /// The hook that resets a damaged engine so that its peers can rebuild it. If `None`, a damaged
+    /// engine prevents startup.
     pub repair: Option<Arc<Repair>>,
     /// The node's certificates, or `None` if it runs without security.
     pub security: Option<Arc<tls::Security>>,

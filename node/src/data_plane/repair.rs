@@ -1,11 +1,11 @@
-//! Performs the file operations that [`repair`] plans. They move a damaged engine's data aside, so that the engine can
-//! be rebuilt from its peers.
+//! Performs the file operations that [`repair`] plans. They move a damaged engine's data aside, so
+//! that the engine can be rebuilt from its peers.
 //!
 //! Only corrupted data is repaired. The node instead refuses to start if:
 //! - the data has another version's format;
 //! - a file cannot be opened, or is longer than expected;
-//! - the WAL is intact but contradicts itself (`E104`). The cause may be a bug in this version, which would make every
-//!   node discard its data at once.
+//! - the WAL is intact but contradicts itself (`E104`). The cause may be a bug in this version,
+//!   which would make every node discard its data at once.
 
 pub use engine::cluster::repair::DAMAGED_MAX;
 
@@ -28,7 +28,8 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Creates the object that repairs damaged engines in `dir`. `manifest` must equal the manifest on disk.
+    /// Creates the object that repairs damaged engines in `dir`. `manifest` must equal the manifest
+    /// on disk.
     pub fn new(dir: Arc<DataDir>, manifest: Manifest) -> Repair {
         Repair { dir, manifest: Mutex::new(manifest) }
     }
@@ -43,27 +44,28 @@ impl Repair {
         Peers::of(&self.lock().record())
     }
 
-    /// True if `reset` has ever discarded the engine's data. Such an engine must not create its initial Raft groups
-    /// again: it has forgotten its votes, and could vote twice in one term.
+    /// True if `reset` has ever discarded the engine's data. Such an engine must not create its
+    /// initial Raft groups again: it has forgotten its votes, and could vote twice in one term.
     pub fn was_reset(&self, engine: u32) -> bool {
         !repair::may_found_groups(&self.lock().record(), engine)
     }
 
-    /// True if the engine may start without a WAL, as on the node's first start or after a repair. If false, a missing
-    /// WAL means that data was lost.
+    /// True if the engine may start without a WAL, as on the node's first start or after a repair.
+    /// If false, a missing WAL means that data was lost.
     pub fn may_be_new(&self, engine: u32) -> bool {
         repair::may_start_empty(&self.lock().record(), engine)
     }
 
-    /// Moves a damaged engine's directory aside, so that the engine can be opened empty. Calling it again resumes an
-    /// interrupted repair.
+    /// Moves a damaged engine's directory aside, so that the engine can be opened empty. Calling it
+    /// again resumes an interrupted repair.
     ///
     /// # Errors
-    /// [`StartError::Damaged`] if there are too few other nodes to recover from, [`StartError::DamagedAgain`] after
-    /// [`DAMAGED_MAX`] repairs, or [`StartError::Io`] if a file operation fails.
+    /// [`StartError::Damaged`] if there are too few other nodes to recover from,
+    /// [`StartError::DamagedAgain`] after [`DAMAGED_MAX`] repairs, or [`StartError::Io`] if a file
+    /// operation fails.
     pub fn reset(&self, engine: u32, error: Damage) -> Result<(), StartError> {
-        // Hold the lock for the whole repair. Otherwise a concurrent repair of another engine could save a manifest
-        // that omits this repair.
+        // Hold the lock for the whole repair. Otherwise a concurrent repair of another engine could
+        // save a manifest that omits this repair.
         let mut manifest = self.lock();
         let failed = |what| move |error| StartError::Io { what, error };
         let dir = engine_dir(self.dir.path(), engine);

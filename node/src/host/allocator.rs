@@ -1,9 +1,10 @@
-//! The server's allocator, and a thread that returns freed memory to the operating system (purging). All memory comes
-//! from mimalloc, except glommio's I/O buffer.
+//! The server's allocator, and a thread that returns freed memory to the operating system
+//! (purging). All memory comes from mimalloc, except glommio's I/O buffer.
 //!
-//! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever thread next frees or
-//! allocates a page. After 1 GB of a shard's state has been freed, that can stall a data thread for 90 ms. Automatic
-//! purging is therefore disabled, and the dedicated thread purges every 10 seconds, or sooner if memory is short.
+//! By default mimalloc keeps freed memory for a while, and then purges all of it on whichever
+//! thread next frees or allocates a page. After 1 GB of a shard's state has been freed, that can
+//! stall a data thread for 90 ms. Automatic purging is therefore disabled, and the dedicated thread
+//! purges every 10 seconds, or sooner if memory is short.
 
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
@@ -15,21 +16,23 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread::Thread;
 use std::time::Duration;
 
-/// The size of the buffer that every glommio executor registers with its three rings. glommio cannot shrink or omit
-/// this buffer.
+/// The size of the buffer that every glommio executor registers with its three rings. glommio
+/// cannot shrink or omit this buffer.
 pub(crate) const GLOMMIO_BUFFER_BYTES: usize = 64 << 10;
 const PAGE_BYTES: usize = 4096;
 
-/// Below this memory budget, every freed page is purged at once. Otherwise mimalloc soon reuses it for blocks of another
-/// size, and it stays resident although few of them are in use.
+/// Below this memory budget, every freed page is purged at once. Otherwise mimalloc soon reuses it
+/// for blocks of another size, and it stays resident although few of them are in use.
 const SMALL_BUDGET_BYTES: u64 = 512 << 20;
-/// The interval between purges. It is long because, under load, much of the purged memory is needed again at once, and
-/// each reused page then costs a page fault.
+/// The interval between purges. It is long because, under load, much of the purged memory is needed
+/// again at once, and each reused page then costs a page fault.
 const PERIOD: Duration = Duration::from_secs(10);
-/// `mi_option_purge_delay` of mimalloc 3: the milliseconds until freed memory is purged automatically.
+/// `mi_option_purge_delay` of mimalloc 3: the milliseconds until freed memory is purged
+/// automatically.
 const PURGE_DELAY: c_int = 15;
-/// A purge delay of 24 days, so that mimalloc in practice never purges by itself. Turning purging off would not work,
-/// because mimalloc would then stop tracking the memory that the purging thread must release.
+/// A purge delay of 24 days, so that mimalloc in practice never purges by itself. Turning purging
+/// off would not work, because mimalloc would then stop tracking the memory that the purging thread
+/// must release.
 const NEVER_MS: c_long = i32::MAX as c_long;
 
 unsafe extern "C" {
@@ -38,11 +41,12 @@ unsafe extern "C" {
     fn mi_collect(force: bool);
 }
 
-/// The global allocator. It uses mimalloc, except that it maps glommio's I/O buffer separately, without huge pages.
+/// The global allocator. It uses mimalloc, except that it maps glommio's I/O buffer separately,
+/// without huge pages.
 ///
-/// glommio registers that buffer with three io_uring instances. If the buffer were in a 2 MiB huge page, the kernel
-/// would charge the whole page to the locked-memory limit three times. Each data thread would then use 6 MiB of an
-/// ordinary user's 8 MiB limit.
+/// glommio registers that buffer with three io_uring instances. If the buffer were in a 2 MiB huge
+/// page, the kernel would charge the whole page to the locked-memory limit three times. Each data
+/// thread would then use 6 MiB of an ordinary user's 8 MiB limit.
 pub struct Allocator;
 
 fn is_glommio_buffer(size: usize, align: usize) -> bool {
@@ -64,8 +68,8 @@ fn map_small_pages() -> *mut u8 {
     }
 }
 
-/// The size from which a freed block is purged by itself while memory is short. mimalloc purges only whole pages of its own,
-/// and one live block of this size keeps up to 4 MiB resident.
+/// The size from which a freed block is purged by itself while memory is short. mimalloc purges
+/// only whole pages of its own, and one live block of this size keeps up to 4 MiB resident.
 const LARGE_BLOCK_BYTES: usize = 32 << 10;
 static IS_EAGER: AtomicBool = AtomicBool::new(false);
 
@@ -76,7 +80,8 @@ fn is_purged(size: usize) -> bool {
 /// Frees one of mimalloc's blocks, after purging the pages that lie wholly within it.
 #[cold]
 unsafe fn purge_and_free(memory: *mut u8, layout: Layout) {
-    // SAFETY: the caller owns the block, whose content is no longer needed, and the range lies within it.
+    // SAFETY: the caller owns the block, whose content is no longer needed, and the range lies
+    // within it.
     unsafe {
         let page = libc::sysconf(libc::_SC_PAGESIZE).unsigned_abs() as usize;
         let skipped = memory.align_offset(page).min(layout.size());
@@ -89,8 +94,8 @@ unsafe fn purge_and_free(memory: *mut u8, layout: Layout) {
     }
 }
 
-// SAFETY: the layout alone decides between `mmap` and mimalloc, so `dealloc` makes the same choice as `alloc`. Memory
-// from `mmap` is page-aligned and zeroed.
+// SAFETY: the layout alone decides between `mmap` and mimalloc, so `dealloc` makes the same choice
+// as `alloc`. Memory from `mmap` is page-aligned and zeroed.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -125,7 +130,8 @@ unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         let (old_size, align) = (layout.size(), layout.align());
-        // SAFETY: the caller passes the layout of `memory`, and a size that is valid with its alignment.
+        // SAFETY: the caller passes the layout of `memory`, and a size that is valid with its
+        // alignment.
         unsafe {
             if !is_glommio_buffer(old_size, align)
                 && !is_glommio_buffer(size, align)
@@ -145,8 +151,9 @@ unsafe impl GlobalAlloc for Allocator {
 
 static PURGER: OnceLock<Thread> = OnceLock::new();
 
-/// Trades speed for memory while the process has `resident` of its `budget` bytes. Above half, it purges in the background
-/// and stops using huge pages. Above three quarters, every thread purges the large blocks that it frees.
+/// Trades speed for memory while the process has `resident` of its `budget` bytes. Above half, it
+/// purges in the background and stops using huge pages. Above three quarters, every thread purges
+/// the large blocks that it frees.
 pub fn conserve(resident: u64, budget: u64) {
     let Some(purger) = PURGER.get() else { return };
     IS_EAGER.store(resident > budget / 4 * 3, Relaxed);
@@ -156,14 +163,15 @@ pub fn conserve(resident: u64, budget: u64) {
     }
 }
 
-/// Huge pages make the unused parts of buffers resident, and the kernel fills purged ranges again to form them.
+/// Huge pages make the unused parts of buffers resident, and the kernel fills purged ranges again
+/// to form them.
 fn disable_huge_pages() {
     // SAFETY: the call takes no pointers.
     unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1_usize, 0_usize, 0_usize, 0_usize) };
 }
 
-/// Starts the thread that returns freed memory to the operating system. It runs for the life of the process. A node
-/// whose memory `budget` is small needs no such thread.
+/// Starts the thread that returns freed memory to the operating system. It runs for the life of the
+/// process. A node whose memory `budget` is small needs no such thread.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -171,9 +179,9 @@ pub fn start(budget: u64) -> io::Result<()> {
     // SAFETY: the call takes no pointers, and mimalloc's options may be read at any time.
     let was = unsafe { mi_option_get(PURGE_DELAY) };
     if was != 1000 {
-        // Leave purging to mimalloc, because the option does not have mimalloc 3's default purge delay of 1000 ms.
-        // Either the user has set the delay, or `PURGE_DELAY` is the number of a different option in this version of
-        // mimalloc.
+        // Leave purging to mimalloc, because the option does not have mimalloc 3's default purge
+        // delay of 1000 ms. Either the user has set the delay, or `PURGE_DELAY` is the number of a
+        // different option in this version of mimalloc.
         return Ok(());
     }
     if budget < SMALL_BUDGET_BYTES {
@@ -184,8 +192,8 @@ pub fn start(budget: u64) -> io::Result<()> {
         return Ok(());
     }
     let give_back = || {
-        // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on its first
-        // allocation.
+        // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on
+        // its first allocation.
         let mut known = Vec::with_capacity(1);
         loop {
             known.push(0_u8);
@@ -207,8 +215,8 @@ pub fn start(budget: u64) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    /// True if the mapping that contains `memory` excludes huge pages. The mapping is found by address range, because
-    /// the kernel may have merged it with a neighbour.
+    /// True if the mapping that contains `memory` excludes huge pages. The mapping is found by
+    /// address range, because the kernel may have merged it with a neighbour.
     fn has_small_pages(memory: *mut u8) -> bool {
         let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let range = |line: &str| {

@@ -1,5 +1,5 @@
-//! The node's clocks. [`now`] reads `CLOCK_BOOTTIME`, which never steps and keeps running while the host is suspended.
-//! A suspend therefore cannot extend a lease.
+//! The node's clocks. [`now`] reads `CLOCK_BOOTTIME`, which never steps and keeps running while the
+//! host is suspended. A suspend therefore cannot extend a lease.
 
 use engine::time::{Duration, Time};
 

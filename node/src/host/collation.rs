@@ -1,8 +1,9 @@
-//! A replacement for the C library's `strcoll`, with which a Lua script's time limit can interrupt a comparison of strings.
+//! A replacement for the C library's `strcoll`, with which a Lua script's time limit can interrupt
+//! a comparison of strings.
 //!
-//! Lua orders two strings by calling `strcoll` once for each of their zero bytes. With strings of many megabytes, that one
-//! instruction takes up to a second, and no Lua hook runs inside it. The server never sets a locale, so `strcoll` is otherwise
-//! the same as `strcmp`.
+//! Lua orders two strings by calling `strcoll` once for each of their zero bytes. With strings of
+//! many megabytes, that one instruction takes up to a second, and no Lua hook runs inside it. The
+//! server never sets a locale, so `strcoll` is otherwise the same as `strcmp`.
 
 use std::cell::Cell;
 use std::ffi::{c_char, c_int};
@@ -16,13 +17,14 @@ thread_local! {
     static CALLS: Cell<u32> = const { Cell::new(0) };
 }
 
-/// Makes this thread's comparisons end early after `deadline`. Their results can then be wrong, so the caller must discard
-/// the work that they belong to.
+/// Makes this thread's comparisons end early after `deadline`. Their results can then be wrong, so
+/// the caller must discard the work that they belong to.
 pub fn interrupt_after(deadline: Instant) {
     DEADLINE.set(Some(deadline));
 }
 
-// SAFETY: the signature is the C library's, and a program's own definition takes precedence over the library's.
+// SAFETY: the signature is the C library's, and a program's own definition takes precedence over
+// the library's.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn strcoll(left: *const c_char, right: *const c_char) -> c_int {
     CALLS.set((CALLS.get() + 1) % CALLS_PER_CHECK);

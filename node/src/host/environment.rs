@@ -5,9 +5,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-/// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard library asks for only
-/// 128. In a larger burst of connections, the kernel would drop the excess SYNs, and those clients would wait a second
-/// to retry.
+/// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard
+/// library asks for only
+/// 128. In a larger burst of connections, the kernel would drop the excess SYNs, and those clients
+///      would wait a second to retry.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -48,7 +49,8 @@ fn raise(resource: Resource) {
     let _ = setrlimit(resource, Rlimit { current: maximum, maximum });
 }
 
-/// The memory that this process may use, in bytes: the lowest of the host's RAM and the limits of its cgroups.
+/// The memory that this process may use, in bytes: the lowest of the host's RAM and the limits of
+/// its cgroups.
 pub fn memory_max() -> u64 {
     let machine = rustix::system::sysinfo();
     let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -56,8 +58,8 @@ pub fn memory_max() -> u64 {
         .min(machine.totalram * u64::from(machine.mem_unit))
 }
 
-/// The memory that this process could still allocate, in bytes: the lower of the host's available memory and the unused
-/// part of `memory_max`.
+/// The memory that this process could still allocate, in bytes: the lower of the host's available
+/// memory and the unused part of `memory_max`.
 pub fn memory_free_bytes(memory_max: u64) -> u64 {
     let host = std::fs::read_to_string("/proc/meminfo")
         .ok()
@@ -73,7 +75,8 @@ pub fn resident_bytes() -> u64 {
     pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64
 }
 
-/// Finds the line that starts with `key`, such as "MemAvailable: 1024 kB", and returns its value in bytes.
+/// Finds the line that starts with `key`, such as "MemAvailable: 1024 kB", and returns its value in
+/// bytes.
 fn kib_field(text: &str, key: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(key))?;
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)

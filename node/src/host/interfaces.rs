@@ -1,19 +1,21 @@
-//! Chooses the address that a node advertises, if it listens on all interfaces and has no advertised address
-//! configured.
+//! Chooses the address that a node advertises, if it listens on all interfaces and has no
+//! advertised address configured.
 //!
-//! The choice uses only the kernel's lists of interfaces and routes. No packet is sent, and no name is resolved.
+//! The choice uses only the kernel's lists of interfaces and routes. No packet is sent, and no name
+//! is resolved.
 
 use std::ffi::CStr;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Guesses the IP address at which other hosts can reach a listener bound to `wildcard` (0.0.0.0 or `::`).
+/// Guesses the IP address at which other hosts can reach a listener bound to `wildcard` (0.0.0.0 or
+/// `::`).
 pub fn detect(wildcard: IpAddr) -> IpAddr {
     let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
     choose(wildcard, &addresses(), default_interface(&routes))
 }
 
-/// Chooses one of the host's addresses. Prefers the interface of the default route, then the listener's address family.
-/// Loopback is the last resort.
+/// Chooses one of the host's addresses. Prefers the interface of the default route, then the
+/// listener's address family. Loopback is the last resort.
 fn choose(wildcard: IpAddr, addresses: &[(String, IpAddr)], default: Option<&str>) -> IpAddr {
     let usable = addresses.iter().filter(|(_, ip)| match ip {
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
@@ -29,7 +31,8 @@ fn choose(wildcard: IpAddr, addresses: &[(String, IpAddr)], default: Option<&str
     }
 }
 
-/// Parses the text of /proc/net/route, and returns the interface of the default route with the lowest metric.
+/// Parses the text of /proc/net/route, and returns the interface of the default route with the
+/// lowest metric.
 fn default_interface(routes: &str) -> Option<&str> {
     let defaults =
         routes.lines().filter_map(|route| match route.split_whitespace().collect::<Vec<_>>()[..] {
@@ -41,7 +44,8 @@ fn default_interface(routes: &str) -> Option<&str> {
     defaults.min().map(|(_, interface)| interface)
 }
 
-/// Returns the name and address of each running network interface, or an empty list if `getifaddrs` fails.
+/// Returns the name and address of each running network interface, or an empty list if `getifaddrs`
+/// fails.
 fn addresses() -> Vec<(String, IpAddr)> {
     let (mut first, mut found) = (std::ptr::null_mut(), Vec::new());
     // SAFETY: `first` is a valid place for the list's head.

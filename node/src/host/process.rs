@@ -10,14 +10,16 @@ pub struct Process {
 }
 
 impl Process {
-    /// Reads the process's current memory use and CPU time from `/proc`. A value that cannot be read is zero.
+    /// Reads the process's current memory use and CPU time from `/proc`. A value that cannot be
+    /// read is zero.
     pub fn now() -> Process {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let anon = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
         let anon_kib = anon.and_then(|a| a.split_whitespace().next()?.parse::<u64>().ok());
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-        // Skip to the last `)`, because the command name in parentheses may contain any character. Counting from 0
-        // after it, fields 11 and 12 are the user and system time (proc_pid_stat(5)).
+        // Skip to the last `)`, because the command name in parentheses may contain any character.
+        // Counting from 0 after it, fields 11 and 12 are the user and system time
+        // (proc_pid_stat(5)).
         let fields: Vec<_> =
             stat.rsplit_once(") ").map_or(vec![], |(_, rest)| rest.split(' ').collect());
         let ticks = |at: usize| fields.get(at).and_then(|f| f.parse::<u64>().ok()).unwrap_or(0);

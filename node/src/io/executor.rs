@@ -1,17 +1,18 @@
-//! The control plane's executor: single-threaded tasks, timers and sockets over epoll. It needs no io_uring and no
-//! locked memory.
+//! The control plane's executor: single-threaded tasks, timers and sockets over epoll. It needs no
+//! io_uring and no locked memory.
 //!
 //! # How it works
 //!
-//! [`start`] creates the thread that runs the tasks. `async-io` adds one more thread and 3 descriptors to the process.
-//! Neither thread is pinned: each inherits the CPUs of the thread that creates it.
+//! [`start`] creates the thread that runs the tasks. `async-io` adds one more thread and 3
+//! descriptors to the process. Neither thread is pinned: each inherits the CPUs of the thread that
+//! creates it.
 //!
 //! # Invariants
 //!
 //! - Dropping a [`Task`] cancels it, unless it was detached.
 //! - A panic in a task makes the task thread panic.
-//! - The executor ends with its main task. Other tasks are then leaked, so that no destructor can block or spawn while
-//!   the task thread exits.
+//! - The executor ends with its main task. Other tasks are then leaked, so that no destructor can
+//!   block or spawn while the task thread exits.
 
 pub use async_executor::Task;
 pub use async_io::Async;
@@ -32,8 +33,8 @@ thread_local! {
     static CURRENT: OnceCell<Executor> = const { OnceCell::new() };
 }
 
-/// Starts a thread named `name`, which calls `main` and runs the resulting future. Joining the thread yields the
-/// future's output.
+/// Starts a thread named `name`, which calls `main` and runs the resulting future. Joining the
+/// thread yields the future's output.
 ///
 /// # Errors
 /// The operating system's error, if it cannot start a thread.
@@ -49,8 +50,8 @@ where
         let tasks = ManuallyDrop::new(LocalExecutor::new());
         CURRENT.with(|current| {
             let executor = current.get_or_init(|| Executor { tasks, panics });
-            // Spawn `main` as a task so that it is scheduled fairly. `LocalExecutor::run` polls the future that is
-            // passed to it only once per 200 polls of its tasks.
+            // Spawn `main` as a task so that it is scheduled fairly. `LocalExecutor::run` polls the
+            // future that is passed to it only once per 200 polls of its tasks.
             async_io::block_on(executor.tasks.run(spawn(main()).or(resume_first(panicked))))
         })
     })
@@ -63,8 +64,9 @@ where
 pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     with_current(|executor| {
         let panics = executor.panics.clone();
-        // Catch a panic in `future`, and send it to `resume_first`, which raises it again outside any task and so ends
-        // the executor. `LocalExecutor` alone would discard the panic of a task that nobody awaits.
+        // Catch a panic in `future`, and send it to `resume_first`, which raises it again outside
+        // any task and so ends the executor. `LocalExecutor` alone would discard the panic of a
+        // task that nobody awaits.
         executor.tasks.spawn(async move {
             match AssertUnwindSafe(future).catch_unwind().await {
                 Ok(output) => output,
@@ -82,8 +84,8 @@ pub async fn sleep(duration: Duration) {
     Timer::after(duration).await;
 }
 
-/// Returns the output of `future`, or drops it and returns `None` after `duration`. A ready output is returned even if
-/// the time has expired.
+/// Returns the output of `future`, or drops it and returns `None` after `duration`. A ready output
+/// is returned even if the time has expired.
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let expired = async {
         sleep(duration).await;

@@ -1,8 +1,8 @@
 //! Standard error, written by a dedicated thread.
 //!
-//! Other threads log by putting a line into a bounded queue. A slow or closed reader of standard error, or a full disk,
-//! therefore neither stalls nor stops the node. Lines that do not fit the queue or cannot be written are dropped and
-//! counted.
+//! Other threads log by putting a line into a bounded queue. A slow or closed reader of standard
+//! error, or a full disk, therefore neither stalls nor stops the node. Lines that do not fit the
+//! queue or cannot be written are dropped and counted.
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rustix::event::{PollFd, PollFlags, poll};
@@ -21,7 +21,8 @@ const PANIC_REPORT_WITHIN: Duration = Duration::from_secs(5);
 
 static DROPPED: AtomicU64 = AtomicU64::new(0);
 
-/// The queue to the writer thread. `None` if that thread could not be started; lines are then written directly.
+/// The queue to the writer thread. `None` if that thread could not be started; lines are then
+/// written directly.
 static QUEUE: LazyLock<Option<Sender<Job>>> = LazyLock::new(|| {
     let (sender, jobs) = bounded(QUEUE_LINES_MAX);
     std::thread::Builder::new().name("tercet-log".into()).spawn(move || drain(&jobs)).ok()?;
@@ -109,8 +110,8 @@ fn drain(jobs: &Receiver<Job>) {
     }
 }
 
-/// Writes all of `bytes` to standard error. It bypasses the lock of [`io::Stderr`], so that a blocked write stalls no
-/// other thread.
+/// Writes all of `bytes` to standard error. It bypasses the lock of [`io::Stderr`], so that a
+/// blocked write stalls no other thread.
 fn write(mut bytes: &[u8]) -> Result<(), Errno> {
     let stderr = io::stderr();
     while !bytes.is_empty() {
@@ -118,8 +119,8 @@ fn write(mut bytes: &[u8]) -> Result<(), Errno> {
             Ok(0) => return Err(Errno::IO),
             Ok(written) => bytes = &bytes[written..],
             Err(Errno::INTR) => {}
-            // The parent process may have made the descriptor non-blocking, so wait until it is writable. The result of
-            // `poll` is ignored, because the next write reports any error.
+            // The parent process may have made the descriptor non-blocking, so wait until it is
+            // writable. The result of `poll` is ignored, because the next write reports any error.
             Err(Errno::AGAIN) => _ = poll(&mut [PollFd::new(&stderr, PollFlags::OUT)], None),
             Err(other) => return Err(other),
         }

@@ -1,9 +1,11 @@
-//! The 64-bit token that a data thread attaches to an I/O operation. The ring returns it with the completion, so the
-//! thread knows which operation has completed.
+//! The 64-bit token that a data thread attaches to an I/O operation. The ring returns it with the
+//! completion, so the thread knows which operation has completed.
 //!
-//! The top byte is the kind of operation ([`Op`]). The low 32 bits are the index of its connection or engine.
+//! The top byte is the kind of operation ([`Op`]). The low 32 bits are the index of its connection
+//! or engine.
 
-/// The kind of I/O operation that was submitted to the ring. It is stored in the top byte of the submission's token.
+/// The kind of I/O operation that was submitted to the ring. It is stored in the top byte of the
+/// submission's token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Op {

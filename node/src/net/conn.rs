@@ -11,8 +11,8 @@ use tls::Anchor;
 
 /// A client's send buffer that has grown beyond this size is freed after the send.
 const CLIENT_KEPT_BYTES_MAX: usize = 256 << 10;
-/// A peer's send buffer that has grown beyond this size is freed after the send. The limit is larger than a client's
-/// because peer traffic is heavy and steady.
+/// A peer's send buffer that has grown beyond this size is freed after the send. The limit is
+/// larger than a client's because peer traffic is heavy and steady.
 const PEER_KEPT_BYTES_MAX: usize = 8 << 20;
 
 /// The maximum size of one send to a client.
@@ -23,14 +23,16 @@ const CLIENT_SEND_BYTES_MAX: usize = 256 << 10;
 pub enum Role {
     /// The slot is free.
     Free,
-    /// The connection was just accepted, or moved from another thread. Its first frame decides its role.
+    /// The connection was just accepted, or moved from another thread. Its first frame decides its
+    /// role.
     Greeting,
     /// A client of one of this thread's engines.
     Client {
         /// The engine's index among the engines on its thread.
         local: usize,
     },
-    /// A socket of the thread's [`Front`](crate::data_plane::Front). Its bytes are not split into frames.
+    /// A socket of the thread's [`Front`](crate::data_plane::Front). Its bytes are not split into
+    /// frames.
     Stream,
     /// A connection without a socket, from the thread's front to one of its engines.
     Local {
@@ -56,7 +58,8 @@ pub enum Role {
         /// The peer's node id.
         peer: NodeId,
     },
-    /// Closing gracefully: the queued output is sent, and the other side has a short time to read it.
+    /// Closing gracefully: the queued output is sent, and the other side has a short time to read
+    /// it.
     Lingering,
     /// Shut down, and waiting for the completions of its outstanding operations.
     Closing,
@@ -69,8 +72,8 @@ pub(super) struct Conn {
     pub fd: Option<OwnedFd>,
     /// The TLS state, or `None` for a plain-text connection.
     pub tls: Option<Box<Secured>>,
-    /// The admin token, JWT key or CA that validated the client's credential. If that token, key or CA is removed from
-    /// the node's security files, the client is disconnected.
+    /// The admin token, JWT key or CA that validated the client's credential. If that token, key or
+    /// CA is removed from the node's security files, the client is disconnected.
     pub anchor: Option<Box<Anchor>>,
     pub splitter: Splitter,
     /// The buffer that is being sent. It must not be touched while `sending`.
@@ -90,20 +93,23 @@ pub(super) struct Conn {
     pub shut: bool,
     /// The number of submitted operations whose last completion has not arrived.
     pub ops: u32,
-    /// The time at which the connection is closed if it is still connecting, in its handshake, or closing gracefully.
+    /// The time at which the connection is closed if it is still connecting, in its handshake, or
+    /// closing gracefully.
     pub deadline: Time,
     /// The time of the last receive.
     pub received_at: Time,
     /// True once the peer has sent a heartbeat. Only then does silence count as a failure.
     pub sends_heartbeats: bool,
-    /// The last time at which a send completed, or at which output was added to an empty queue. It is used to detect a
-    /// client that has stopped reading (see `STUCK_MAX`).
+    /// The last time at which a send completed, or at which output was added to an empty queue. It
+    /// is used to detect a client that has stopped reading (see `STUCK_MAX`).
     pub progressed_at: Time,
     /// The bytes of queued output that this connection contributes to `Net::queued_bytes`.
     pub queued_bytes: usize,
-    /// The bytes of memory that this connection's incomplete frame contributes to `Net::carry_bytes`.
+    /// The bytes of memory that this connection's incomplete frame contributes to
+    /// `Net::carry_bytes`.
     pub carry_bytes: usize,
-    /// True from when the engine is told that the output buffer is full until it is told that the buffer has drained.
+    /// True from when the engine is told that the output buffer is full until it is told that the
+    /// buffer has drained.
     pub full: bool,
 }
 
@@ -157,8 +163,8 @@ impl Conn {
         )
     }
 
-    /// True if the connection counts against the limit on newcomers: it has not sent its hello yet, or is closing
-    /// gracefully.
+    /// True if the connection counts against the limit on newcomers: it has not sent its hello yet,
+    /// or is closing gracefully.
     pub fn is_newcomer(&self) -> bool {
         matches!(self.role, Role::Greeting | Role::Lingering)
     }
@@ -211,8 +217,8 @@ impl Conn {
         self.in_flight.len() - self.sent + self.pending.len()
     }
 
-    /// Moves the contents of `bytes` to the end of the output queue, and leaves `bytes` empty. If one of the two send
-    /// buffers is empty, that buffer is swapped with `bytes` to avoid a copy.
+    /// Moves the contents of `bytes` to the end of the output queue, and leaves `bytes` empty. If
+    /// one of the two send buffers is empty, that buffer is swapped with `bytes` to avoid a copy.
     pub fn queue(&mut self, bytes: &mut Vec<u8>) {
         if self.in_flight.is_empty() {
             debug_assert!(!self.sending && self.pending.is_empty());
@@ -225,16 +231,17 @@ impl Conn {
         }
     }
 
-    /// Returns the bytes for the next send. A send to a client is limited to `CLIENT_SEND_BYTES_MAX`, because
-    /// `progressed_at` advances only when a send completes. With one huge send, a client that reads slowly would seem
-    /// to have stopped reading.
+    /// Returns the bytes for the next send. A send to a client is limited to
+    /// `CLIENT_SEND_BYTES_MAX`, because `progressed_at` advances only when a send completes. With
+    /// one huge send, a client that reads slowly would seem to have stopped reading.
     pub fn outgoing(&self) -> &[u8] {
         let rest = &self.in_flight[self.sent..];
         let peer = matches!(self.role, Role::Peer { .. });
         if peer { rest } else { &rest[..rest.len().min(CLIENT_SEND_BYTES_MAX)] }
     }
 
-    /// Records that `bytes` more were sent. Returns true if output remains. `output_max` is the thread's limit on output.
+    /// Records that `bytes` more were sent. Returns true if output remains. `output_max` is the
+    /// thread's limit on output.
     pub fn on_sent(&mut self, bytes: usize, output_max: usize) -> bool {
         assert!(!self.sending, "the send has completed");
         self.sent += bytes;

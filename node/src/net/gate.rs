@@ -1,19 +1,21 @@
-//! Decides whether a new connection is acceptable under the node's security mode (open, optional TLS or required TLS).
-//! The data plane and the bootstrap driver both apply these rules.
+//! Decides whether a new connection is acceptable under the node's security mode (open, optional
+//! TLS or required TLS). The data plane and the bootstrap driver both apply these rules.
 
 use super::throttle::Throttle;
 use std::net::SocketAddr;
 use tls::{Remote, Security};
 use wire::Code;
 
-/// The value of `Hello::name` which announces that a `Reach` request follows. `Reach` asks which node listens at an
-/// address. It has no credential field, so its sender first authenticates with such a hello.
+/// The value of `Hello::name` which announces that a `Reach` request follows. `Reach` asks which
+/// node listens at an address. It has no credential field, so its sender first authenticates with
+/// such a hello.
 pub const QUESTION_NAME: &[u8] = b"reach";
 
 /// The reason for which a connection is refused.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
-    /// The code of the error frame. It is never [`Code::WrongCluster`], which would make a starting node give up.
+    /// The code of the error frame. It is never [`Code::WrongCluster`], which would make a starting
+    /// node give up.
     pub code: Code,
     /// The text of the error frame.
     pub text: String,
@@ -24,8 +26,8 @@ impl Refusal {
         Refusal { code, text: text.into() }
     }
 
-    /// The refusal with which a node without security answers a TLS handshake. It is sent in plain text. A peer for
-    /// which TLS is optional then reconnects without TLS.
+    /// The refusal with which a node without security answers a TLS handshake. It is sent in plain
+    /// text. A peer for which TLS is optional then reconnects without TLS.
     pub fn unwanted_tls() -> Refusal {
         let text = "a TLS handshake arrived, but this node runs without TLS. Start it with --node-secret, or connect without TLS";
         Refusal::new(Code::BadFrame, text)
@@ -38,11 +40,12 @@ impl Refusal {
     }
 }
 
-/// Decides whether a connection may send peer frames. `remote` is `None` without TLS. Returns the node id in the remote
-/// end's certificate, or `None` without TLS.
+/// Decides whether a connection may send peer frames. `remote` is `None` without TLS. Returns the
+/// node id in the remote end's certificate, or `None` without TLS.
 ///
 /// # Errors
-/// If the connection uses TLS without a node certificate, or uses plain text while security is required.
+/// If the connection uses TLS without a node certificate, or uses plain text while security is
+/// required.
 pub fn admit_peer(
     security: Option<&Security>,
     remote: Option<&Remote>,
@@ -55,8 +58,8 @@ pub fn admit_peer(
     }
 }
 
-/// Checks `claimed`, the sender's node id in a frame, against `proved`, the id in the sender's certificate as returned
-/// by [`admit_peer`].
+/// Checks `claimed`, the sender's node id in a frame, against `proved`, the id in the sender's
+/// certificate as returned by [`admit_peer`].
 ///
 /// # Errors
 /// If `proved` is `Some` and differs from `claimed`.
@@ -70,8 +73,8 @@ pub fn check_node(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     }
 }
 
-/// Like [`check_node`], for the hello of an incoming connection. It also accepts node id 0, which no member has. A node
-/// sends that id when it only wants to learn who listens at this address.
+/// Like [`check_node`], for the hello of an incoming connection. It also accepts node id 0, which
+/// no member has. A node sends that id when it only wants to learn who listens at this address.
 ///
 /// # Errors
 /// When the ids differ.
@@ -79,8 +82,8 @@ pub fn check_caller(proved: Option<u32>, claimed: u32) -> Result<(), Refusal> {
     if claimed == 0 { Ok(()) } else { check_node(proved, claimed) }
 }
 
-/// The cause of a refusal. Each cause has its own rate limit in the log, so that a flood of one cause does not hide the
-/// others.
+/// The cause of a refusal. Each cause has its own rate limit in the log, so that a flood of one
+/// cause does not hide the others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cause {
     /// The connection uses TLS on a node without TLS, or plain text on a node that requires TLS.

@@ -1,38 +1,44 @@
-//! A data thread's connections: receiving bytes, splitting them into frames, and sending. This module never calls an
-//! engine.
+//! A data thread's connections: receiving bytes, splitting them into frames, and sending. This
+//! module never calls an engine.
 //!
 //! # How it works
 //!
-//! A thread keeps its connections in one table. A connection's index (its slot) also selects the buffer in which an
-//! engine writes the replies to it. Queued output is sent once per loop iteration.
+//! A thread keeps its connections in one table. A connection's index (its slot) also selects the
+//! buffer in which an engine writes the replies to it. Queued output is sent once per loop
+//! iteration.
 //!
-//! A connection normally has a multishot receive, which keeps filling buffers from a shared pool. [`splitter`] finds
-//! the frames in those buffers without copying. Until its first frame (the hello) has arrived, a connection uses
-//! one-shot receives instead. The hello may ask for an engine on another thread, and the connection can move there only
-//! if this thread's ring has no operation pending on it.
+//! A connection normally has a multishot receive, which keeps filling buffers from a shared pool.
+//! [`splitter`] finds the frames in those buffers without copying. Until its first frame (the
+//! hello) has arrived, a connection uses one-shot receives instead. The hello may ask for an engine
+//! on another thread, and the connection can move there only if this thread's ring has no operation
+//! pending on it.
 //!
-//! [`Net::close`] closes at once. [`Net::close_gracefully`] sends what is queued, shuts down writing, and gives the
-//! other side a moment to read. That lets a final error frame arrive: closing a socket with unread input would reset
-//! the connection, and discard the frame.
+//! [`Net::close`] closes at once. [`Net::close_gracefully`] sends what is queued, shuts down
+//! writing, and gives the other side a moment to read. That lets a final error frame arrive:
+//! closing a socket with unread input would reset the connection, and discard the frame.
 //!
-//! **Connection limits.** A connection that has not sent its hello, or is closing gracefully, is a *newcomer*.
-//! Newcomers do not count as clients. They have their own limit, at which the oldest is closed. A peer can therefore
-//! connect and send its hello even when the client limit is reached.
+//! **Connection limits.** A connection that has not sent its hello, or is closing gracefully, is a
+//! *newcomer*. Newcomers do not count as clients. They have their own limit, at which the oldest is
+//! closed. A peer can therefore connect and send its hello even when the client limit is reached.
 //!
-//! **TLS.** `secure` decrypts input before it is split, and encrypts output before it is queued. [`gate`] has the rules
-//! of the security modes.
+//! **TLS.** `secure` decrypts input before it is split, and encrypts output before it is queued.
+//! [`gate`] has the rules of the security modes.
 //!
 //! **Streams.** `streams` has the connections of a front, whose bytes are passed on as they arrive.
 //!
-//! **Sweeps.** [`Net::sweep`] periodically finds connections that are silent, have an unfinished frame, or do not read.
+//! **Sweeps.** [`Net::sweep`] periodically finds connections that are silent, have an unfinished
+//! frame, or do not read.
 //!
 //! # Invariants
 //!
-//! - Slots are reused, so a stored reference to a connection (`ConnId`) has a generation as well as the index.
-//! - A slot is reused only after all operations on its descriptor have completed, and never in the iteration that freed
-//!   it. An engine's last replies to the old connection therefore cannot reach a new one.
+//! - Slots are reused, so a stored reference to a connection (`ConnId`) has a generation as well as
+//!   the index.
+//! - A slot is reused only after all operations on its descriptor have completed, and never in the
+//!   iteration that freed it. An engine's last replies to the old connection therefore cannot reach
+//!   a new one.
 //! - A buffer is not touched while it is being sent.
-//! - The number of connections, the bytes queued for each, and the bytes queued in total are all limited.
+//! - The number of connections, the bytes queued for each, and the bytes queued in total are all
+//!   limited.
 
 mod conn;
 pub mod gate;
@@ -69,23 +75,27 @@ use wire::limits::WAIT_MS_MAX;
 
 /// The maximum number of clients per thread, if the descriptor limit allows it.
 pub const CLIENTS_MAX: usize = 10_000;
-/// The number of extra connections that each thread accepts beyond its client limit, for `tercet status` and
-/// `tercet cluster`. They use file descriptors that the client limit leaves in reserve.
+/// The number of extra connections that each thread accepts beyond its client limit, for
+/// `tercet status` and `tercet cluster`. They use file descriptors that the client limit leaves in
+/// reserve.
 const OPERATOR_SLOTS: usize = 4;
-/// The maximum number of newcomers per thread: connections that have not sent a hello, or are closing gracefully.
+/// The maximum number of newcomers per thread: connections that have not sent a hello, or are
+/// closing gracefully.
 pub const NEWCOMERS_MAX: usize = 1024;
 /// The time within which a new connection must send its hello.
 pub const HELLO_MAX: Duration = Duration::from_secs(5);
-/// The timeout for connecting to a peer. Without it, the kernel's pauses between SYN retries would grow to a minute.
+/// The timeout for connecting to a peer. Without it, the kernel's pauses between SYN retries would
+/// grow to a minute.
 pub const DIAL_MAX: Duration = Duration::from_secs(1);
 /// The time within which a dialled peer must send its hello.
 pub const PEER_HELLO_MAX: Duration = Duration::from_secs(2);
 /// The maximum size of a connection's first frame, including its header, in bytes.
 pub const HELLO_BYTES_MAX: usize = 8 << 10;
-/// The idle timeout of a client. It exceeds the longest blocking request, so a waiting client is never idle.
+/// The idle timeout of a client. It exceeds the longest blocking request, so a waiting client is
+/// never idle.
 pub const CLIENT_IDLE_MAX: Duration = Duration::from_secs(15 * 60);
-/// The time without input after which a peer's link is closed. It applies only once the peer has sent a heartbeat.
-/// Peers send ten heartbeats per second.
+/// The time without input after which a peer's link is closed. It applies only once the peer has
+/// sent a heartbeat. Peers send ten heartbeats per second.
 pub const PEER_SILENT_MAX: Duration = Duration::from_secs(2);
 /// The time limit for receiving a client's frame, from its first byte to its last.
 pub const FRAME_MAX: Duration = Duration::from_secs(20);
@@ -93,8 +103,9 @@ pub const FRAME_MAX: Duration = Duration::from_secs(20);
 pub const UNFINISHED_BYTES_MAX: usize = 128 << 20;
 /// The highest value of [`BufferLimits::output`].
 pub const OUTBOXES_BYTES_MAX: usize = 256 << 20;
-/// The time after which a client that does not read its queued output is disconnected. It applies only under
-/// backpressure, which begins when the thread's total queued output exceeds [`BufferLimits::output`].
+/// The time after which a client that does not read its queued output is disconnected. It applies
+/// only under backpressure, which begins when the thread's total queued output exceeds
+/// [`BufferLimits::output`].
 pub const STUCK_MAX: Duration = Duration::from_secs(5);
 /// The time that the other side gets to read the last frame during a graceful close.
 const LINGER_MAX: Duration = Duration::from_millis(500);
@@ -165,12 +176,13 @@ pub struct Net {
     buffer_limits: BufferLimits,
     clients: usize,
     newcomers: usize,
-    /// The newcomers (connections that have not sent a hello, or are closing), oldest first. Entries that are no longer
-    /// newcomers are removed lazily.
+    /// The newcomers (connections that have not sent a hello, or are closing), oldest first.
+    /// Entries that are no longer newcomers are removed lazily.
     arrivals: VecDeque<ConnId>,
     conns: Vec<Conn>,
     free: Vec<u32>,
-    /// Connection slots freed in this event loop iteration. They become reusable in the next iteration.
+    /// Connection slots freed in this event loop iteration. They become reusable in the next
+    /// iteration.
     released: Vec<u32>,
     to_send: Vec<u32>,
     to_arm: Vec<u32>,
@@ -184,7 +196,8 @@ pub struct Net {
     carry_bytes: usize,
     /// The total size of the output queued for all clients, in bytes.
     queued_bytes: usize,
-    /// True from when the clients' total queued output exceeds [`BufferLimits::output`] until it falls to half of that.
+    /// True from when the clients' total queued output exceeds [`BufferLimits::output`] until it
+    /// falls to half of that.
     is_backpressured: bool,
     tls: secure::Tls,
     plain_peers: usize,
@@ -267,7 +280,8 @@ impl Net {
         self.clients >= self.limits.clients
     }
 
-    /// True if all client slots are taken, including the extra slots reserved for `tercet status` and `tercet cluster`.
+    /// True if all client slots are taken, including the extra slots reserved for `tercet status`
+    /// and `tercet cluster`.
     pub fn is_full_for_operators(&self) -> bool {
         self.clients >= self.limits.clients + OPERATOR_SLOTS
     }
@@ -303,12 +317,13 @@ impl Net {
         Ok((completion.result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(completion.result) }))
     }
 
-    /// Selects a newcomer (a connection that has not sent a hello, or is closing) to close, to make room for another.
-    /// Returns `None` while the number of newcomers is below its limit.
+    /// Selects a newcomer (a connection that has not sent a hello, or is closing) to close, to make
+    /// room for another. Returns `None` while the number of newcomers is below its limit.
     ///
-    /// The oldest newcomer is selected. That is unlikely to be a peer, because a peer sends its hello at once and so
-    /// stops being a newcomer. A connection in the middle of a TLS handshake is skipped once. Otherwise a flood of new
-    /// connections would evict every handshake before it finishes.
+    /// The oldest newcomer is selected. That is unlikely to be a peer, because a peer sends its
+    /// hello at once and so stops being a newcomer. A connection in the middle of a TLS handshake
+    /// is skipped once. Otherwise a flood of new connections would evict every handshake before it
+    /// finishes.
     pub fn newcomer_to_evict(&mut self) -> Option<u32> {
         if self.newcomers < self.limits.newcomers {
             return None;
@@ -335,7 +350,8 @@ impl Net {
         }
     }
 
-    /// Adds a socket, and returns its index. Before adding a newcomer, make room with [`Net::newcomer_to_evict`].
+    /// Adds a socket, and returns its index. Before adding a newcomer, make room with
+    /// [`Net::newcomer_to_evict`].
     pub fn insert(&mut self, now: Time, fd: OwnedFd, role: Role) -> u32 {
         sockets::tune(&fd, sockets::Timeouts::CLIENT);
         self.occupy(now, Some(fd), role)
@@ -396,7 +412,8 @@ impl Net {
         }
     }
 
-    /// Handles the completion of a receive. Complete frames from a client or a validated peer go to `each`.
+    /// Handles the completion of a receive. Complete frames from a client or a validated peer go to
+    /// `each`.
     pub fn on_receive(
         &mut self,
         now: Time,
@@ -451,8 +468,8 @@ impl Net {
         }
     }
 
-    /// Returns the frame at `offset` in the input that a connection has buffered while its hello is not yet accepted.
-    /// Returns `None` if the frame is incomplete.
+    /// Returns the frame at `offset` in the input that a connection has buffered while its hello is
+    /// not yet accepted. Returns `None` if the frame is incomplete.
     ///
     /// # Errors
     /// [`WireError`] if the frame is invalid, or longer than [`HELLO_BYTES_MAX`].
@@ -460,8 +477,9 @@ impl Net {
         wire::split(&self.conns[index as usize].splitter.held()[offset..], HELLO_BYTES_MAX)
     }
 
-    /// Splits the buffered bytes that follow the hello into frames, and passes each frame to `each`. `used` is the
-    /// length of the hello. Set the connection's role first, because it determines the frame size limit.
+    /// Splits the buffered bytes that follow the hello into frames, and passes each frame to
+    /// `each`. `used` is the length of the hello. Set the connection's role first, because it
+    /// determines the frame size limit.
     pub fn resume(
         &mut self,
         now: Time,
@@ -476,9 +494,10 @@ impl Net {
         received
     }
 
-    /// Removes a connection whose hello has not been accepted yet, so that it can move to another thread. Returns the
-    /// socket and the bytes read so far. Such a connection uses one-shot receives, and its last one has completed, so
-    /// this thread's ring has no operation pending on the socket.
+    /// Removes a connection whose hello has not been accepted yet, so that it can move to another
+    /// thread. Returns the socket and the bytes read so far. Such a connection uses one-shot
+    /// receives, and its last one has completed, so this thread's ring has no operation pending on
+    /// the socket.
     pub fn detach(&mut self, now: Time, index: u32) -> (Socket, Vec<u8>) {
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Greeting, "only a greeting connection is handed over");
@@ -507,13 +526,15 @@ impl Net {
         self.conns[index as usize].ops -= 1;
     }
 
-    /// Starts connecting to `address`. The completion carries `Op::Connect` and the connection's index.
+    /// Starts connecting to `address`. The completion carries `Op::Connect` and the connection's
+    /// index.
     ///
     /// # Errors
     /// When the ring is broken.
     ///
     /// # Safety
-    /// `address` must be a socket address of `length` bytes that stays in place until the completion.
+    /// `address` must be a socket address of `length` bytes that stays in place until the
+    /// completion.
     pub unsafe fn connect(
         &mut self,
         ring: &mut Ring,

@@ -19,8 +19,8 @@ pub struct Overflow {
 }
 
 impl Net {
-    /// Queues `bytes` for a connection, and leaves the buffer empty. If the connection's unsent output would then
-    /// exceed `bytes_max`, none of the bytes are queued.
+    /// Queues `bytes` for a connection, and leaves the buffer empty. If the connection's unsent
+    /// output would then exceed `bytes_max`, none of the bytes are queued.
     ///
     /// # Errors
     /// [`Overflow`], which says how much was not queued.
@@ -70,8 +70,8 @@ impl Net {
         self.close_gracefully(now, index);
     }
 
-    /// Starts to close a connection gracefully: the queued output is still sent, and the other side gets a short time
-    /// to read it.
+    /// Starts to close a connection gracefully: the queued output is still sent, and the other side
+    /// gets a short time to read it.
     pub fn close_gracefully(&mut self, now: Time, index: u32) {
         if matches!(self.role(index), Role::Free | Role::Closing | Role::Lingering) {
             return;
@@ -135,8 +135,9 @@ impl Net {
         Received::Nothing
     }
 
-    /// Submits the queued sends and any new receives, at the end of an event loop iteration. Returns the `inline`
-    /// argument for [`Ring::wait`]: the number of sends that are expected to complete as soon as they are submitted.
+    /// Submits the queued sends and any new receives, at the end of an event loop iteration.
+    /// Returns the `inline` argument for [`Ring::wait`]: the number of sends that are expected to
+    /// complete as soon as they are submitted.
     ///
     /// # Errors
     /// When the ring is broken.
@@ -155,9 +156,10 @@ impl Net {
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
         self.free.append(&mut self.released);
-        // New sends normally complete at once, so `Ring::wait` ignores as many completions as this function returns. It
-        // only counts them, so it could also ignore the completion of an older send to a slow reader, which must wake
-        // the thread. Therefore return 0 if an older send is still in flight (`before > 0`).
+        // New sends normally complete at once, so `Ring::wait` ignores as many completions as this
+        // function returns. It only counts them, so it could also ignore the completion of an older
+        // send to a slow reader, which must wake the thread. Therefore return 0 if an older send is
+        // still in flight (`before > 0`).
         Ok(if before == 0 { self.sends_under_way } else { 0 })
     }
 
@@ -168,8 +170,9 @@ impl Net {
         if conn.sending || !conn.is_open() || bytes.is_empty() || conn.is_unconnected() {
             return Ok(());
         }
-        // SAFETY: `bytes` is in the connection's `in_flight` buffer, which is not modified while `conn.sending` is
-        // true. The connection is not freed until `conn.ops`, its count of pending operations, is zero.
+        // SAFETY: `bytes` is in the connection's `in_flight` buffer, which is not modified while
+        // `conn.sending` is true. The connection is not freed until `conn.ops`, its count of
+        // pending operations, is zero.
         unsafe { ring.send(conn.raw(), bytes, token(Op::Send, u64::from(index)))? };
         conn.sending = true;
         conn.ops += 1;

@@ -1,13 +1,14 @@
 //! TLS on a thread's connections.
 //!
-//! A connection uses TLS if its first byte starts a TLS handshake. Its ciphertext is decrypted into a buffer that the
-//! thread's connections share, and the frames are split there. Its output is encrypted when it is queued, so the limits
-//! on queued bytes count ciphertext.
+//! A connection uses TLS if its first byte starts a TLS handshake. Its ciphertext is decrypted into
+//! a buffer that the thread's connections share, and the frames are split there. Its output is
+//! encrypted when it is queued, so the limits on queued bytes count ciphertext.
 //!
-//! **Handshakes** are expensive, so the thread limits its time for them in each loop iteration. Until an accepted
-//! connection has delivered its first frame, its ciphertext is buffered on arrival, and the connection waits in a
-//! queue. Its socket is not read meanwhile, so at most one receive buffer of ciphertext waits per connection. The
-//! thread alternates between two queues: `urgent` for peers and handshakes in progress, and `fresh` for new clients.
+//! **Handshakes** are expensive, so the thread limits its time for them in each loop iteration.
+//! Until an accepted connection has delivered its first frame, its ciphertext is buffered on
+//! arrival, and the connection waits in a queue. Its socket is not read meanwhile, so at most one
+//! receive buffer of ciphertext waits per connection. The thread alternates between two queues:
+//! `urgent` for peers and handshakes in progress, and `fresh` for new clients.
 
 use super::conn::Conn;
 use super::splitter::CompleteFrame;
@@ -31,8 +32,8 @@ pub struct Socket {
 /// The TLS state of a connection.
 pub(super) struct Secured {
     pub session: Session,
-    /// Ciphertext that has not been processed yet. The connection is in a handshake queue if and only if this buffer is
-    /// not empty.
+    /// Ciphertext that has not been processed yet. The connection is in a handshake queue if and
+    /// only if this buffer is not empty.
     waiting: Vec<u8>,
     /// True once the thread has answered the connection's ClientHello.
     is_answered: bool,
@@ -49,13 +50,15 @@ impl Secured {
         !self.waiting.is_empty()
     }
 
-    /// Returns true if `Net::newcomer_to_evict` should skip this connection, so that its handshake can finish. A
-    /// connection is skipped at most once, and only after its ClientHello has been answered.
+    /// Returns true if `Net::newcomer_to_evict` should skip this connection, so that its handshake
+    /// can finish. A connection is skipped at most once, and only after its ClientHello has been
+    /// answered.
     pub fn spare(&mut self) -> bool {
         self.is_answered && !std::mem::replace(&mut self.was_spared, true)
     }
 
-    /// Encrypts `bytes` in place. Any pending output of the TLS session is placed before their ciphertext.
+    /// Encrypts `bytes` in place. Any pending output of the TLS session is placed before their
+    /// ciphertext.
     pub fn seal(&mut self, bytes: &mut Vec<u8>) {
         self.session.send(bytes);
         bytes.clear();
@@ -78,7 +81,8 @@ pub(super) struct Tls {
 }
 
 impl Tls {
-    /// Starts a TLS session for a connection whose first bytes begin a handshake, and queues those bytes.
+    /// Starts a TLS session for a connection whose first bytes begin a handshake, and queues those
+    /// bytes.
     pub fn accept(&mut self, conn: &mut Conn, index: u32, bytes: &[u8]) -> Received {
         let Some(security) = &self.security else { return Received::UnwantedTls };
         conn.tls = Some(Secured::new(security.accept()));
@@ -117,8 +121,8 @@ impl Tls {
         }
     }
 
-    /// Decrypts input from a connection whose hello has not been accepted yet, and buffers the plaintext for
-    /// `Net::greeting`.
+    /// Decrypts input from a connection whose hello has not been accepted yet, and buffers the
+    /// plaintext for `Net::greeting`.
     fn greet(&mut self, conn: &mut Conn, bytes: &[u8]) -> Received {
         match self.decrypt(conn, bytes) {
             Err(_) => Received::TlsFailed,
@@ -130,7 +134,8 @@ impl Tls {
         }
     }
 
-    /// Decrypts `bytes` into `self.plaintext`. Returns true if the other side has closed the TLS session.
+    /// Decrypts `bytes` into `self.plaintext`. Returns true if the other side has closed the TLS
+    /// session.
     pub fn decrypt(&mut self, conn: &mut Conn, bytes: &[u8]) -> Result<bool, tls::Error> {
         let session = &mut conn.tls.as_mut().expect("the connection is secured").session;
         let was_handshaking = session.is_handshaking();
@@ -140,8 +145,8 @@ impl Tls {
         Ok(session.is_closed())
     }
 
-    /// Checks a connection's credential and certificate against the node's current security files. If either is no
-    /// longer trusted, returns the reason for closing the connection.
+    /// Checks a connection's credential and certificate against the node's current security files.
+    /// If either is no longer trusted, returns the reason for closing the connection.
     pub fn distrusts(&self, conn: &Conn) -> Option<Overdue> {
         let security = self.security.as_ref()?;
         if conn.anchor.as_ref().is_some_and(|anchor| !security.trusts(anchor)) {
@@ -177,8 +182,8 @@ impl Net {
         rustix::net::getpeername(self.conns[index as usize].fd.as_ref()?).ok()??.try_into().ok()
     }
 
-    /// Records `anchor`, the admin token, JWT key or CA that validated a client's credential. The client is
-    /// disconnected if that anchor is later removed from the node's security files.
+    /// Records `anchor`, the admin token, JWT key or CA that validated a client's credential. The
+    /// client is disconnected if that anchor is later removed from the node's security files.
     pub fn set_anchor(&mut self, index: u32, anchor: Option<Anchor>) {
         self.conns[index as usize].anchor = anchor.map(Box::new);
     }
@@ -188,7 +193,8 @@ impl Net {
         self.tls.completed
     }
 
-    /// Returns the number of entries in the handshake queues. Some entries may belong to closed connections.
+    /// Returns the number of entries in the handshake queues. Some entries may belong to closed
+    /// connections.
     pub fn handshakes_waiting(&self) -> usize {
         self.tls.urgent.len() + self.tls.fresh.len()
     }
@@ -198,8 +204,8 @@ impl Net {
         self.plain_peers
     }
 
-    /// Processes the buffered ciphertext of the next connection queued for TLS handshake work. Returns `None` if none
-    /// is queued.
+    /// Processes the buffered ciphertext of the next connection queued for TLS handshake work.
+    /// Returns `None` if none is queued.
     pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, Received)> {
         let Tls { urgent, fresh, served_urgent, .. } = &mut self.tls;
         *served_urgent = fresh.is_empty() || (!*served_urgent && !urgent.is_empty());
@@ -211,9 +217,9 @@ impl Net {
         let conn = &mut self.conns[index as usize];
         let is_sending = conn.waiting() > 0;
         let secured = conn.tls.as_mut().expect("only a secured connection waits");
-        // Postpone a connection that is still sending. Its buffered ciphertext may contain the client's `Hello`, which
-        // may ask for an engine on another thread. The connection must then move to that thread, and cannot do so with
-        // a send in flight.
+        // Postpone a connection that is still sending. Its buffered ciphertext may contain the
+        // client's `Hello`, which may ask for an engine on another thread. The connection must then
+        // move to that thread, and cannot do so with a send in flight.
         if is_sending {
             self.tls.urgent.push_back(id);
             return Some((index, Received::Nothing));
@@ -221,9 +227,9 @@ impl Net {
         let bytes = std::mem::take(&mut secured.waiting);
         let mut received = self.tls.greet(conn, &bytes);
         let secured = conn.tls.as_mut().expect("the connection is still secured");
-        // Send the TLS session's output only while the handshake is unfinished. Output produced after that stays in the
-        // session until the `Hello` frame is handled, because a send in flight would prevent moving the connection to
-        // another thread.
+        // Send the TLS session's output only while the handshake is unfinished. Output produced
+        // after that stays in the session until the `Hello` frame is handled, because a send in
+        // flight would prevent moving the connection to another thread.
         if secured.session.is_handshaking() && received == Received::Greeting {
             secured.is_answered |= secured.session.wants_write();
             self.flush_session(now, index);

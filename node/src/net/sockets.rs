@@ -11,13 +11,14 @@ pub struct Timeouts {
     interval_s: u32,
     /// `TCP_KEEPCNT`: the number of unanswered probes that ends the connection.
     probes: u32,
-    /// `TCP_USER_TIMEOUT`: the time that sent data may stay unacknowledged, or blocked by a full receive window.
+    /// `TCP_USER_TIMEOUT`: the time that sent data may stay unacknowledged, or blocked by a full
+    /// receive window.
     unacknowledged_ms: u32,
 }
 
 impl Timeouts {
-    /// The timeouts for a client. A vanished host only occupies a connection slot, so detecting it within a minute is
-    /// enough.
+    /// The timeouts for a client. A vanished host only occupies a connection slot, so detecting it
+    /// within a minute is enough.
     pub const CLIENT: Timeouts =
         Timeouts { idle_s: 30, interval_s: 10, probes: 3, unacknowledged_ms: 60_000 };
     /// The timeouts for a peer. They can be short, because a peer sends ten heartbeats a second.

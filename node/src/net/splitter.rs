@@ -1,4 +1,5 @@
-//! Splits a connection's bytes into frames, in place. Only a frame that spans two buffers is copied.
+//! Splits a connection's bytes into frames, in place. Only a frame that spans two buffers is
+//! copied.
 
 use engine::time::{Duration, Time};
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
@@ -9,7 +10,8 @@ use wire::{HEADER_BYTES, Header, WireError};
 pub struct FrameLimits {
     /// The maximum size of a frame.
     bytes_max: usize,
-    /// The capacity above which the buffer for an incomplete frame is freed once that frame is complete.
+    /// The capacity above which the buffer for an incomplete frame is freed once that frame is
+    /// complete.
     kept_bytes_max: usize,
 }
 
@@ -17,8 +19,9 @@ impl FrameLimits {
     /// The frame size limits for a client connection.
     pub const CLIENT: FrameLimits =
         FrameLimits { bytes_max: FRAME_BYTES_MAX, kept_bytes_max: 64 << 10 };
-    /// The limits for a peer. The buffer that reassembles an incomplete frame is never freed, because it is needed
-    /// constantly: under load, most of a peer's frames span several receive buffers.
+    /// The limits for a peer. The buffer that reassembles an incomplete frame is never freed,
+    /// because it is needed constantly: under load, most of a peer's frames span several receive
+    /// buffers.
     pub const PEER: FrameLimits =
         FrameLimits { bytes_max: PEER_FRAME_BYTES_MAX, kept_bytes_max: PEER_FRAME_BYTES_MAX };
 }
@@ -48,8 +51,8 @@ impl Default for Splitter {
 }
 
 impl Splitter {
-    /// Splits the next `bytes` of the stream, received at `now`, and passes every complete frame to `each`. An
-    /// incomplete frame is carried over to the next call.
+    /// Splits the next `bytes` of the stream, received at `now`, and passes every complete frame to
+    /// `each`. An incomplete frame is carried over to the next call.
     ///
     /// # Errors
     /// [`WireError`] of the first bad frame; the stream can't be followed any further.
@@ -71,7 +74,8 @@ impl Splitter {
                 bytes = &bytes[frame.used..];
                 continue;
             }
-            // Copy only the bytes that complete the partial frame in `carry`. Later frames are parsed in place.
+            // Copy only the bytes that complete the partial frame in `carry`. Later frames are
+            // parsed in place.
             let missing = self.missing();
             let (more, rest) = bytes.split_at(missing.min(bytes.len()));
             self.make_room(more.len(), missing);
@@ -86,7 +90,8 @@ impl Splitter {
         Ok(())
     }
 
-    /// Stores bytes without splitting them, because the hello must be checked before any frame is delivered.
+    /// Stores bytes without splitting them, because the hello must be checked before any frame is
+    /// delivered.
     pub fn hold(&mut self, bytes: &[u8]) {
         self.carry.extend_from_slice(bytes);
     }
@@ -101,7 +106,8 @@ impl Splitter {
         std::mem::take(&mut self.carry)
     }
 
-    /// The time since the first byte of the incomplete frame arrived, or zero if there is no such frame.
+    /// The time since the first byte of the incomplete frame arrived, or zero if there is no such
+    /// frame.
     pub fn age(&self, now: Time) -> Duration {
         if self.carry.is_empty() { Duration::ZERO } else { now.since(self.since) }
     }
@@ -123,8 +129,8 @@ impl Splitter {
         }
     }
 
-    /// Reserves room for `more` bytes in `carry`. `missing` is the number of bytes that the incomplete frame still
-    /// lacks. The capacity doubles, but never grows beyond the frame's size.
+    /// Reserves room for `more` bytes in `carry`. `missing` is the number of bytes that the
+    /// incomplete frame still lacks. The capacity doubles, but never grows beyond the frame's size.
     fn make_room(&mut self, more: usize, missing: usize) {
         let (length, room) = (self.carry.len(), self.carry.capacity());
         if length + more > room {

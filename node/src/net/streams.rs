@@ -1,5 +1,5 @@
-//! The connections of a front: streams, which it adopts as open sockets and may give back, and local connections, which have
-//! no socket.
+//! The connections of a front: streams, which it adopts as open sockets and may give back, and
+//! local connections, which have no socket.
 
 use super::{Net, Role, Socket};
 use crate::io::ring::{Completion, Ring};
@@ -22,8 +22,8 @@ impl Net {
         self.occupy(now, None, Role::Local { local })
     }
 
-    /// Handles the completion of a stream's receive, and passes the plain text to `each`. Returns false if the stream has no
-    /// more input, because it has ended or failed.
+    /// Handles the completion of a stream's receive, and passes the plain text to `each`. Returns
+    /// false if the stream has no more input, because it has ended or failed.
     #[inline]
     pub fn on_stream_receive(
         &mut self,
@@ -76,7 +76,8 @@ impl Net {
         Ok(())
     }
 
-    /// Removes a paused stream and returns its socket, once its receive has ended and its output is sent.
+    /// Removes a paused stream and returns its socket, once its receive has ended and its output is
+    /// sent.
     pub fn give_back(&mut self, now: Time, index: u32) -> Option<Socket> {
         let conn = &mut self.conns[index as usize];
         assert!(conn.role == Role::Stream && conn.is_paused, "no new receive starts");

@@ -1,4 +1,5 @@
-//! The periodic sweep over all connections, which enforces their timeouts and the limits on their total memory.
+//! The periodic sweep over all connections, which enforces their timeouts and the limits on their
+//! total memory.
 
 use super::{
     CLIENT_IDLE_MAX, FRAME_MAX, Net, OUTBOXES_BYTES_MAX, PEER_SILENT_MAX, Role, STUCK_MAX, SWEEP,
@@ -10,12 +11,13 @@ use engine::time::{Duration, Time};
 
 /// The interval between checks of all connections.
 pub(super) const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// If two runs of `check_timeouts` are further apart than this, the thread itself was stalled. Healthy connections
-/// would then look silent, only because their input has not been read yet, so the late run closes nothing.
+/// If two runs of `check_timeouts` are further apart than this, the thread itself was stalled.
+/// Healthy connections would then look silent, only because their input has not been read yet, so
+/// the late run closes nothing.
 const STALLED_AFTER: Duration = Duration::from_millis(1500);
 
-/// The maximum number of connections that one iteration closes for missing their deadline. Each close takes system
-/// calls, and thousands of deadlines can expire together.
+/// The maximum number of connections that one iteration closes for missing their deadline. Each
+/// close takes system calls, and thousands of deadlines can expire together.
 const CLOSES_MAX: usize = 32;
 
 /// The reason why a sweep closes a connection.
@@ -29,23 +31,27 @@ pub enum Overdue {
     Idle,
     /// A client has not completed a frame in time.
     Unfinished,
-    /// The thread's incomplete frames use too much memory, and this connection's frame is among the oldest.
+    /// The thread's incomplete frames use too much memory, and this connection's frame is among the
+    /// oldest.
     FrameMemory,
     /// A client is not reading its replies, and the thread's queued output is over its limit.
     Stuck,
     /// The other side is a node whose CA has been retired since the handshake.
     CaRetired,
-    /// The initial admin token, JWT key or CA that authenticated a client has been removed from the node's files.
+    /// The initial admin token, JWT key or CA that authenticated a client has been removed from the
+    /// node's files.
     TrustWithdrawn,
 }
 
 /// The memory limits of one thread's connections, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BufferLimits {
-    /// The limit for all incomplete frames. Above it, the connections with the oldest frames are closed.
+    /// The limit for all incomplete frames. Above it, the connections with the oldest frames are
+    /// closed.
     pub input: usize,
-    /// The limit on the output queued for all clients. Above it, large replies are deferred until the output falls to half
-    /// the limit. While it exceeds half the limit, each client's own limit is lowered.
+    /// The limit on the output queued for all clients. Above it, large replies are deferred until
+    /// the output falls to half the limit. While it exceeds half the limit, each client's own limit
+    /// is lowered.
     pub output: usize,
 }
 
@@ -67,8 +73,8 @@ impl Net {
         self.buffer_limits = limits;
     }
 
-    /// Appends the connections that must be closed to `overdue`. One call reports at most `CLOSES_MAX` missed
-    /// deadlines. If there are more, the next sweep is due at once.
+    /// Appends the connections that must be closed to `overdue`. One call reports at most
+    /// `CLOSES_MAX` missed deadlines. If there are more, the next sweep is due at once.
     pub fn sweep(&mut self, now: Time, overdue: &mut Vec<(ConnId, Overdue)>) {
         if now >= self.sweep_at {
             let all = (0..).zip(&self.conns);
@@ -121,9 +127,9 @@ impl Net {
         }
     }
 
-    /// Brings the memory that buffers incomplete frames down to three quarters of its limit. Frees the
-    /// empty buffers first. If that is not enough, appends the clients with the oldest incomplete frames to `overdue`,
-    /// for the caller to close.
+    /// Brings the memory that buffers incomplete frames down to three quarters of its limit. Frees
+    /// the empty buffers first. If that is not enough, appends the clients with the oldest
+    /// incomplete frames to `overdue`, for the caller to close.
     fn evict_incomplete_frames(&mut self, overdue: &mut Vec<(ConnId, Overdue)>) {
         let mut unfinished = Vec::new();
         for index in 0..u32::try_from(self.conns.len()).expect("descriptors are 31 bits") {
@@ -156,7 +162,8 @@ impl Net {
         self.conns[index as usize].sends_heartbeats = true;
     }
 
-    /// Updates the thread's memory total for incomplete frames with this connection's current usage.
+    /// Updates the thread's memory total for incomplete frames with this connection's current
+    /// usage.
     pub(super) fn count_carry_bytes(&mut self, index: u32) {
         let conn = &mut self.conns[index as usize];
         let is_peer = matches!(conn.role, Role::Peer { .. });
@@ -165,8 +172,8 @@ impl Net {
         conn.carry_bytes = carry_bytes;
     }
 
-    /// Returns true if a client's output buffer has just become full. After that, it returns false for this client
-    /// until [`Net::has_room`] has returned true.
+    /// Returns true if a client's output buffer has just become full. After that, it returns false
+    /// for this client until [`Net::has_room`] has returned true.
     pub fn became_full(&mut self, index: u32) -> bool {
         let full_bytes = self.full_bytes();
         let conn = &mut self.conns[index as usize];
@@ -184,14 +191,15 @@ impl Net {
         emptied
     }
 
-    /// The limit on one client's queued output. It shrinks once all clients together use half of the thread's limit.
+    /// The limit on one client's queued output. It shrinks once all clients together use half of
+    /// the thread's limit.
     fn full_bytes(&self) -> usize {
         let is_backpressured = self.queued_bytes > self.buffer_limits.output / 2;
         if is_backpressured { CLIENT_FULL_BYTES_CROWDED } else { CLIENT_FULL_BYTES }
     }
 
-    /// Returns `Begins` when the clients' total queued output exceeds its limit, and `Ends` when it falls back to half
-    /// the limit. Each transition is returned only once.
+    /// Returns `Begins` when the clients' total queued output exceeds its limit, and `Ends` when it
+    /// falls back to half the limit. Each transition is returned only once.
     pub fn backpressure_change(&mut self) -> Option<Backpressure> {
         if !self.is_backpressured && self.queued_bytes > self.buffer_limits.output {
             self.is_backpressured = true;
@@ -205,7 +213,8 @@ impl Net {
     }
 }
 
-/// The start or end of backpressure, which depends on the total output queued for a thread's clients.
+/// The start or end of backpressure, which depends on the total output queued for a thread's
+/// clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Backpressure {
     /// The clients' total queued output has exceeded its limit.

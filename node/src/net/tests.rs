@@ -208,8 +208,8 @@ fn put(net: &mut Net, now: Time, role: Role) -> (u32, std::os::unix::net::UnixSt
     (index, far)
 }
 
-/// Checks for overdue connections every half second, starting at `from`, until it finds some or the duration `to` has
-/// passed. Returns the elapsed time and the overdue connections.
+/// Checks for overdue connections every half second, starting at `from`, until it finds some or the
+/// duration `to` has passed. Returns the elapsed time and the overdue connections.
 fn sweep_until_overdue(
     net: &mut Net,
     from: Time,
@@ -240,8 +240,8 @@ fn the_oldest_newcomer_makes_room_for_the_next_and_clients_do_not() {
     assert_eq!(net.newcomer_to_evict(), Some(first.0));
     net.close(now, &mut echo.ring, first.0).unwrap();
     assert_eq!(net.newcomer_to_evict(), None);
-    // The limit of two newcomers counts connections without a hello (`second`) and those that are closing gracefully
-    // (`third`). It is reached again, so the older of the two is selected.
+    // The limit of two newcomers counts connections without a hello (`second`) and those that are
+    // closing gracefully (`third`). It is reached again, so the older of the two is selected.
     let third = put(net, now, Role::Greeting);
     net.close_gracefully(now, third.0);
     assert_eq!(net.newcomer_to_evict(), Some(second.0));

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 const WINDOW: Duration = Duration::from_secs(60);
 const LINES_MAX: u64 = 10;
 
-/// A rate limiter for log lines. It admits ten lines a minute across all threads, although a race between threads can
-/// admit a few more.
+/// A rate limiter for log lines. It admits ten lines a minute across all threads, although a race
+/// between threads can admit a few more.
 #[derive(Default)]
 pub struct Throttle {
     window_ends: AtomicU64,
@@ -22,8 +22,8 @@ impl Throttle {
         Throttle { window_ends: AtomicU64::new(0), lines: AtomicU64::new(0) }
     }
 
-    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines that were suppressed since
-    /// the last logged one.
+    /// Returns `None` if the line must be suppressed. Otherwise returns the number of lines that
+    /// were suppressed since the last logged one.
     pub fn admit(&self) -> Option<u64> {
         self.admit_at(clock::now())
     }

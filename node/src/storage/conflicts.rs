@@ -1,5 +1,5 @@
-//! Marker files for replicas that have committed entries which a leader lacks. Each is empty, and lies beside the
-//! replica's snapshot.
+//! Marker files for replicas that have committed entries which a leader lacks. Each is empty, and
+//! lies beside the replica's snapshot.
 //!
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-2.conflict    node 2 led group 7 without entries that this replica has as committed

@@ -1,7 +1,8 @@
-//! File helpers: creating a file, syncing a directory, and retrying an open that failed for lack of descriptors.
+//! File helpers: creating a file, syncing a directory, and retrying an open that failed for lack of
+//! descriptors.
 //!
-//! The server reserves some descriptors for files. If descriptors run out anyway, a later open may succeed, because
-//! each connection that closes frees one.
+//! The server reserves some descriptors for files. If descriptors run out anyway, a later open may
+//! succeed, because each connection that closes frees one.
 //!
 //! # Invariants
 //!
@@ -28,7 +29,8 @@ pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Creates an empty file that only its owner can read. If its directory was deleted, creates that again.
+/// Creates an empty file that only its owner can read. If its directory was deleted, creates that
+/// again.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -53,7 +55,8 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
-/// Runs an operation, and retries it while it fails for lack of file descriptors. The operation must be safe to repeat.
+/// Runs an operation, and retries it while it fails for lack of file descriptors. The operation
+/// must be safe to repeat.
 ///
 /// # Errors
 /// The error of the last attempt.

@@ -1,8 +1,8 @@
-//! The files of a data directory: its lock and manifest, and each engine's WAL, snapshots, pages (spilled queue
-//! messages) and stamp (clock readings for measuring downtime).
+//! The files of a data directory: its lock and manifest, and each engine's WAL, snapshots, pages
+//! (spilled queue messages) and stamp (clock readings for measuring downtime).
 //!
-//! The `engine` crate defines the WAL format and the contents of snapshots and pages. This module decides where the
-//! bytes go and how they become durable.
+//! The `engine` crate defines the WAL format and the contents of snapshots and pages. This module
+//! decides where the bytes go and how they become durable.
 
 pub mod conflicts;
 pub mod data_dir;

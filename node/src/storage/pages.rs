@@ -1,5 +1,6 @@
-//! Page files, to which queues spill their message bodies. A page is one such file, not a page of memory. The files are
-//! written, read and removed outside the data threads. Their contents are opaque to this module.
+//! Page files, to which queues spill their message bodies. A page is one such file, not a page of
+//! memory. The files are written, read and removed outside the data threads. Their contents are
+//! opaque to this module.
 //!
 //! ```text
 //!  DIR/engine-KK/pages/g7-1203.page           page 1203 of group 7
@@ -9,9 +10,10 @@
 //!
 //! # Invariants
 //!
-//! - A file with its final name is complete and synced. The engine is told that a page is saved only after the
-//!   directory is synced too.
-//! - Pages do not stay in the operating system's page cache, because the engine caches them within its own budget.
+//! - A file with its final name is complete and synced. The engine is told that a page is saved
+//!   only after the directory is synced too.
+//! - Pages do not stay in the operating system's page cache, because the engine caches them within
+//!   its own budget.
 
 use super::files::{self, retry_for_descriptor, sync_dir};
 use crate::host::environment::disk_free_bytes;
@@ -142,14 +144,15 @@ pub fn quarantine(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<()
     }
 }
 
-/// True if an error of [`load`] means that the file was removed, rather than that its disk is failing or unmounted.
+/// True if an error of [`load`] means that the file was removed, rather than that its disk is
+/// failing or unmounted.
 pub fn is_removed(engine_dir: &Path, error: &io::Error) -> bool {
     error.kind() == ErrorKind::NotFound && dir(engine_dir).is_dir()
 }
 
-/// True if `tercetd recover` treats a page as lost after this error of [`load`]: the file does not exist, or the disk
-/// or the file system reports it as corrupt. After other errors, such as a denied permission, the content may be
-/// intact.
+/// True if `tercetd recover` treats a page as lost after this error of [`load`]: the file does not
+/// exist, or the disk or the file system reports it as corrupt. After other errors, such as a
+/// denied permission, the content may be intact.
 pub fn is_damage(error: &io::Error) -> bool {
     let errno = Errno::from_io_error(error);
     matches!(errno, Some(Errno::NOENT | Errno::IO | Errno::BADMSG | Errno::UCLEAN))

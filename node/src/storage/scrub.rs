@@ -1,4 +1,5 @@
-//! Verifies a running engine's files. The reads bypass the page cache, which could hide what the disk has lost.
+//! Verifies a running engine's files. The reads bypass the page cache, which could hide what the
+//! disk has lost.
 
 use super::snapshots;
 use super::wal::{high_water, segments};
@@ -14,8 +15,8 @@ pub const PIECE_BYTES: usize = 256 << 10;
 /// The alignment of direct I/O.
 const PAGE_BYTES: usize = 4096;
 
-/// Returns true if one of an engine's files is intact. `pause` is called before each read, and may end the check with an
-/// error.
+/// Returns true if one of an engine's files is intact. `pause` is called before each read, and may
+/// end the check with an error.
 ///
 /// # Errors
 /// An I/O error that does not imply damage.

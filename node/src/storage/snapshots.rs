@@ -1,5 +1,5 @@
-//! Snapshot files. Each has a header, followed by a Raft group's serialized state. They are written outside the data
-//! threads, and read when an engine opens or a follower catches up.
+//! Snapshot files. Each has a header, followed by a Raft group's serialized state. They are written
+//! outside the data threads, and read when an engine opens or a follower catches up.
 //!
 //! ```text
 //!  DIR/engine-KK/snapshots/g7-120034.snap      group 7 at index 120034
@@ -22,16 +22,18 @@
 //!
 //! # How it works
 //!
-//! [`Writing`] receives the state in parts while the engine produces it, and writes them under a temporary name. It uses
-//! direct I/O, because the state is rarely read before the next start and would only pollute the page cache. The first page,
-//! which has the header, is written last. The file is then synced and renamed, and the directory is synced. Only then may
-//! the engine record the snapshot in its WAL, and only after that may it free the log that the snapshot covers. [`load`] trusts
-//! only what the checksums cover.
+//! [`Writing`] receives the state in parts while the engine produces it, and writes them under a
+//! temporary name. It uses direct I/O, because the state is rarely read before the next start and
+//! would only pollute the page cache. The first page, which has the header, is written last. The
+//! file is then synced and renamed, and the directory is synced. Only then may the engine record
+//! the snapshot in its WAL, and only after that may it free the log that the snapshot covers.
+//! [`load`] trusts only what the checksums cover.
 //!
 //! # Invariants
 //!
 //! - A file with its final name is complete and synced.
-//! - A crash can leave a finished snapshot that the WAL has not recorded yet. The next start removes it.
+//! - A crash can leave a finished snapshot that the WAL has not recorded yet. The next start
+//!   removes it.
 
 use super::files;
 use super::wal::segments::is_lost;
@@ -54,8 +56,8 @@ const CHECKED_FROM: usize = 12;
 const PIECE_BYTES: usize = 256 << 10;
 /// The alignment of direct I/O.
 const PAGE_BYTES: usize = 4096;
-/// The number of bytes by which a deleted snapshot is truncated in one step, with `FREE_PAUSE` between steps. Freeing a
-/// large file at once would stall the WAL's syncs.
+/// The number of bytes by which a deleted snapshot is truncated in one step, with `FREE_PAUSE`
+/// between steps. Freeing a large file at once would stall the WAL's syncs.
 const FREE_STEP_BYTES: u64 = 16 << 20;
 const FREE_PAUSE: Duration = Duration::from_millis(20);
 const SUFFIX: &str = ".snap";
@@ -122,8 +124,8 @@ pub fn prepare(engine_dir: &Path) -> io::Result<()> {
     files::sync_dir(&dir)
 }
 
-/// Removes all snapshots except those in `named`, which the WAL refers to. A group whose named snapshot is missing keeps its
-/// other files, for a recovery.
+/// Removes all snapshots except those in `named`, which the WAL refers to. A group whose named
+/// snapshot is missing keeps its other files, for a recovery.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -146,7 +148,8 @@ pub fn remove_unreferenced(
     Ok(())
 }
 
-/// Saves the log entries after a damaged snapshot, which `write` produces. The file is removed with the snapshot.
+/// Saves the log entries after a damaged snapshot, which `write` produces. The file is removed with
+/// the snapshot.
 ///
 /// # Errors
 /// Any error from the operating system, or from `write`.
@@ -184,7 +187,8 @@ pub(super) fn list(engine_dir: &Path, suffix: &str) -> io::Result<BTreeSet<(Grou
     Ok(rows.iter().filter_map(|row| parse_name(row.file_name().to_str()?, suffix)).collect())
 }
 
-/// Finds the index and the term of each group's newest intact snapshot, without the help of the WAL. This reads the files.
+/// Finds the index and the term of each group's newest intact snapshot, without the help of the
+/// WAL. This reads the files.
 ///
 /// # Errors
 /// [`LoadError`] if a file that may be intact cannot be read.
@@ -214,10 +218,11 @@ fn parse_name(name: &str, suffix: &str) -> Option<(GroupId, Index)> {
     Some((GroupId(group.parse().ok()?), Index(index.parse().ok()?)))
 }
 
-/// Passes a snapshot's state to `each` in pieces, so that no whole copy is needed in memory. Returns false if the file
-/// does not exist.
+/// Passes a snapshot's state to `each` in pieces, so that no whole copy is needed in memory.
+/// Returns false if the file does not exist.
 ///
-/// The file is read twice. The first pass only verifies the checksum, so that `each` never sees corrupt bytes.
+/// The file is read twice. The first pass only verifies the checksum, so that `each` never sees
+/// corrupt bytes.
 ///
 /// # Errors
 /// [`LoadError`] if the file is unreadable, corrupt or of another version.
@@ -278,8 +283,9 @@ pub(super) fn is_intact(
     Ok(read_through(file, length, group, index, &mut |_| {})?.is_ok())
 }
 
-/// Reads a snapshot file of `file_length` bytes once. The inner result is the file's format version, or a description of how the file is
-/// damaged. The state is verified and passed to `each` only if the version is [`VERSION`].
+/// Reads a snapshot file of `file_length` bytes once. The inner result is the file's format
+/// version, or a description of how the file is damaged. The state is verified and passed to `each`
+/// only if the version is [`VERSION`].
 fn read_through(
     file: &mut impl Read,
     file_length: u64,
@@ -343,7 +349,8 @@ pub struct Writing {
     new: PathBuf,
     last: PathBuf,
     dir: PathBuf,
-    /// The snapshot's Raft group. It is written to the header, as are `index`, `term`, `sum` and `length`.
+    /// The snapshot's Raft group. It is written to the header, as are `index`, `term`, `sum` and
+    /// `length`.
     group: GroupId,
     index: Index,
     term: Term,
@@ -351,7 +358,8 @@ pub struct Writing {
     length: u64,
     /// The first page, which is written last because it contains the header.
     first: Vec<u8>,
-    /// The write buffer for the bytes after the first page. It is written out when it reaches `PIECE_BYTES`.
+    /// The write buffer for the bytes after the first page. It is written out when it reaches
+    /// `PIECE_BYTES`.
     rest: Vec<u8>,
     /// The file offset at which the buffer `rest` will be written.
     at: u64,
@@ -478,8 +486,8 @@ impl File {
             let aligned = buffer.as_ptr().align_offset(PAGE_BYTES);
             buffer[aligned..][..bytes.len()].copy_from_slice(bytes);
             match direct.write_all_at(&buffer[aligned..][..length], at) {
-                // Fall back to a buffered write: the device needs a larger alignment, or a short write left the rest
-                // unaligned.
+                // Fall back to a buffered write: the device needs a larger alignment, or a short
+                // write left the rest unaligned.
                 Err(e) if no_direct_io(&e) => {}
                 written => return written,
             }
@@ -506,7 +514,8 @@ pub fn set_aside(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<
 
 /// Removes a snapshot and its saved log, if they exist.
 ///
-/// A large file is freed in steps. Freeing 1 GiB at once can stall every sync on the file system, the WAL's too, for 300 ms.
+/// A large file is freed in steps. Freeing 1 GiB at once can stall every sync on the file system,
+/// the WAL's too, for 300 ms.
 ///
 /// # Errors
 /// Any error from the operating system.

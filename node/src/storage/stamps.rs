@@ -1,9 +1,9 @@
-//! Each engine's `stamp` file, and the thread that writes these files. A stamp has the engine's latest clock readings
-//! ([`engine::outage`]). After a restart, the engine compares them with the current time to measure how long it was
-//! down, so that the downtime counts towards TTLs.
+//! Each engine's `stamp` file, and the thread that writes these files. A stamp has the engine's
+//! latest clock readings ([`engine::outage`]). After a restart, the engine compares them with the
+//! current time to measure how long it was down, so that the downtime counts towards TTLs.
 //!
-//! A node also works without a stamp, and just cannot measure its downtime. A failure to read or write one is therefore
-//! only logged.
+//! A node also works without a stamp, and just cannot measure its downtime. A failure to read or
+//! write one is therefore only logged.
 
 use super::files::sync_dir;
 use super::wal::segments::engine_dir;
@@ -22,8 +22,8 @@ const WAITING_MAX: usize = 256;
 /// The delay before a failed write of the stamp file is retried.
 const RETRY: Duration = Duration::from_secs(10);
 
-/// A request to write an engine's wall-clock timestamp: the engine's number and the encoded timestamp. `None` stops the
-/// writer thread.
+/// A request to write an engine's wall-clock timestamp: the engine's number and the encoded
+/// timestamp. `None` stops the writer thread.
 pub type Job = Option<(u32, Vec<u8>)>;
 
 /// The kernel's boot id, which changes at every reboot. `None` if it is unavailable.
@@ -35,7 +35,8 @@ pub fn boot_id() -> Option<BootId> {
     BootId::try_from(bytes).ok().filter(|id| *id != BootId::default())
 }
 
-/// Reads the wall-clock timestamp file in an engine's directory. Returns an empty vector if there is none.
+/// Reads the wall-clock timestamp file in an engine's directory. Returns an empty vector if there
+/// is none.
 pub fn load(engine_dir: &Path) -> Vec<u8> {
     let path = engine_dir.join(FILE_NAME);
     fs::read(&path).unwrap_or_else(|error| {

@@ -16,14 +16,16 @@ use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 use wire::message::{CacheExecute, CacheFetchIn, SessionClose};
 use wire::request::Facts;
 
-/// The number of a lane's batches in flight at which the next one keeps collecting commands, unless it is full or old.
+/// The number of a lane's batches in flight at which the next one keeps collecting commands, unless
+/// it is full or old.
 const IN_FLIGHT_USUAL: usize = 4;
-/// The same for a shard that is reached without a socket. A request is cheap there, and one that waited here would miss the
-/// shard's next write to its log.
+/// The same for a shard that is reached without a socket. A request is cheap there, and one that
+/// waited here would miss the shard's next write to its log.
 const IN_FLIGHT_LOCAL: usize = 40;
 /// The maximum number of a lane's batches in flight.
 const IN_FLIGHT_MAX: usize = 64;
-/// The longest time for which a batch collects commands. They share its deadline, so a later one would time out too early.
+/// The longest time for which a batch collects commands. They share its deadline, so a later one
+/// would time out too early.
 pub(crate) const COLLECTS_FOR: Duration = Duration::from_millis(200);
 /// The capacity that a reused buffer keeps, in bytes.
 const KEPT_BYTES: usize = 64 << 10;
@@ -123,7 +125,8 @@ impl Lane {
         self.sent.len() >= IN_FLIGHT_MAX
     }
 
-    /// Keeps the open batch until another one is answered. Returns false, as the result of the attempt to send it.
+    /// Keeps the open batch until another one is answered. Returns false, as the result of the
+    /// attempt to send it.
     pub fn stall(&mut self) -> bool {
         self.is_stalled = true;
         false
@@ -208,7 +211,8 @@ impl Batch {
         Ask(Request::List(Rc::clone(&self.list)))
     }
 
-    /// Lets later attempts be applied at once, because the previous batch is known to have been applied.
+    /// Lets later attempts be applied at once, because the previous batch is known to have been
+    /// applied.
     pub fn on_previous_applied(&self) {
         self.list.after.set(0);
     }

@@ -1,20 +1,24 @@
-//! The Redis port's *front*: a state machine that serves the [hot commands](resp::hot) of many connections. It has no socket,
-//! clock or thread. A node runs one for each principal on a data thread, and the simulator drives the same code.
+//! The Redis port's *front*: a state machine that serves the [hot commands](resp::hot) of many
+//! connections. It has no socket, clock or thread. A node runs one for each principal on a data
+//! thread, and the simulator drives the same code.
 //!
 //! # How it works
 //!
-//! [`Front::turn`] parses the input that has arrived, and collects the commands of all connections in *batches*. Each batch is
-//! one request to a shard, which the client library's [`Core`] routes and retries. A *lane* has the reads or the writes of one
-//! shard, or in the single layout of one database.
+//! [`Front::turn`] parses the input that has arrived, and collects the commands of all connections
+//! in *batches*. Each batch is one request to a shard, which the client library's [`Core`] routes
+//! and retries. A *lane* has the reads or the writes of one shard, or in the single layout of one
+//! database.
 //!
-//! A connection keeps each command in its input until it is answered. At anything unusual, such as another command or a
-//! refusal, the connection *leaves* with its unanswered input, and the general path continues from there.
+//! A connection keeps each command in its input until it is answered. At anything unusual, such as
+//! another command or a refusal, the connection *leaves* with its unanswered input, and the general
+//! path continues from there.
 //!
 //! # Invariants
 //!
-//! - A connection's unanswered commands are all in one lane. So its commands take effect, and are answered, in order.
-//! - They are in one batch too, except for writes in the single layout. Each such batch names the one before it, and a shard
-//!   applies it only after that one.
+//! - A connection's unanswered commands are all in one lane. So its commands take effect, and are
+//!   answered, in order.
+//! - They are in one batch too, except for writes in the single layout. Each such batch names the
+//!   one before it, and a shard applies it only after that one.
 //! - A write goes back into its connection's input only if it is known not to have been applied.
 //! - A command allocates nothing, and a turn parses at most [`COMMANDS_PER_TURN`].
 
@@ -34,19 +38,22 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use wire::cache::redis::{Epoch, KeyLayout};
 
-/// The maximum number of commands that one turn parses, so that a flood cannot delay the thread's other work.
+/// The maximum number of commands that one turn parses, so that a flood cannot delay the thread's
+/// other work.
 pub const COMMANDS_PER_TURN: usize = 2048;
-/// The maximum number of commands that a turn parses for one connection, before it goes on to the next.
+/// The maximum number of commands that a turn parses for one connection, before it goes on to the
+/// next.
 const COMMANDS_IN_A_ROW: usize = 256;
 /// The maximum number of a connection's commands that await their replies.
 const PENDING_MAX: usize = 1024;
 /// The size of unanswered input above which a connection leaves, in bytes.
 const INPUT_BYTES_MAX: usize = 256 << 10;
 
-/// The connections of one principal, in one epoch of the databases. `T` is the driver's data for each.
+/// The connections of one principal, in one epoch of the databases. `T` is the driver's data for
+/// each.
 pub struct Front<T> {
-    /// The client that reaches the shards. The driver handles its events and moves its bytes, but passes received frames to
-    /// [`Front::on_frame`].
+    /// The client that reaches the shards. The driver handles its events and moves its bytes, but
+    /// passes received frames to [`Front::on_frame`].
     pub core: Core<Ask>,
     /// The id of the node whose shards the driver reaches without a socket, if there is one.
     pub local_node: Option<u32>,
@@ -101,7 +108,8 @@ impl<T> Front<T> {
         id
     }
 
-    /// Removes a connection that [has left](Connection::has_left). Returns the driver's data, and the unanswered input.
+    /// Removes a connection that [has left](Connection::has_left). Returns the driver's data, and
+    /// the unanswered input.
     pub fn remove(&mut self, id: Id) -> (T, Vec<u8>) {
         self.free.push(id);
         self.connections[id.0].take().expect("the connection exists").into_parts()
@@ -212,7 +220,8 @@ impl<T> Front<T> {
         started
     }
 
-    /// Adds a connection's next command to its batch. Returns false if there is none that can start now.
+    /// Adds a connection's next command to its batch. Returns false if there is none that can start
+    /// now.
     #[inline]
     fn start_command(&mut self, now: Moment, id: Id, connection: &mut Connection<T>) -> bool {
         if !connection.has_unparsed() || connection.is_leaving || connection.pending == PENDING_MAX

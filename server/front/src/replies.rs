@@ -92,7 +92,8 @@ impl<T> Front<T> {
         if !self.lanes[lane].is_ordered {
             return;
         }
-        // Each later batch can be applied only after this one. If the next has succeeded, this one was applied after all.
+        // Each later batch can be applied only after this one. If the next has succeeded, this one
+        // was applied after all.
         while self.lanes[lane].sent.front().is_some_and(|it| !matches!(it.early, Some(Ok(_))))
             && let Some(next) = self.lanes[lane].sent.pop_front()
         {
@@ -159,7 +160,8 @@ impl<T> Front<T> {
         }
     }
 
-    /// Makes the connections of a failed batch leave. Their commands get its error, unless the general path `repeats` them.
+    /// Makes the connections of a failed batch leave. Their commands get its error, unless the
+    /// general path `repeats` them.
     #[cold]
     fn fail(&mut self, batch: &Batch, failure: &Failure, repeats: bool) {
         for command in &batch.commands {

@@ -8,18 +8,20 @@ use crate::meter::Meter;
 /// The name by which Lua's error messages refer to a script (its chunk name).
 pub const SCRIPT_CHUNK: &str = "@user_script";
 
-/// The name by which Lua's error messages refer to code that a script passes to `load` or `loadstring`.
+/// The name by which Lua's error messages refer to code that a script passes to `load` or
+/// `loadstring`.
 pub const DYNAMIC_CHUNK: &str = "=loadstring";
 
-/// Bytes of source parsed between time-limit checks. The checks are needed because parsing a chain of `or` or `elseif`
-/// takes quadratic time.
+/// Bytes of source parsed between time-limit checks. The checks are needed because parsing a chain
+/// of `or` or `elseif` takes quadratic time.
 const PIECE_BYTES: usize = 512;
 
-/// The byte that marks a chunk as precompiled Lua bytecode. Bytecode is unsafe to run, because Lua does not verify it
-/// well enough.
+/// The byte that marks a chunk as precompiled Lua bytecode. Bytecode is unsafe to run, because Lua
+/// does not verify it well enough.
 const BYTECODE_MARK: u8 = 0x1b;
 
-/// Compiles scripts with Lua's built-in `load` function. The compiled functions run in `environment`.
+/// Compiles scripts with Lua's built-in `load` function. The compiled functions run in
+/// `environment`.
 #[derive(Clone)]
 pub struct Compiler {
     pub load: Function,
@@ -46,9 +48,9 @@ impl Compiler {
                 meter.check()?;
                 pieces.next().map(|piece| lua.create_string(piece)).transpose()
             })?;
-            // `chunk` is the script's name for error messages. Lua's parser does not protect that string from garbage
-            // collection (CVE-2025-49844). Passing it as an argument to `load` keeps it on the Lua stack, and therefore
-            // alive.
+            // `chunk` is the script's name for error messages. Lua's parser does not protect that
+            // string from garbage collection (CVE-2025-49844). Passing it as an argument to `load`
+            // keeps it on the Lua stack, and therefore alive.
             self.load.call((reader, chunk))
         })?;
         if let Some(function) = function {

@@ -7,11 +7,12 @@ use resp::{Protocol, Reply, format_double};
 
 use crate::meter::{Meter, VALUE_STEPS};
 
-/// The nesting depth at which a reply is cut off with an error. The limit protects the stacks of other threads, which
-/// encode and drop replies recursively.
+/// The nesting depth at which a reply is cut off with an error. The limit protects the stacks of
+/// other threads, which encode and drop replies recursively.
 const MAX_REPLY_DEPTH: usize = 128;
 
-/// Converts a Lua number to `f64`. Integers are accepted too, because mlua represents whole numbers as integers.
+/// Converts a Lua number to `f64`. Integers are accepted too, because mlua represents whole numbers
+/// as integers.
 pub fn number(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(integer) => Some(*integer as f64),
@@ -41,8 +42,9 @@ pub fn format_number(number: f64, digits: usize) -> String {
     }
 }
 
-/// Copies an argument of `redis.call` out of the Lua heap. Returns `None` unless it is a string or a number. The `Host`
-/// may keep the copy, so its size counts against the memory limit until the run ends.
+/// Copies an argument of `redis.call` out of the Lua heap. Returns `None` unless it is a string or
+/// a number. The `Host` may keep the copy, so its size counts against the memory limit until the
+/// run ends.
 pub fn argument(meter: &Meter, value: &Value) -> Result<Option<Bytes>> {
     meter.charge(size_of::<Bytes>())?;
     match value {
@@ -58,16 +60,17 @@ fn copy(meter: &Meter, text: &LuaString) -> Result<Bytes> {
     Ok(Bytes::copy_from_slice(&bytes))
 }
 
-/// Checks the time limit, and returns an iterator over a table. Calling `Meter::tick` for each entry would not enforce
-/// the limit: a large table that was emptied is slow to scan, but yields no entries to count. So the clock is also read
-/// here, once per table.
+/// Checks the time limit, and returns an iterator over a table. Calling `Meter::tick` for each
+/// entry would not enforce the limit: a large table that was emptied is slow to scan, but yields no
+/// entries to count. So the clock is also read here, once per table.
 pub fn entries<'t>(meter: &Meter, table: &'t Table) -> Result<TablePairs<'t, Value, Value>> {
     meter.check()?;
     Ok(table.pairs())
 }
 
-/// The Lua table keys that select a reply type, as in `{err = ...}` or `{map = ...}`. A table without such a key
-/// becomes an array. The strings are created once, because every conversion needs them.
+/// The Lua table keys that select a reply type, as in `{err = ...}` or `{map = ...}`. A table
+/// without such a key becomes an array. The strings are created once, because every conversion
+/// needs them.
 pub struct Tags {
     err: LuaString,
     ok: LuaString,
@@ -161,8 +164,9 @@ impl Converter<'_> {
         self.tagged(tag, table)
     }
 
-    /// Converts a script's result to a reply. `depth` is the nesting depth, initially 0. A table that is referenced
-    /// several times is copied for each reference, and each copy counts against the memory limit.
+    /// Converts a script's result to a reply. `depth` is the nesting depth, initially 0. A table
+    /// that is referenced several times is copied for each reference, and each copy counts against
+    /// the memory limit.
     pub fn to_reply(&self, value: &Value, depth: usize) -> Result<Reply> {
         self.meter.charge(size_of::<Reply>())?;
         Ok(match value {

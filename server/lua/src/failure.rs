@@ -1,7 +1,8 @@
 //! Conversions between Rust errors, Lua error values and error replies.
 //!
-//! A library function written in Rust can raise only mlua's opaque error object, whereas Redis scripts expect a string
-//! or a table. When a script catches an error, `prelude.lua` therefore first converts it with [`to_value`].
+//! A library function written in Rust can raise only mlua's opaque error object, whereas Redis
+//! scripts expect a string or a table. When a script catches an error, `prelude.lua` therefore
+//! first converts it with [`to_value`].
 
 use std::fmt;
 
@@ -44,8 +45,8 @@ fn frame_position(lua: &Lua, level: usize) -> Option<(&'static str, usize)> {
     })?
 }
 
-/// Returns the chunk name and line of the innermost frame in the user's code. After a tail call there may be no such
-/// frame.
+/// Returns the chunk name and line of the innermost frame in the user's code. After a tail call
+/// there may be no such frame.
 pub fn position(lua: &Lua) -> Option<(&'static str, usize)> {
     (1..=FRAMES_SEARCHED).find_map(|level| frame_position(lua, level))
 }
@@ -60,7 +61,8 @@ pub fn with_position(lua: &Lua, error: Error) -> Error {
     }
 }
 
-/// Converts a caught error to the value that a script sees. If the error is a failed allocation, it aborts the script.
+/// Converts a caught error to the value that a script sees. If the error is a failed allocation, it
+/// aborts the script.
 pub fn to_value(lua: &Lua, meter: &Meter, caught: Value) -> Result<Value> {
     let error = match &caught {
         Value::Error(error) => root_cause(error),
@@ -83,8 +85,8 @@ pub fn to_value(lua: &Lua, meter: &Meter, caught: Value) -> Result<Value> {
     lua.create_string(describe(meter, error)).map(Value::String)
 }
 
-/// Returns the message of an mlua error, without a traceback. If the error is a failed allocation, it also aborts the
-/// script.
+/// Returns the message of an mlua error, without a traceback. If the error is a failed allocation,
+/// it also aborts the script.
 pub fn describe(meter: &Meter, error: &Error) -> String {
     match root_cause(error) {
         Error::RuntimeError(message) => {
@@ -102,8 +104,8 @@ fn root_cause(mut error: &Error) -> &Error {
     error
 }
 
-/// Builds the error reply for a script's uncaught error, and appends the script's digest and the error's position.
-/// `error` must already have been converted by [`to_value`].
+/// Builds the error reply for a script's uncaught error, and appends the script's digest and the
+/// error's position. `error` must already have been converted by [`to_value`].
 pub fn to_reply(error: &Value, sha: &str, position: Option<(&str, usize)>) -> Result<Reply> {
     let mut text = match error {
         Value::Table(table) => match table.raw_get("err")? {

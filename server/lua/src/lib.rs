@@ -1,7 +1,8 @@
-//! The sandbox in which Redis scripts run: Lua 5.1 with the libraries of Redis 7.0, under limits on time and memory.
+//! The sandbox in which Redis scripts run: Lua 5.1 with the libraries of Redis 7.0, under limits on
+//! time and memory.
 //!
-//! The crate has no threads and no I/O. A script reaches data only through the [`Host`] that its caller supplies. The deepest
-//! recursion that a script can cause fits in a stack of 8 MiB.
+//! The crate has no threads and no I/O. A script reaches data only through the [`Host`] that its
+//! caller supplies. The deepest recursion that a script can cause fits in a stack of 8 MiB.
 
 mod compile;
 mod convert;
@@ -26,11 +27,12 @@ pub use simple::Program;
 /// The resource limits for running or compiling one script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// The limit on the growth of the Lua heap, including garbage that is not yet collected. The same limit applies separately
-    /// to memory outside that heap: the arguments of all commands, the reply, and the buffers of library functions.
+    /// The limit on the growth of the Lua heap, including garbage that is not yet collected. The
+    /// same limit applies separately to memory outside that heap: the arguments of all commands,
+    /// the reply, and the buffers of library functions.
     pub memory_bytes: usize,
-    /// The limit on elapsed time, including the time spent in the `Host`'s commands. The clock is read every few Lua
-    /// instructions. See also [`Sandbox::on_deadline`].
+    /// The limit on elapsed time, including the time spent in the `Host`'s commands. The clock is
+    /// read every few Lua instructions. See also [`Sandbox::on_deadline`].
     pub time: Duration,
 }
 
@@ -42,8 +44,8 @@ impl Default for Limits {
 
 /// The interface through which a script runs Redis commands.
 pub trait Host {
-    /// Runs one command. `command` is its name and arguments, and is never empty. The reply has RESP3 types, and a
-    /// failure is a [`Reply::Error`].
+    /// Runs one command. `command` is its name and arguments, and is never empty. The reply has
+    /// RESP3 types, and a failure is a [`Reply::Error`].
     fn call(&mut self, command: &[Bytes]) -> Reply;
 }
 

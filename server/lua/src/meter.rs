@@ -1,4 +1,5 @@
-//! Accounting of a Lua script's running time, and of the memory that the script uses outside the Lua heap.
+//! Accounting of a Lua script's running time, and of the memory that the script uses outside the
+//! Lua heap.
 
 use std::cell::Cell;
 use std::time::Instant;
@@ -8,7 +9,8 @@ use resp::Reply;
 
 use crate::Limits;
 
-/// The number of work steps between time-limit checks. A step is about the cost of examining one byte.
+/// The number of work steps between time-limit checks. A step is about the cost of examining one
+/// byte.
 const STEPS_PER_CHECK: usize = 16_384;
 
 /// The number of work steps charged for reading or creating one Lua value.
@@ -21,8 +23,8 @@ pub enum Exceeded {
     Memory,
 }
 
-/// Tracks the time and memory that the current script run uses. Once a limit is exceeded every check fails, so a script
-/// cannot catch the error and continue.
+/// Tracks the time and memory that the current script run uses. Once a limit is exceeded every
+/// check fails, so a script cannot catch the error and continue.
 pub struct Meter {
     limits: Limits,
     started: Cell<Instant>,
@@ -63,7 +65,8 @@ impl Meter {
         self.exceeded.get().is_some()
     }
 
-    /// Returns the error reply for a script that exceeded its time or memory limit, or `None` if it exceeded neither.
+    /// Returns the error reply for a script that exceeded its time or memory limit, or `None` if it
+    /// exceeded neither.
     pub fn abort_reply(&self) -> Option<Reply> {
         let limit = match self.exceeded.get()? {
             Exceeded::Time => format!("time limit of {} ms", self.limits.time.as_millis()),
@@ -80,8 +83,9 @@ impl Meter {
         Ok(())
     }
 
-    /// Counts `steps` of work done in Rust, and checks the time limit every `STEPS_PER_CHECK` steps. Library functions
-    /// must call it, because Lua's instruction hook does not run inside them.
+    /// Counts `steps` of work done in Rust, and checks the time limit every `STEPS_PER_CHECK`
+    /// steps. Library functions must call it, because Lua's instruction hook does not run inside
+    /// them.
     pub fn tick(&self, steps: usize) -> Result<()> {
         let total = self.steps.get().saturating_add(steps);
         if total < STEPS_PER_CHECK {
@@ -92,8 +96,8 @@ impl Meter {
         self.check()
     }
 
-    /// Charges `bytes` that are about to be allocated against the memory limit, and aborts the run if they exceed it.
-    /// Each byte also counts as one step of work.
+    /// Charges `bytes` that are about to be allocated against the memory limit, and aborts the run
+    /// if they exceed it. Each byte also counts as one step of work.
     pub fn charge(&self, bytes: usize) -> Result<()> {
         let total = self.bytes.get().saturating_add(bytes);
         if total > self.limits.memory_bytes {
@@ -126,8 +130,8 @@ impl<'a> Buffer<'a> {
         Ok(())
     }
 
-    /// Appends `count` copies of `bytes`. The time depends on the total size and not on `count`, so repeating an empty
-    /// string is instant.
+    /// Appends `count` copies of `bytes`. The time depends on the total size and not on `count`, so
+    /// repeating an empty string is instant.
     pub fn repeat(&mut self, bytes: &[u8], count: usize) -> Result<()> {
         let (start, total) = (self.len(), bytes.len().saturating_mul(count));
         self.meter.charge(total)?;

@@ -16,8 +16,8 @@ use crate::library::{self, Context};
 use crate::meter::Exceeded;
 use crate::{Host, Limits, Outcome, Script, failure};
 
-/// The number of Lua instructions between time-limit checks. It is low because one instruction can copy or compare a
-/// long string.
+/// The number of Lua instructions between time-limit checks. It is low because one instruction can
+/// copy or compare a long string.
 const INSTRUCTIONS_PER_CHECK: u32 = 16;
 
 /// The capacity of the compiled-script cache, in bytes of source. A full cache is emptied.
@@ -26,15 +26,18 @@ const CACHE_BYTES: usize = 2 << 20;
 /// The overhead charged for each cache entry, in bytes, in addition to the size of its source.
 const CACHE_ENTRY_BYTES: usize = 512;
 
-/// The slack, in bytes, that keeps a small Lua heap from being collected after every script. A full garbage collection
-/// runs between scripts once the heap exceeds `2 * retained_bytes + GARBAGE_BYTES`, where `retained_bytes` is the
-/// heap's size after the previous collection.
+/// The slack, in bytes, that keeps a small Lua heap from being collected after every script. A full
+/// garbage collection runs between scripts once the heap exceeds
+/// `2 * retained_bytes + GARBAGE_BYTES`, where `retained_bytes` is the heap's size after the
+/// previous collection.
 const GARBAGE_BYTES: usize = 1 << 20;
 
-/// A Lua interpreter that runs one script at a time. A run leaves nothing behind that a later run can read.
+/// A Lua interpreter that runs one script at a time. A run leaves nothing behind that a later run
+/// can read.
 pub struct Sandbox {
     limits: Limits,
-    /// The Lua state. It is discarded when a script exceeds a limit, and recreated for the next script.
+    /// The Lua state. It is discarded when a script exceeds a limit, and recreated for the next
+    /// script.
     interpreter: Option<Interpreter>,
     seed: u32,
     exceeded: Option<Exceeded>,
@@ -53,8 +56,9 @@ impl Sandbox {
         })
     }
 
-    /// Passes the deadline of each run to `notify`, so that the caller can interrupt a single slow instruction. That
-    /// instruction's result does not matter: a run that ends after its deadline is always aborted.
+    /// Passes the deadline of each run to `notify`, so that the caller can interrupt a single slow
+    /// instruction. That instruction's result does not matter: a run that ends after its deadline
+    /// is always aborted.
     pub fn on_deadline(self, notify: fn(Instant)) -> Sandbox {
         Sandbox { on_deadline: notify, ..self }
     }
@@ -86,7 +90,8 @@ impl Sandbox {
 
     /// Runs a script, compiling it first unless it is cached.
     ///
-    /// The reply does not depend on whether the client uses RESP2 or RESP3; `Reply::encode` handles that difference.
+    /// The reply does not depend on whether the client uses RESP2 or RESP3; `Reply::encode` handles
+    /// that difference.
     pub fn run(
         &mut self,
         script: &Script,
@@ -95,7 +100,8 @@ impl Sandbox {
         _protocol: Protocol,
         host: &mut dyn Host,
     ) -> Outcome {
-        // As in Redis 7, each run gets different random numbers, unless the script sets a seed itself.
+        // As in Redis 7, each run gets different random numbers, unless the script sets a seed
+        // itself.
         let seed = self.seed;
         self.seed = seed.wrapping_add(1);
         self.metered(|interpreter| match interpreter.function(script)? {
@@ -107,7 +113,8 @@ impl Sandbox {
         })
     }
 
-    /// Runs `work` under the time and memory limits, and discards the interpreter if it exceeds them.
+    /// Runs `work` under the time and memory limits, and discards the interpreter if it exceeds
+    /// them.
     fn metered(&mut self, work: impl FnOnce(&mut Interpreter) -> mlua::Result<Reply>) -> Outcome {
         let mut interpreter =
             match self.interpreter.take().map_or_else(|| Interpreter::new(self.limits), Ok) {
@@ -142,7 +149,8 @@ struct Interpreter {
     entry: Function,
     compiler: Compiler,
     tags: Tags,
-    /// Compiled scripts by digest. Registry keys are used because mlua can hold only about 8,000 `Function` handles.
+    /// Compiled scripts by digest. Registry keys are used because mlua can hold only about 8,000
+    /// `Function` handles.
     cache: HashMap<String, RegistryKey>,
     cache_bytes: usize,
     /// The size of the Lua heap after the last full garbage collection.
@@ -178,8 +186,8 @@ impl Interpreter {
         build().map_err(|error| Reply::error(format!("ERR Cannot start Lua: {error}")))
     }
 
-    /// Returns the script's compiled function, from the cache if possible. For an invalid script, returns the error
-    /// reply instead.
+    /// Returns the script's compiled function, from the cache if possible. For an invalid script,
+    /// returns the error reply instead.
     fn function(&mut self, script: &Script) -> mlua::Result<Result<Function, Reply>> {
         if let Some(key) = self.cache.get(script.sha()) {
             return self.lua.registry_value(key).map(Ok);
@@ -255,9 +263,9 @@ impl Interpreter {
         Converter { lua: &self.lua, meter, tags: &self.tags, protocol: protocol.get() }
     }
 
-    /// Runs a full garbage collection if the heap has more than doubled since the last one (see `GARBAGE_BYTES`).
-    /// Otherwise one script's garbage would stay allocated. Lua schedules its own collections by heap size, so it would
-    /// also collect later during the next script.
+    /// Runs a full garbage collection if the heap has more than doubled since the last one (see
+    /// `GARBAGE_BYTES`). Otherwise one script's garbage would stay allocated. Lua schedules its own
+    /// collections by heap size, so it would also collect later during the next script.
     fn collect_garbage(&mut self) -> mlua::Result<()> {
         if self.lua.used_memory() > 2 * self.retained_bytes + GARBAGE_BYTES {
             self.lua.gc_collect()?;

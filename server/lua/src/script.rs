@@ -7,7 +7,8 @@ use resp::{Reply, Shortcut};
 
 use crate::Program;
 
-/// Shebang flags that are accepted and ignored, because they concern Redis server states that Tercet does not have.
+/// Shebang flags that are accepted and ignored, because they concern Redis server states that
+/// Tercet does not have.
 const IGNORED_FLAGS: [&str; 4] =
     ["allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
@@ -26,8 +27,8 @@ struct Shared {
 
 #[derive(Clone, Copy, Default, Debug)]
 struct Shebang {
-    /// The length in bytes of the script's `#!` line, without its line break. The line break is compiled with the rest
-    /// of the script, so that Lua reports the original line numbers.
+    /// The length in bytes of the script's `#!` line, without its line break. The line break is
+    /// compiled with the rest of the script, so that Lua reports the original line numbers.
     length: usize,
     no_writes: bool,
 }
@@ -55,7 +56,8 @@ impl Script {
         &self.0.source
     }
 
-    /// True if the shebang line has the flag `no-writes`. The `Host` that runs the script's commands enforces the flag.
+    /// True if the shebang line has the flag `no-writes`. The `Host` that runs the script's
+    /// commands enforces the flag.
     pub fn is_read_only(&self) -> bool {
         self.0.shebang.as_ref().is_ok_and(|shebang| shebang.no_writes)
     }

@@ -1,4 +1,5 @@
-//! Error replies. Client libraries match on Redis's error messages, so those messages are reproduced exactly.
+//! Error replies. Client libraries match on Redis's error messages, so those messages are
+//! reproduced exactly.
 
 use crate::Reply;
 use bytes::Bytes;
@@ -69,8 +70,8 @@ pub fn of_failure(failure: Failure) -> Reply {
     }
 }
 
-/// Builds the reply for a failed request to the cluster. After `TIMEOUT`, a write may have taken effect. After any other error,
-/// the request had no effect.
+/// Builds the reply for a failed request to the cluster. After `TIMEOUT`, a write may have taken
+/// effect. After any other error, the request had no effect.
 pub fn of_code(code: Code, text: &str) -> Reply {
     let word = match code {
         Code::OutcomeUnknown | Code::SessionUnknown => "TIMEOUT",

@@ -53,9 +53,9 @@ impl Pattern {
 
     /// Whether the whole text matches.
     pub fn matches(&self, text: &[u8]) -> bool {
-        // On a mismatch, let the most recent `*` match one more byte of `text`, and retry the rest of the pattern.
-        // `star` has the pattern and text positions after that `*`. Extending an earlier `*` never helps, because the
-        // most recent one can absorb the extra bytes instead.
+        // On a mismatch, let the most recent `*` match one more byte of `text`, and retry the rest
+        // of the pattern. `star` has the pattern and text positions after that `*`. Extending an
+        // earlier `*` never helps, because the most recent one can absorb the extra bytes instead.
         let (mut token, mut at, mut star) = (0, 0, None);
         while let Some(byte) = text.get(at) {
             match (self.0.get(token), star) {
@@ -75,7 +75,8 @@ impl Pattern {
     }
 }
 
-/// Parses a character class, starting after its `[`. The class ends at `]` or at the end of the pattern.
+/// Parses a character class, starting after its `[`. The class ends at `]` or at the end of the
+/// pattern.
 fn class(text: &[u8]) -> (Token, &[u8]) {
     let is_negated = text.first() == Some(&b'^');
     let (mut text, mut members) = (&text[usize::from(is_negated)..], Box::new([is_negated; 256]));

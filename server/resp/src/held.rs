@@ -1,8 +1,9 @@
-//! Atomic groups that are too large for one request. They run under a *hold*, which keeps all other clients away from the keys
-//! of one database that share a hash tag. In the single layout, that is the whole database.
+//! Atomic groups that are too large for one request. They run under a *hold*, which keeps all other
+//! clients away from the keys of one database that share a hash tag. In the single layout, that is
+//! the whole database.
 //!
-//! A group takes the hold, reads its keys, stages its writes, and commits. Only a failure of the commit leaves the outcome
-//! unknown: a hold that is not committed ends without effect.
+//! A group takes the hold, reads its keys, stages its writes, and commits. Only a failure of the
+//! commit leaves the outcome unknown: a hold that is not committed ends without effect.
 
 use crate::shards::{apply_each, fetch_each, outcomes};
 use crate::{Fault, GROUP_BYTES_MAX, Overlay, Part, Reply, Shards, Stored, errors};
@@ -31,12 +32,14 @@ pub struct Group<'a, S> {
     pub epoch: Epoch,
     /// One of the keys.
     pub name: &'a [u8],
-    /// Called with the size of all values that were read so far. It fails if there is no memory for them.
+    /// Called with the size of all values that were read so far. It fails if there is no memory for
+    /// them.
     pub reserve: &'a dyn Fn(usize) -> Result<(), Reply>,
 }
 
 impl<S: Shards> Group<'_, S> {
-    /// Runs reads. It takes the hold only if the shard has changed during a first attempt without it.
+    /// Runs reads. It takes the hold only if the shard has changed during a first attempt without
+    /// it.
     pub async fn read(&self, parts: &[&Part]) -> Result<Vec<Reply>, Reply> {
         let keys = Vec::from_iter(parts.iter().map(|it| it.keys()[0].name()));
         let entries = match self.fetch(0, &keys, &mut 0).await? {
@@ -67,8 +70,9 @@ impl<S: Shards> Group<'_, S> {
         Ok(parts.iter().zip(ops()).map(reply).collect())
     }
 
-    /// Runs a transaction. `run` gets the entries of `keys` and the shard's mark, and returns the changed overlay with its
-    /// result. It runs again if it has assumed that another key is absent, and that key exists.
+    /// Runs a transaction. `run` gets the entries of `keys` and the shard's mark, and returns the
+    /// changed overlay with its result. It runs again if it has assumed that another key is absent,
+    /// and that key exists.
     pub async fn transact<'k, T>(
         &self,
         keys: impl Iterator<Item = &'k Bytes>,
@@ -137,7 +141,8 @@ impl<S: Shards> Group<'_, S> {
         self.shards.request(None, CacheRequest::CacheHold(request))
     }
 
-    /// Reads entries, and adds their size to `bytes`. Also returns whether the shard did not change meanwhile.
+    /// Reads entries, and adds their size to `bytes`. Also returns whether the shard did not change
+    /// meanwhile.
     async fn fetch(
         &self,
         hold: u64,

@@ -1,7 +1,9 @@
-//! The *hot* commands: the most frequent forms of the commands on one key, parsed without allocating.
+//! The *hot* commands: the most frequent forms of the commands on one key, parsed without
+//! allocating.
 //!
-//! Everything else, including every command with an error, is left to [`Parser`](crate::Parser) and [`Spec`](crate::Spec). A
-//! differential test checks that both ways give the same operations and replies.
+//! Everything else, including every command with an error, is left to [`Parser`](crate::Parser) and
+//! [`Spec`](crate::Spec). A differential test checks that both ways give the same operations and
+//! replies.
 
 pub use crate::data::Shape;
 
@@ -31,7 +33,8 @@ pub enum Hot<'a> {
     Read(&'a [u8], Read),
     /// An operation on a key, and the form of its reply.
     Write(&'a [u8], Op<&'a [u8]>, Shape),
-    /// A call of a script with one key. It is hot only if the script has a [`Shortcut`](crate::Shortcut).
+    /// A call of a script with one key. It is hot only if the script has a
+    /// [`Shortcut`](crate::Shortcut).
     Script {
         /// The script's digest or source.
         script: &'a [u8],
@@ -55,7 +58,8 @@ pub enum Read {
     Ttl(u16),
 }
 
-/// Splits the first command of `input` into `words`. Returns their number, and the command's size in bytes.
+/// Splits the first command of `input` into `words`. Returns their number, and the command's size
+/// in bytes.
 #[inline]
 pub fn split<'a>(
     input: &'a [u8],

@@ -1,7 +1,8 @@
-//! The Redis protocol and its commands, without I/O. The server's Redis port is built on this crate.
+//! The Redis protocol and its commands, without I/O. The server's Redis port is built on this
+//! crate.
 //!
-//! A [`Parser`] splits a connection's bytes into commands, and [`Spec::parse`] turns each into a [`Command`]. A command on keys
-//! consists of [`Part`]s, which run in one of three ways:
+//! A [`Parser`] splits a connection's bytes into commands, and [`Spec::parse`] turns each into a
+//! [`Command`]. A command on keys consists of [`Part`]s, which run in one of three ways:
 //!
 //! | parts | how they run |
 //! |---|---|
@@ -9,9 +10,10 @@
 //! | only [operations](wire::cache::ops), such as `SET` and `INCR` | in the shard's log, without a read |
 //! | others, such as `GETSET` and scripts | on an [`Overlay`] of fetched entries, which is committed if none of them has changed |
 //!
-//! Three modules cover the rest. [`hot`] parses the most frequent commands without allocating. [`held`] runs atomic groups that
-//! are too large for one request. [`convert`] renames all keys for another layout. The last two reach the cluster through the
-//! trait [`Shards`], which the server and the simulator implement.
+//! Three modules cover the rest. [`hot`] parses the most frequent commands without allocating.
+//! [`held`] runs atomic groups that are too large for one request. [`convert`] renames all keys for
+//! another layout. The last two reach the cluster through the trait [`Shards`], which the server
+//! and the simulator implement.
 
 mod command;
 pub mod convert;
@@ -40,5 +42,6 @@ pub use script_host::ScriptHost;
 pub use shards::{Fault, Shards};
 pub use shortcut::Shortcut;
 
-/// The Redis version that the port reports. Client libraries use it to decide which commands they can send.
+/// The Redis version that the port reports. Client libraries use it to decide which commands they
+/// can send.
 pub const VERSION: &str = "7.2.4";

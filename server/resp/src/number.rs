@@ -3,7 +3,8 @@
 /// The largest whole number that is written with all its digits.
 const EXACT_MAX: f64 = (1_u64 << 62) as f64;
 
-/// Writes a whole number as an integer, and any other with the fewest digits that read back as the same number.
+/// Writes a whole number as an integer, and any other with the fewest digits that read back as the
+/// same number.
 pub fn format_double(number: f64) -> String {
     if !number.is_finite() || number == 0.0 {
         return number.to_string().to_ascii_lowercase();

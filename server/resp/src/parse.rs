@@ -1,9 +1,10 @@
-//! Splits a client's bytes into Redis commands. A command is a RESP array of byte strings, or an inline command: a line
-//! of words as typed into a terminal.
+//! Splits a client's bytes into Redis commands. A command is a RESP array of byte strings, or an
+//! inline command: a line of words as typed into a terminal.
 //!
-//! The parser keeps its position between reads, so it takes linear time even if a command arrives in many small pieces.
-//! An oversized command is discarded as it arrives instead of being buffered, so the client can get an error and keep
-//! its connection. `docs/internals/design.md` compares this parser with a general-purpose one.
+//! The parser keeps its position between reads, so it takes linear time even if a command arrives
+//! in many small pieces. An oversized command is discarded as it arrives instead of being buffered,
+//! so the client can get an error and keep its connection. `docs/internals/design.md` compares this
+//! parser with a general-purpose one.
 
 use crate::Reply;
 use bytes::{Buf, Bytes, BytesMut};
@@ -12,9 +13,11 @@ use wire::limits::VALUE_BYTES_MAX;
 
 /// The maximum memory of one command's arguments, in bytes.
 const COMMAND_BYTES_MAX: usize = 32 << 20;
-/// The maximum memory of one command's arguments, in bytes, while the client still has to authenticate.
+/// The maximum memory of one command's arguments, in bytes, while the client still has to
+/// authenticate.
 const LOGIN_BYTES_MAX: usize = 16 << 10;
-/// The maximum declared length of an argument, in bytes. A longer one is a protocol error, as in Redis.
+/// The maximum declared length of an argument, in bytes. A longer one is a protocol error, as in
+/// Redis.
 const BULK_BYTES_MAX: i64 = 512 << 20;
 const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of a length header, in bytes: a type byte, an `i64` and CRLF.
@@ -37,15 +40,16 @@ pub struct Parser {
     args: Vec<Bytes>,
     /// The number of arguments of the current command that have not been read yet.
     missing: usize,
-    /// The number of bytes still to consume of the current argument, or `None` until its length header is read.
+    /// The number of bytes still to consume of the current argument, or `None` until its length
+    /// header is read.
     bulk: Option<usize>,
     held_bytes: usize,
     is_oversized: bool,
 }
 
 impl Parser {
-    /// Consumes bytes from `input`, and returns the next complete frame. Returns `None` if more input is needed. The
-    /// parser then keeps the arguments read so far for the next call.
+    /// Consumes bytes from `input`, and returns the next complete frame. Returns `None` if more
+    /// input is needed. The parser then keeps the arguments read so far for the next call.
     ///
     /// # Errors
     /// The reply to a protocol error. The connection must be closed after it.
@@ -86,7 +90,8 @@ impl Parser {
         self.missing > 0
     }
 
-    /// The memory that the partially received command needs, in bytes, based on its declared argument lengths.
+    /// The memory that the partially received command needs, in bytes, based on its declared
+    /// argument lengths.
     pub fn held_bytes(&self) -> usize {
         self.held_bytes
     }
@@ -171,8 +176,9 @@ fn inline(input: &mut BytesMut) -> Result<Option<Vec<Bytes>>, Reply> {
     Ok(Some(words))
 }
 
-/// Parses one word of an inline command, and returns it with the remaining input. Returns `None` if a quote is not
-/// closed, or if text directly follows the closing quote. Double quotes allow C's escapes, and single quotes only `\'`.
+/// Parses one word of an inline command, and returns it with the remaining input. Returns `None` if
+/// a quote is not closed, or if text directly follows the closing quote. Double quotes allow C's
+/// escapes, and single quotes only `\'`.
 fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
     let (mut word, mut quote) = (Vec::new(), None);
     let hex = |digit: &u8| char::from(*digit).to_digit(16).map(|it| it as u8);

@@ -40,7 +40,8 @@ pub enum Reply {
     Boolean(bool),
     /// The digits of an integer of any size. In RESP2, they are encoded as a byte string.
     BigNumber(Bytes),
-    /// Text tagged with a three-letter format name, such as `txt`. RESP2 encodes it as a plain byte string.
+    /// Text tagged with a three-letter format name, such as `txt`. RESP2 encodes it as a plain byte
+    /// string.
     Verbatim([u8; 3], Bytes),
 }
 
@@ -124,8 +125,8 @@ impl Reply {
     }
 }
 
-/// Encodes a one-line reply. Line breaks in `text` become spaces, because the client would parse the remainder as
-/// another reply.
+/// Encodes a one-line reply. Line breaks in `text` become spaces, because the client would parse
+/// the remainder as another reply.
 fn line(kind: u8, text: &[u8], out: &mut Vec<u8>) {
     out.push(kind);
     out.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));

@@ -6,17 +6,20 @@ use wire::cache::redis::KeyLayout;
 use wire::limits::VALUE_BYTES_MAX;
 use wire::name::tag;
 
-/// Runs the commands of one script on an `Overlay`, a local copy of the entries that were fetched for the script.
+/// Runs the commands of one script on an `Overlay`, a local copy of the entries that were fetched
+/// for the script.
 pub struct ScriptHost<'a> {
     /// The `EVAL` command that started the script.
     pub eval: &'a Eval,
     /// The script's database and the current time. The time is frozen while the script runs.
     pub context: Context,
-    /// True if the script may not write, because of the command (such as `EVAL_RO`) or the shebang flag `no-writes`.
+    /// True if the script may not write, because of the command (such as `EVAL_RO`) or the shebang
+    /// flag `no-writes`.
     pub is_read_only: bool,
     /// The fetched entries, which include every key that the script declared.
     pub overlay: &'a mut Overlay,
-    /// A callback that checks the caller's permissions, and returns an error reply if access is denied.
+    /// A callback that checks the caller's permissions, and returns an error reply if access is
+    /// denied.
     pub permit: &'a dyn Fn(&Part) -> Result<(), Reply>,
 }
 
@@ -60,8 +63,9 @@ impl ScriptHost<'_> {
         }
     }
 
-    /// Checks that the script may use a part's keys. An undeclared key needs the hash tag of a declared one, or that of the
-    /// script's database, which keeps it in the script's shard through any split.
+    /// Checks that the script may use a part's keys. An undeclared key needs the hash tag of a
+    /// declared one, or that of the script's database, which keeps it in the script's shard through
+    /// any split.
     fn admit(&mut self, part: &Part) -> Result<(), Reply> {
         let Eval { stored_keys: declared, layout, database, .. } = self.eval;
         for key in part.keys() {

@@ -1,4 +1,5 @@
-//! The interface through which procedures of several steps reach the cluster, and their reads and writes of many keys.
+//! The interface through which procedures of several steps reach the cluster, and their reads and
+//! writes of many keys.
 
 use crate::{Reply, Stored, errors};
 use bytes::Bytes;
@@ -18,8 +19,8 @@ const REQUESTS_AT_ONCE: usize = 16;
 
 /// A client of the cluster, with one session.
 pub trait Shards {
-    /// Sends a request at once, and retries it until a deadline. Resolves to the reply's cursor or version, and its rows.
-    /// `shard` is the target of a request that has no name.
+    /// Sends a request at once, and retries it until a deadline. Resolves to the reply's cursor or
+    /// version, and its rows. `shard` is the target of a request that has no name.
     fn request(
         &self,
         shard: Option<u32>,
@@ -29,8 +30,8 @@ pub trait Shards {
     /// Waits for a while.
     fn pause(&self, duration: Duration) -> impl Future<Output = ()>;
 
-    /// Reads the usage of a bit set of databases in each of `shards` shards. Returns each shard's epoch, and its usage by
-    /// database.
+    /// Reads the usage of a bit set of databases in each of `shards` shards. Returns each shard's
+    /// epoch, and its usage by database.
     fn usage(
         &self,
         shards: u32,
@@ -56,7 +57,8 @@ pub trait Shards {
 /// The failure of a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
-    /// The cause. With [`Code::OutcomeUnknown`] or [`Code::SessionUnknown`], a write may have been applied.
+    /// The cause. With [`Code::OutcomeUnknown`] or [`Code::SessionUnknown`], a write may have been
+    /// applied.
     pub code: Code,
     /// A message for the user.
     pub text: String,
@@ -74,8 +76,8 @@ impl From<Fault> for Reply {
     }
 }
 
-/// Reads keys of one shard in as many requests as it takes, and passes each entry with its key's index and the shard's mark
-/// to `each`.
+/// Reads keys of one shard in as many requests as it takes, and passes each entry with its key's
+/// index and the shard's mark to `each`.
 pub(crate) async fn fetch_each<E: From<Fault>>(
     shards: &impl Shards,
     (epoch, hold): (Epoch, u64),
@@ -111,7 +113,8 @@ pub(crate) async fn fetch_each<E: From<Fault>>(
     }
 }
 
-/// Divides independent operations of one shard into lists, and returns their results. `send` sends a list, given its first key.
+/// Divides independent operations of one shard into lists, and returns their results. `send` sends
+/// a list, given its first key.
 pub(crate) async fn apply_each<'a, Call: Future<Output = Result<(u64, Bytes), Fault>>>(
     ops: impl Iterator<Item = (&'a [u8], Op<&'a [u8]>)>,
     send: impl Fn(&[u8], &[u8]) -> Call,

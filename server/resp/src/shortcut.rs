@@ -1,11 +1,13 @@
-//! Shortcuts: scripts that a shard can run as one or two operations on one key, so that they take one round trip.
+//! Shortcuts: scripts that a shard can run as one or two operations on one key, so that they take
+//! one round trip.
 //!
 //! | form | operations |
 //! |---|---|
 //! | compare, and then delete or expire | the write, on condition of the value |
 //! | count, and then expire | the addition, and the write, on condition of the sum or only of success |
 //!
-//! The `lua` crate derives a shortcut from a script's meaning. Here it is applied to a call's arguments.
+//! The `lua` crate derives a shortcut from a script's meaning. Here it is applied to a call's
+//! arguments.
 
 use crate::{Reply, errors, hot};
 use bytes::Bytes;
@@ -20,7 +22,8 @@ const ARGUMENT_BYTES_MAX: usize = 4 << 10;
 pub struct Shortcut {
     /// The number of arguments that the script uses.
     pub arguments: usize,
-    /// The arguments that it converts to numbers. Each must be an integer in its shortest form that Lua represents exactly.
+    /// The arguments that it converts to numbers. Each must be an integer in its shortest form that
+    /// Lua represents exactly.
     pub numbers: Vec<usize>,
     /// The command that adds to the key, and the text that Lua appends to its error.
     pub count: Option<(Template, Bytes)>,
@@ -57,7 +60,8 @@ pub enum Operand {
 pub enum Case {
     /// The key is absent.
     Absent,
-    /// Whether the key's value, or the sum, is the expected one, and how the sum compares with the limit.
+    /// Whether the key's value, or the sum, is the expected one, and how the sum compares with the
+    /// limit.
     Present(bool, Ordering),
 }
 
@@ -71,7 +75,8 @@ pub struct Plan<'a> {
     pub limit: i64,
 }
 
-/// True if Lua represents an integer and its neighbours exactly. Comparing any sum with it then gives the exact result.
+/// True if Lua represents an integer and its neighbours exactly. Comparing any sum with it then
+/// gives the exact result.
 pub fn is_exact(number: i64) -> bool {
     number.unsigned_abs() < 1 << f64::MANTISSA_DIGITS
 }
@@ -113,7 +118,8 @@ impl Shortcut {
         1 + usize::from(self.count.is_some())
     }
 
-    /// Builds the script's reply from the results of a call's operations, which `next` returns in turn.
+    /// Builds the script's reply from the results of a call's operations, which `next` returns in
+    /// turn.
     #[inline]
     pub fn reply(&self, limit: i64, mut next: impl FnMut() -> Outcome) -> Reply {
         let (count, written) =
@@ -140,13 +146,15 @@ impl Shortcut {
 }
 
 impl Plan<'_> {
-    /// An upper bound on the size of the call's operations and condition, for a name of `name_bytes` bytes.
+    /// An upper bound on the size of the call's operations and condition, for a name of
+    /// `name_bytes` bytes.
     #[inline]
     pub fn bytes(&self, name_bytes: usize) -> usize {
         2 * (OP_BYTES + name_bytes) + IfValue::BYTES + self.expected.map_or(0, <[u8]>::len)
     }
 
-    /// Appends the call's atomic group to a list that has `before` operations, and its condition to `conditions`.
+    /// Appends the call's atomic group to a list that has `before` operations, and its condition to
+    /// `conditions`.
     #[inline]
     pub fn write(&self, name: &[u8], before: usize, ops: &mut Vec<u8>, conditions: &mut Vec<u8>) {
         if let Some(op) = self.count {

@@ -1,5 +1,5 @@
-//! Tests of commands against a small in-memory store. They cover all three execution strategies of `Class`: a read, an
-//! operation applied by the shard, and a transaction.
+//! Tests of commands against a small in-memory store. They cover all three execution strategies of
+//! `Class`: a read, an operation applied by the shard, and a transaction.
 
 use crate::{
     Class, Command, Context, Data, Overlay, Part, Protocol, Reply, ScriptHost, Spec, Stored,

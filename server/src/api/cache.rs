@@ -22,7 +22,8 @@ use std::str::FromStr;
 use wire::Code;
 use wire::limits::VALUE_BYTES_MAX;
 
-/// The maximum number of attempts for a request that is retried when the entry changes concurrently.
+/// The maximum number of attempts for a request that is retried when the entry changes
+/// concurrently.
 const ATTEMPTS_MAX: usize = 16;
 
 pub fn routes() -> Vec<Route> {
@@ -128,11 +129,13 @@ struct Get {
     /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally fresh and reads from
-    /// this node's near cache, so later writes wait until the cached copy is invalidated. `version:N` reflects at least
-    /// the write with version N, and `age:1s` is at most 1s stale; any replica can answer these two.
+    /// The read consistency. `linearizable`, the default, reads from the leader. `near` is equally
+    /// fresh and reads from this node's near cache, so later writes wait until the cached copy is
+    /// invalidated. `version:N` reflects at least the write with version N, and `age:1s` is at most
+    /// 1s stale; any replica can answer these two.
     freshness: Option<Freshness>,
-    /// If true, the response includes the remaining TTL. Such a read is always linearizable, and costs the shard's leader 2 reads.
+    /// If true, the response includes the remaining TTL. Such a read is always linearizable, and
+    /// costs the shard's leader 2 reads.
     with_ttl: Option<bool>,
     /// `*` or a list of quoted versions. The response is 412 unless the entry has one of them.
     #[serde(rename = "If-Match")]
@@ -151,7 +154,8 @@ struct Line {
     value: String,
     /// The encoding of the value.
     encoding: Encoding,
-    /// The remaining TTL in milliseconds. It is present only with `with_ttl`, and only if the entry has a TTL.
+    /// The remaining TTL in milliseconds. It is present only with `with_ttl`, and only if the entry
+    /// has a TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     left_ms: Option<u64>,
 }
@@ -247,8 +251,9 @@ async fn read(
     })
 }
 
-/// Reads an entry and its remaining TTL in milliseconds. No protocol message returns both, so this sends 2 reads at
-/// once. If they return different versions, the entry changed in between, and both are repeated.
+/// Reads an entry and its remaining TTL in milliseconds. No protocol message returns both, so this
+/// sends 2 reads at once. If they return different versions, the entry changed in between, and both
+/// are repeated.
 async fn read_with_ttl(
     ctx: &RequestContext,
     key: &Name,
@@ -271,20 +276,24 @@ struct Put {
     key: Name,
     /// The entry's TTL, at most 30d. By default the TTL of the key's namespace applies.
     ttl: Option<Span>,
-    /// `*` or a list of quoted versions. The response is 412 unless the entry exists and has one of them.
+    /// `*` or a list of quoted versions. The response is 412 unless the entry exists and has one of
+    /// them.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
-    /// With `*`, the response is 412 if the key exists. With a list of quoted versions, it is 412 if the entry has one of them.
+    /// With `*`, the response is 412 if the key exists. With a list of quoted versions, it is 412
+    /// if the entry has one of them.
     #[serde(rename = "If-None-Match")]
     #[schemars(extend("anyOf" = [{ "enum": ["*"] }, { "type": "string" }]))]
     if_none_match: Option<String>,
-    /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`.
+    /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless
+    /// that lock is held exclusively with the fencing token in `Tercet-Fence`.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// For 22 minutes, a retry with the same idempotency key writes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key writes nothing and returns the same
+    /// response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -324,7 +333,8 @@ enum Expect {
 }
 
 impl Expect {
-    /// Converts HTTP preconditions to a condition that a shard can check. Returns `None` if there is no equivalent.
+    /// Converts HTTP preconditions to a condition that a shard can check. Returns `None` if there
+    /// is no equivalent.
     fn of(preconditions: &Preconditions) -> Option<Expect> {
         match (&preconditions.if_match, &preconditions.if_none_match) {
             (None, None) => Some(Expect::Anything),
@@ -338,7 +348,8 @@ impl Expect {
 /// Writes under HTTP preconditions that a shard cannot check itself, using a compare-and-set loop:
 ///
 /// 1. Read the entry's version, which is `None` if the entry is missing.
-/// 2. Pass it to `write`, which must check the preconditions and then write on condition that the version is unchanged.
+/// 2. Pass it to `write`, which must check the preconditions and then write on condition that the
+///    version is unchanged.
 /// 3. If the entry changed in between, start again, for at most `ATTEMPTS_MAX` attempts.
 async fn compare_and_write<T>(
     ctx: &RequestContext,
@@ -346,10 +357,12 @@ async fn compare_and_write<T>(
     preconditions: &Preconditions,
     write: impl AsyncFn(&Cache, Option<u64>) -> Result<Result<T, client::Error>, Problem>,
 ) -> Result<T, Problem> {
-    // Refuse an `Idempotency-Key`: a retry would evaluate the preconditions against the result of the first attempt.
+    // Refuse an `Idempotency-Key`: a retry would evaluate the preconditions against the result of
+    // the first attempt.
     if ctx.fingerprint.is_some() {
-        // One exception: no entry satisfies both `If-Match` and `If-None-Match: *`. Such a request never writes, so a
-        // retry is harmless. Report the failed precondition instead of refusing the `Idempotency-Key`.
+        // One exception: no entry satisfies both `If-Match` and `If-None-Match: *`. Such a request
+        // never writes, so a retry is harmless. Report the failed precondition instead of refusing
+        // the `Idempotency-Key`.
         if let (Some(_), Some(Tags::Any)) = (&preconditions.if_match, &preconditions.if_none_match)
         {
             let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
@@ -432,19 +445,22 @@ struct Delete {
     /// The cache key.
     #[schemars(example = &"price")]
     key: Name,
-    /// `*` or a list of quoted versions. The response is 412 if the entry has another version, and 404 if it is missing.
+    /// `*` or a list of quoted versions. The response is 412 if the entry has another version, and
+    /// 404 if it is missing.
     #[serde(rename = "If-Match")]
     if_match: Option<String>,
     /// `*` or a list of quoted versions. The response is 412 if the entry has one of them.
     #[serde(rename = "If-None-Match")]
     if_none_match: Option<String>,
-    /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless that lock is held exclusively with the fencing token in `Tercet-Fence`.
+    /// The percent-encoded name of a lock with the same {tag} as the key. The request fails unless
+    /// that lock is held exclusively with the fencing token in `Tercet-Fence`.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
     /// The fencing token of the lock in `Tercet-Lock`.
     #[serde(rename = "Tercet-Fence")]
     fence: Option<Decimal>,
-    /// For 22 minutes, a retry with the same idempotency key deletes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key deletes nothing and returns the same
+    /// response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -501,7 +517,8 @@ struct Increment {
     by: Option<Signed>,
     /// The entry's TTL, if this request creates the entry.
     ttl: Option<Span>,
-    /// For 22 minutes, a retry with the same idempotency key adds nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key adds nothing and returns the same
+    /// response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -527,7 +544,8 @@ struct Append {
     /// The cache key.
     #[schemars(example = &"log")]
     key: Name,
-    /// For 22 minutes, a retry with the same idempotency key appends nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key appends nothing and returns the same
+    /// response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -550,7 +568,8 @@ struct Touch {
     key: Name,
     /// The new TTL, counted from now: 1ms to 30d. Without it, the entry no longer expires.
     ttl: Option<Span>,
-    /// For 22 minutes, a retry with the same idempotency key changes nothing and returns the same response.
+    /// For 22 minutes, a retry with the same idempotency key changes nothing and returns the same
+    /// response.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }

@@ -212,7 +212,8 @@ async fn transfer(
     Ok(ctx.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
 }
 
-/// The response body that streams a backup. It is created once the backup's first bytes have arrived.
+/// The response body that streams a backup. It is created once the backup's first bytes have
+/// arrived.
 struct Backup(Body);
 
 impl Reply for Backup {

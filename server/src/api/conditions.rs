@@ -1,11 +1,13 @@
-//! Conditional HTTP requests. A condition is either an entity tag of RFC 9110 (`If-Match`, `If-None-Match`), or a lock
-//! that must be held with a given fencing token (`Tercet-Lock`, `Tercet-Fence`).
+//! Conditional HTTP requests. A condition is either an entity tag of RFC 9110 (`If-Match`,
+//! `If-None-Match`), or a lock that must be held with a given fencing token (`Tercet-Lock`,
+//! `Tercet-Fence`).
 //!
-//! A route that evaluates a condition itself declares the header as a parameter. [`Undeclared`] handles the conditional
-//! headers that the route does not declare.
+//! A route that evaluates a condition itself declares the header as a parameter. [`Undeclared`]
+//! handles the conditional headers that the route does not declare.
 //!
 //! # Invariants
-//! - No condition is ignored. A write that cannot check a condition atomically is refused before it has any effect.
+//! - No condition is ignored. A write that cannot check a condition atomically is refused before it
+//!   has any effect.
 
 use super::values::Decimal;
 use crate::gateway::{Gateway, Problem};
@@ -21,8 +23,8 @@ const IF_NONE_MATCH: &str = "If-None-Match";
 const LOCK: &str = "Tercet-Lock";
 const FENCE: &str = "Tercet-Fence";
 
-/// The headers that make a request conditional. Date conditions are omitted: RFC 9110 requires a server without
-/// modification dates to ignore them.
+/// The headers that make a request conditional. Date conditions are omitted: RFC 9110 requires a
+/// server without modification dates to ignore them.
 pub const HEADERS: [&str; 4] = [IF_MATCH, IF_NONE_MATCH, LOCK, FENCE];
 
 /// The value of `If-Match` or `If-None-Match`.
@@ -30,8 +32,8 @@ pub const HEADERS: [&str; 4] = [IF_MATCH, IF_NONE_MATCH, LOCK, FENCE];
 pub enum Tags {
     /// `*`, which matches any existing entry.
     Any,
-    /// The versions in a list of entity tags. Tags that can never match are left out: those that are not numbers, and
-    /// weak tags in `If-Match`.
+    /// The versions in a list of entity tags. Tags that can never match are left out: those that
+    /// are not numbers, and weak tags in `If-Match`.
     Versions(Vec<u64>),
 }
 
@@ -62,7 +64,8 @@ impl Tags {
         }
     }
 
-    /// True if an entry with this version matches the tags. `version` is `None` for a missing entry.
+    /// True if an entry with this version matches the tags. `version` is `None` for a missing
+    /// entry.
     fn matches(&self, version: Option<u64>) -> bool {
         match self {
             Tags::Any => version.is_some(),
@@ -71,7 +74,8 @@ impl Tags {
     }
 }
 
-/// A request's `If-Match` and `If-None-Match` conditions, which are compared with a cache entry's version.
+/// A request's `If-Match` and `If-None-Match` conditions, which are compared with a cache entry's
+/// version.
 pub struct Preconditions {
     pub if_match: Option<Tags>,
     pub if_none_match: Option<Tags>,
@@ -87,8 +91,8 @@ impl Preconditions {
         })
     }
 
-    /// Fails with 412 unless `version` satisfies both `If-Match` and `If-None-Match`. `version` is `None` for a missing
-    /// entry.
+    /// Fails with 412 unless `version` satisfies both `If-Match` and `If-None-Match`. `version` is
+    /// `None` for a missing entry.
     pub fn check(&self, version: Option<u64>) -> Result<(), Problem> {
         let header = match (&self.if_match, &self.if_none_match) {
             (Some(tags), _) if !tags.matches(version) => IF_MATCH,
@@ -135,16 +139,16 @@ impl Guard {
     }
 }
 
-/// The conditional headers of a read request that the route does not declare as parameters. `apply` evaluates them
-/// after the read, treating the resource as one without an entity tag.
+/// The conditional headers of a read request that the route does not declare as parameters. `apply`
+/// evaluates them after the read, treating the resource as one without an entity tag.
 pub struct Undeclared {
     tags: Preconditions,
     guard: Option<Guard>,
 }
 
 impl Undeclared {
-    /// Parses the conditional headers named in `headers` from a request. Fails if the request is a write and has any of
-    /// them.
+    /// Parses the conditional headers named in `headers` from a request. Fails if the request is a
+    /// write and has any of them.
     pub fn of(head: &Parts, headers: &[&str]) -> Result<Option<Undeclared>, Problem> {
         let Some(first) = headers.iter().find(|it| head.headers.contains_key(**it)) else {
             return Ok(None);
@@ -168,11 +172,11 @@ impl Undeclared {
         }))
     }
 
-    /// Evaluates the conditions after a successful read. Returns `answer`, a 304 response, or the error for a failed
-    /// condition.
+    /// Evaluates the conditions after a successful read. Returns `answer`, a 304 response, or the
+    /// error for a failed condition.
     ///
-    /// It is enough to check the lock in `Tercet-Lock` after the read. The caller got its fencing token before the
-    /// read, so if that grant is still held, it was held throughout.
+    /// It is enough to check the lock in `Tercet-Lock` after the read. The caller got its fencing
+    /// token before the read, so if that grant is still held, it was held throughout.
     pub async fn apply(self, gateway: &Gateway, answer: Answer) -> Result<Answer, Problem> {
         if let Some(guard) = self.guard {
             guard.check(gateway).await?;

@@ -1,8 +1,9 @@
-//! The reply type for server-sent events, and the route `GET /v1/cluster/events`, which streams this node's view of the
-//! cluster whenever the view changes.
+//! The reply type for server-sent events, and the route `GET /v1/cluster/events`, which streams
+//! this node's view of the cluster whenever the view changes.
 //!
-//! One task polls the node for all open streams of that route. A stream gets the newest view whenever its reader is
-//! ready for more. A slow reader therefore skips views, and builds no backlog.
+//! One task polls the node for all open streams of that route. A stream gets the newest view
+//! whenever its reader is ready for more. A slow reader therefore skips views, and builds no
+//! backlog.
 
 use super::route::{Reply, RequestContext};
 use super::values::Span;

@@ -1,5 +1,5 @@
-//! The lock routes: acquire, renew, convert and release. If the request names a session, that session owns the lock.
-//! Otherwise the owner is a lease that is created for this one lock.
+//! The lock routes: acquire, renew, convert and release. If the request names a session, that
+//! session owns the lock. Otherwise the owner is a lease that is created for this one lock.
 
 mod legacy;
 mod inspect;
@@ -92,18 +92,23 @@ struct Acquire {
     /// The lock's name.
     #[schemars(example = &"nightly")]
     name: Name,
-    /// The maximum time to wait for the lock. A wait above 55s is reduced to 55s, and the `Preference-Applied` response
-    /// header reports this. By default the request does not wait.
+    /// The maximum time to wait for the lock. A wait above 55s is reduced to 55s, and the
+    /// `Preference-Applied` response header reports this. By default the request does not wait.
     wait: Option<Span>,
-    /// The time for which the lock stays held after each renewal: 1s to 10m, 30s by default. Not allowed with `session`.
+    /// The time for which the lock stays held after each renewal: 1s to 10m, 30s by default. Not
+    /// allowed with `session`.
     ttl: Option<Span>,
     /// The session that will hold the lock. Keep renewing it while this request waits.
     session: Option<SessionId>,
-    /// The id of the lock transaction, which owns several locks and takes part in deadlock detection. Requires
-    /// `session`. Get the id from begin_transaction. A plain number also works: it must be unique within the session,
-    /// and in a deadlock cycle the transaction with the highest number is refused.
+    /// The id of the lock transaction, which owns several locks and takes part in deadlock
+    /// detection. Requires `session`. Get the id from begin_transaction. A plain number also works:
+    /// it must be unique within the session, and in a deadlock cycle the transaction with the
+    /// highest number is refused.
     transaction: Option<TransactionId>,
-    /// The time for which the request keeps its place in the wait queue after it has timed out or disconnected, at most 10m. To poll, repeat it with the same `Idempotency-Key`, which is required. If its turn comes between two polls, the lock is reserved for the rest of that time.
+    /// The time for which the request keeps its place in the wait queue after it has timed out or
+    /// disconnected, at most 10m. To poll, repeat it with the same `Idempotency-Key`, which is
+    /// required. If its turn comes between two polls, the lock is reserved for the rest of that
+    /// time.
     keep_place: Option<Span>,
     /// True for shared mode. The default is exclusive.
     shared: Option<bool>,
@@ -113,16 +118,17 @@ struct Acquire {
     weight: Option<Within<1, { u32::MAX }>>,
     /// The maximum time to hold the lock, regardless of renewals. At most 12h.
     lease: Option<Span>,
-    /// The minimum hold time of an exclusive lock, at most 30d. Nobody else is granted the lock for this long after the grant, even if it is released or expires.
+    /// The minimum hold time of an exclusive lock, at most 30d. Nobody else is granted the lock for
+    /// this long after the grant, even if it is released or expires.
     hold_at_least: Option<Span>,
     /// A note that is shown to anyone who inspects the lock.
     note: Option<Bytes<0, 96>>,
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key takes over the earlier wait, or returns the same grant while the grant is held. After
-    /// the release, a retry is refused. The key must be unique to one acquire, such as a UUID: callers that share a key
-    /// all hold the lock at once.
+    /// A retry with the same key takes over the earlier wait, or returns the same grant while the
+    /// grant is held. After the release, a retry is refused. The key must be unique to one acquire,
+    /// such as a UUID: callers that share a key all hold the lock at once.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -132,11 +138,13 @@ struct Acquire {
 struct Grant {
     /// The lock's name.
     name: Name,
-    /// The fencing token, which is higher than that of any earlier grant of this lock. Pass it to the protected resource.
+    /// The fencing token, which is higher than that of any earlier grant of this lock. Pass it to
+    /// the protected resource.
     fence: Decimal,
     /// The token that renews and releases the lock, at any node. Keep it secret.
     token: Token,
-    /// The guaranteed hold time in milliseconds, counted from when the request was sent. Null if the request named a session, and after a conversion.
+    /// The guaranteed hold time in milliseconds, counted from when the request was sent. Null if
+    /// the request named a session, and after a conversion.
     held_for_ms: Option<u64>,
 }
 
@@ -197,7 +205,8 @@ impl Acquire {
         format!("http {}", self.note.clone().unwrap_or_default())
     }
 
-    /// Returns the session or lease that will own the lock, and the holder kind for the lock's token.
+    /// Returns the session or lease that will own the lock, and the holder kind for the lock's
+    /// token.
     async fn owner(&self, ctx: &RequestContext) -> Result<(SessionId, Holder), Problem> {
         Ok(match self.session {
             None => (SessionId::for_request(ctx).await?, Holder::Lease),
@@ -241,8 +250,9 @@ impl Acquire {
     }
 }
 
-/// The text that identifies the holder in a lock's note. A native client writes its host name and process ID there. An HTTP
-/// caller has its IP address, or `?` if that is unknown, and `-` for the process ID.
+/// The text that identifies the holder in a lock's note. A native client writes its host name and
+/// process ID there. An HTTP caller has its IP address, or `?` if that is unknown, and `-` for the
+/// process ID.
 fn caller(ctx: &RequestContext) -> String {
     ctx.from.map_or_else(|| "? -".into(), |it| format!("{} -", it.ip().to_canonical()))
 }
@@ -265,8 +275,9 @@ async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, P
     Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
 }
 
-/// For a `/cancel` request, computes the fingerprint (see `route::fingerprint`) of the acquire to cancel. The two
-/// requests differ only in the path's `/cancel` suffix, so this hashes the request without the suffix.
+/// For a `/cancel` request, computes the fingerprint (see `route::fingerprint`) of the acquire to
+/// cancel. The two requests differ only in the path's `/cancel` suffix, so this hashes the request
+/// without the suffix.
 fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
     let (mut head, uri) = (ctx.head.clone(), &ctx.head.uri);
     let path = uri.path().strip_suffix("/cancel")?;
@@ -285,7 +296,8 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
     let transaction = asked.transaction.map_or(0, |it| it.number);
     let delegate = ctx.gateway.delegate().await?;
     let held = match delegate.cancel(session.owner()?, key, transaction, &asked.name.0).await {
-        // The acquire's lease does not exist, so there is no wait or grant to cancel. That counts as success.
+        // The acquire's lease does not exist, so there is no wait or grant to cancel. That counts
+        // as success.
         Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
         answer => answer?,
     };
@@ -295,7 +307,8 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
     Err(Problem::of(Code::LockHeld, why).and("token", json!(token)))
 }
 
-/// Declares the parameter struct of a request on a held lock: the common fields, plus the given ones.
+/// Declares the parameter struct of a request on a held lock: the common fields, plus the given
+/// ones.
 macro_rules! on_held_lock {
     ($name:ident { $($(#[$about:meta])* $field:ident: $type:ty,)* }) => {
         #[derive(Deserialize, JsonSchema)]
@@ -324,19 +337,19 @@ macro_rules! on_held_lock {
 
 on_held_lock!(WithToken {});
 on_held_lock!(Release {
-    /// A value of up to 256 bytes to store with an exclusive lock. The show_lock operation returns this value. An empty
-    /// value removes the stored one.
+    /// A value of up to 256 bytes to store with an exclusive lock. The show_lock operation returns
+    /// this value. An empty value removes the stored one.
     value: Option<Bytes<0, LOCK_VALUE_BYTES_MAX>>,
 });
 on_held_lock!(Upgrade {
-    /// The maximum time to wait for the other holders. A wait above 55s is reduced to 55s, and the `Preference-Applied`
-    /// response header reports this. By default the request does not wait.
+    /// The maximum time to wait for the other holders. A wait above 55s is reduced to 55s, and the
+    /// `Preference-Applied` response header reports this. By default the request does not wait.
     wait: Option<Span>,
     /// An alternative to the `wait` parameter, in seconds: `wait=30`.
     #[serde(rename = "Prefer")]
     prefer: Option<Prefer>,
-    /// A retry with the same key takes over the earlier wait, or returns the same grant. Without a key, the new token
-    /// cannot be recovered if the response is lost.
+    /// A retry with the same key takes over the earlier wait, or returns the same grant. Without a
+    /// key, the new token cannot be recovered if the response is lost.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 });
@@ -349,8 +362,9 @@ struct Held {
 
 impl Held {
     fn new(name: &Name, token: Token, guard: Option<Guard>) -> Result<Held, Problem> {
-        // The headers `Tercet-Lock` and `Tercet-Fence` make a request conditional on a grant being held. This operation
-        // can check only the grant in `token`, so refuse headers that name a different one.
+        // The headers `Tercet-Lock` and `Tercet-Fence` make a request conditional on a grant being
+        // held. This operation can check only the grant in `token`, so refuse headers that name a
+        // different one.
         if guard.is_some_and(|it| it.lock != name.0 || it.fence != token.fence) {
             return Err(Problem::invalid(
                 "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \
@@ -372,7 +386,8 @@ impl Held {
         wait: Duration,
     ) -> Result<Grant, Problem> {
         let (Held { name, token }, wait_ms) = (self, narrow(wait));
-        // Only an upgrade changes the token, so only an upgrade needs an idempotency key for retries.
+        // Only an upgrade changes the token, so only an upgrade needs an idempotency key for
+        // retries.
         let key = ctx.fingerprint.filter(|_| mode == LockMode::Exclusive);
         let order = LockOrder { owner: token.session.0, ttl_ms: 0, key, keep_ms: 0 };
         let convert =

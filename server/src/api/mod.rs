@@ -1,9 +1,10 @@
-//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/guide/http.md has its guarantees.
+//! The HTTP API: locks, queues, the cache and the cluster, at any node. docs/guide/http.md has its
+//! guarantees.
 //!
 //! # How it works
-//! A [`Route`] is a method, a path and a handler. The handler's types drive both the parsing of requests (`params`,
-//! `route`) and the OpenAPI document (`openapi`), so the two cannot diverge. Each handler makes a few calls to the
-//! client library through the node's [`Gateway`].
+//! A [`Route`] is a method, a path and a handler. The handler's types drive both the parsing of
+//! requests (`params`, `route`) and the OpenAPI document (`openapi`), so the two cannot diverge.
+//! Each handler makes a few calls to the client library through the node's [`Gateway`].
 //!
 //! # Invariants
 //! - Every route has an [`Access`] rule, which is applied before the request's body is read.
@@ -45,7 +46,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use wire::Code;
 
-/// The target number of rows in one page of a listing. No more rows are fetched once a page has at least this many.
+/// The target number of rows in one page of a listing. No more rows are fetched once a page has at
+/// least this many.
 const PAGE_ROWS: usize = 1_000;
 /// The paths of the API's documentation.
 const REFERENCE_PATHS: [&str; 2] = ["/openapi.json", "/docs"];
@@ -91,7 +93,8 @@ pub struct Api {
     events: events::Events,
 }
 
-/// A guard that writes a request to the audit log on drop, so that a caller cannot avoid the record by disconnecting.
+/// A guard that writes a request to the audit log on drop, so that a caller cannot avoid the record
+/// by disconnecting.
 struct AuditRecord<'a> {
     audit: &'a Audit,
     caller: &'a Caller,
@@ -157,14 +160,15 @@ impl Apis {
             );
             let mut record = AuditRecord { audit: &guard.audit, caller, target };
             let answer = route.serve(&api, caller.address, head, body).await;
-            // Do not audit denied or malformed requests: anybody could flood the log with them, and a malformed query
-            // may contain a secret. Engines log a sample of their own denials.
+            // Do not audit denied or malformed requests: anybody could flood the log with them, and
+            // a malformed query may contain a secret. Engines log a sample of their own denials.
             if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
                 record.target = None;
             }
             return answer;
         }
-        // Allow `OPTIONS` without authentication, because a browser's CORS preflight request never has a credential.
+        // Allow `OPTIONS` without authentication, because a browser's CORS preflight request never
+        // has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
         let is_reference = REFERENCE_PATHS.contains(&path);
         guard.permit(caller, access, method, if is_reference { path } else { "(no route)" })?;

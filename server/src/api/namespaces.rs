@@ -65,15 +65,18 @@ enum Eviction {
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "budget_bytes": "65536", "eviction": "never" }))]
 struct NamespacePolicy {
-    /// The near cache mode: `write-through` caches reads, `write-back` also buffers writes in the client, and `uncopied` disables near caching.
+    /// The near cache mode: `write-through` caches reads, `write-back` also buffers writes in the
+    /// client, and `uncopied` disables near caching.
     sharing: Option<Sharing>,
     /// The TTL of a key that is written without one. 0 means no expiry.
     ttl: Option<Span>,
     /// The maximum random time added to the default TTL.
     jitter: Option<Span>,
-    /// The namespace's memory budget per shard, in bytes. With 0, its keys share the common budget. A budget can be changed, but not removed.
+    /// The namespace's memory budget per shard, in bytes. With 0, its keys share the common budget.
+    /// A budget can be changed, but not removed.
     budget_bytes: Option<Decimal>,
-    /// The eviction policy for a full budget. With `never`, writes that would grow the namespace are refused. `lru` and `never` need a budget.
+    /// The eviction policy for a full budget. With `never`, writes that would grow the namespace
+    /// are refused. `lru` and `never` need a budget.
     eviction: Option<Eviction>,
 }
 
@@ -97,8 +100,8 @@ impl NamespacePolicy {
 
     /// Returns the policy `before`, overridden by the fields that are set.
     fn apply(self, before: namespaces::Policy, was: OnFull) -> (namespaces::Policy, OnFull) {
-        // Clamp an overlong duration to `u32::MAX`. That is outside the range that a policy allows, so it is still
-        // refused.
+        // Clamp an overlong duration to `u32::MAX`. That is outside the range that a policy allows,
+        // so it is still refused.
         let ms = |span: Span| u32::try_from(millis(span.0)).unwrap_or(u32::MAX);
         let (eviction, on_full) = match self.eviction {
             None => (before.eviction, was),
@@ -158,7 +161,8 @@ async fn policy_of(
     ctx: &RequestContext,
     namespace: &Name,
 ) -> Result<(namespaces::Policy, OnFull), Problem> {
-    // Check the permission first. Otherwise a namespace hidden from the caller would appear to have the default policy.
+    // Check the permission first. Otherwise a namespace hidden from the caller would appear to have
+    // the default policy.
     let names = [&namespace.0[..], b"/"].concat();
     let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
     ctx.gateway.guard().require(ctx.gateway.principal(), need)?;
@@ -191,7 +195,8 @@ async fn configure(
     let (before, was) = policy_of(&ctx, &namespace).await?;
     let (policy, on_full) = change.apply(before, was);
     match (was, on_full) {
-        // Use `set` when `OnFull::Refuse` is not involved, because `set_with` needs feature level 14.
+        // Use `set` when `OnFull::Refuse` is not involved, because `set_with` needs feature
+        // level 14.
         (OnFull::Evict, OnFull::Evict) => namespaces.set(&namespace.0, policy).await?,
         _ => namespaces.set_with(&namespace.0, policy, on_full).await?,
     }

@@ -80,8 +80,9 @@ impl Reference {
     }
 }
 
-/// A wrapper that serializes the OpenAPI document with each media type marked `x-default` before its siblings. The
-/// order matters because generated clients send `Accept: */*` and expect the first listed media type in response.
+/// A wrapper that serializes the OpenAPI document with each media type marked `x-default` before
+/// its siblings. The order matters because generated clients send `Accept: */*` and expect the
+/// first listed media type in response.
 struct DefaultFirst<'a>(&'a Value);
 
 impl Serialize for DefaultFirst<'_> {
@@ -308,9 +309,9 @@ impl Operation {
         ];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
         let (mut url, mut joint) = (route.path.to_string(), '?');
-        // Choose the parameters for the curl example: the required ones, and optional ones marked `x-in-example`. If an
-        // operation needs at least one of its optional parameters, one is marked so that the example is a valid
-        // request.
+        // Choose the parameters for the curl example: the required ones, and optional ones marked
+        // `x-in-example`. If an operation needs at least one of its optional parameters, one is
+        // marked so that the example is a valid request.
         let is_shown = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
         for param in params().filter(is_shown).filter(|it| it["in"] != "header") {
             let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));
@@ -334,8 +335,8 @@ impl Operation {
     }
 }
 
-/// Returns a table row for each property in an object's schema, including the properties of objects nested in its
-/// arrays.
+/// Returns a table row for each property in an object's schema, including the properties of objects
+/// nested in its arrays.
 fn members(prefix: &str, schema: &Value) -> Vec<Row> {
     let mut rows = Vec::new();
     for (name, member) in fields(&schema["properties"]) {

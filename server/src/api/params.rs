@@ -1,7 +1,7 @@
 //! Deserializes a request's path, query and headers into one struct.
 //!
-//! A field comes from the path if the route has a placeholder for it, from a header if its name has an upper-case
-//! character, and otherwise from the query.
+//! A field comes from the path if the route has a placeholder for it, from a header if its name has
+//! an upper-case character, and otherwise from the query.
 
 use hyper::http::request::Parts;
 use percent_encoding::percent_decode_str;
@@ -33,12 +33,13 @@ pub fn placeholder(part: &str) -> Option<&str> {
     part.strip_prefix('{')?.strip_suffix('}')
 }
 
-/// The path suffixes that select an operation on a cache key. Adding one would break existing URLs, because a key may
-/// contain `/`. For example, with a new suffix `/copy`, the URL of the key `a/copy` would become an operation on the
-/// key `a`.
+/// The path suffixes that select an operation on a cache key. Adding one would break existing URLs,
+/// because a key may contain `/`. For example, with a new suffix `/copy`, the URL of the key
+/// `a/copy` would become an operation on the key `a`.
 const KEY_OPERATIONS: [&str; 3] = ["/increment", "/append", "/touch"];
 
-/// The parts of a route's path before and after `{key}`, the only placeholder that can span several segments.
+/// The parts of a route's path before and after `{key}`, the only placeholder that can span several
+/// segments.
 #[derive(Clone, Copy)]
 pub struct AroundKey(&'static str, &'static str);
 
@@ -47,8 +48,8 @@ impl AroundKey {
         path.split_once("{key}").map(|(before, after)| AroundKey(before, after))
     }
 
-    /// Extracts the cache key from a request's path, still percent-encoded. Returns `None` if the path belongs to
-    /// another route:
+    /// Extracts the cache key from a request's path, still percent-encoded. Returns `None` if the
+    /// path belongs to another route:
     ///
     /// - The text before or after the key differs from this route's.
     /// - The key would start with `-/`, which is reserved for routes such as `/v1/cache/-/watch`.
@@ -83,8 +84,8 @@ impl Params<'_> {
             }
         }
         let at = |place| fields.iter().filter(move |field| Place::of(field, self.path) == place);
-        // Filter by presence in the request before calling `Place::of`. That test is cheaper, and it eliminates most
-        // fields.
+        // Filter by presence in the request before calling `Place::of`. That test is cheaper, and
+        // it eliminates most fields.
         let is_sent = |field: &&&str| {
             self.head.headers.keys().any(|name| name.as_str().eq_ignore_ascii_case(field))
         };
@@ -184,7 +185,8 @@ impl<'de> Deserializer<'de> for Param {
     }
 
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        // Decode lossily: a header may contain any bytes, and an unrecognized value is not an error.
+        // Decode lossily: a header may contain any bytes, and an unrecognized value is not an
+        // error.
         visitor.visit_str(&String::from_utf8_lossy(&self.1))
     }
 

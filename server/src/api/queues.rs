@@ -1,8 +1,9 @@
-//! The queue routes: push, pop, ack and nack. The name in a request refers to a plain queue or an existing topic. These
-//! routes never create a topic.
+//! The queue routes: push, pop, ack and nack. The name in a request refers to a plain queue or an
+//! existing topic. These routes never create a topic.
 //!
-//! A popped message is owned by the caller's session, or by a lease if the request names no session. The receipt that
-//! the pop returns names the owner, so the caller can ack or nack the message at any node.
+//! A popped message is owned by the caller's session, or by a lease if the request names no
+//! session. The receipt that the pop returns names the owner, so the caller can ack or nack the
+//! message at any node.
 
 mod batch_ack;
 mod coverage;
@@ -187,13 +188,16 @@ struct Push {
     delay: Option<Span>,
     /// The message's TTL, counted from the end of its delay.
     ttl: Option<Span>,
-    /// The message group. Messages of one group are delivered in order, and groups are served in turn.
+    /// The message group. Messages of one group are delivered in order, and groups are served in
+    /// turn.
     group: Option<Label>,
     /// A tag by which the message can be selected for a peek, a purge or a redrive.
     tag: Option<Label>,
-    /// The action if the group already has an undelivered message: `no` queues both, `refuse` refuses the new one, `replace` removes the old one, and `coalesce` keeps only the old one.
+    /// The action if the group already has an undelivered message: `no` queues both, `refuse`
+    /// refuses the new one, `replace` removes the old one, and `coalesce` keeps only the old one.
     unique: Option<Unique>,
-    /// Within the topic's `dedup` window, 5m by default, a retry with the same idempotency key queues nothing.
+    /// Within the topic's `dedup` window, 5m by default, a retry with the same idempotency key
+    /// queues nothing.
     #[serde(rename = "Idempotency-Key")]
     _key: Key,
 }
@@ -215,7 +219,8 @@ struct Draft {
     /// The encoding of the payload.
     encoding: Option<Encoding>,
     headers: Option<BTreeMap<String, String>>,
-    /// The deduplication id. Another message with this id is not queued within the topic's `dedup` window.
+    /// The deduplication id. Another message with this id is not queued within the topic's `dedup`
+    /// window.
     dedup: Option<Label>,
     priority: Option<Priority>,
     delay: Option<Span>,
@@ -229,7 +234,8 @@ struct Draft {
 struct Queued {
     /// The message's id. For a duplicate, this is the id of the existing message.
     id: MessageId,
-    /// True if the message was not queued, because of its deduplication id or the `unique` parameter.
+    /// True if the message was not queued, because of its deduplication id or the `unique`
+    /// parameter.
     duplicate: bool,
 }
 
@@ -304,8 +310,8 @@ struct Pop {
     topic: Name,
     /// One of the topic's subscriptions. Without it, the request is about the default subscription.
     subscription: Option<SubscriptionName>,
-    /// The maximum time to wait for a message. A wait above 55s is reduced to 55s, and the `Preference-Applied`
-    /// response header reports this. By default the request does not wait.
+    /// The maximum time to wait for a message. A wait above 55s is reduced to 55s, and the
+    /// `Preference-Applied` response header reports this. By default the request does not wait.
     wait: Option<Span>,
     /// The visibility timeout: 1ms to 12h, 30s by default.
     visibility: Option<Span>,
@@ -321,7 +327,8 @@ struct Pop {
 /// A message.
 #[derive(Serialize, JsonSchema)]
 struct Message {
-    /// The message's current id. It changes when the message is dead-lettered, redriven or retained.
+    /// The message's current id. It changes when the message is dead-lettered, redriven or
+    /// retained.
     id: MessageId,
     /// The id that the push returned.
     first_id: MessageId,
@@ -340,7 +347,8 @@ struct Message {
     delivery: u32,
     /// The number of failed deliveries.
     failures: u32,
-    /// The causes of the last 8 failures. For a dead letter, the last one is the reason that it was dead-lettered.
+    /// The causes of the last 8 failures. For a dead letter, the last one is the reason that it was
+    /// dead-lettered.
     history: Vec<String>,
     age_ms: u64,
     /// The remaining delay or visibility timeout, in milliseconds.
@@ -450,8 +458,9 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
         values::wait(pop.wait, pop.prefer),
     );
     let received = ctx.gateway.unless_stopping(async { Ok(received.await?) }).await?;
-    // If no message arrived, renew the caller's session, which fails if the session has ended. A shard checks the
-    // session only when it delivers a message, so an idle worker would otherwise not find out.
+    // If no message arrived, renew the caller's session, which fails if the session has ended. A
+    // shard checks the session only when it delivers a message, so an idle worker would otherwise
+    // not find out.
     if let Some(session) = pop.session.filter(|_| received.is_empty()) {
         session.renew(&ctx).await?;
     }
@@ -503,9 +512,10 @@ struct Extend {
 }
 
 impl Receipt {
-    /// Sends `verdict`, such as an ack or a nack, for the delivery that this receipt names. A shard accepts
-    /// `AckKind::Ack` and `AckKind::Nack` from any session, so the gateway sends those two in its own session. It sends
-    /// every other kind on behalf of the session or lease that received the message.
+    /// Sends `verdict`, such as an ack or a nack, for the delivery that this receipt names. A shard
+    /// accepts `AckKind::Ack` and `AckKind::Nack` from any session, so the gateway sends those two
+    /// in its own session. It sends every other kind on behalf of the session or lease that
+    /// received the message.
     async fn complete(
         self,
         ctx: &RequestContext,

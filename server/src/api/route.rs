@@ -1,5 +1,6 @@
-//! `Route`, which connects an HTTP method and path to a handler. The handler's arguments are parsed from the request,
-//! and its result becomes the response. The argument and result types also generate the route's OpenAPI description.
+//! `Route`, which connects an HTTP method and path to a handler. The handler's arguments are parsed
+//! from the request, and its result becomes the response. The argument and result types also
+//! generate the route's OpenAPI description.
 
 use super::conditions::{self, Undeclared};
 use super::params::{AroundKey, Params, placeholder};
@@ -29,7 +30,8 @@ use wire::limits::VALUE_BYTES_MAX;
 pub const JSON: &str = "application/json";
 /// The media type of raw bytes.
 pub const RAW: &str = "application/octet-stream";
-/// The maximum size of a request body, in bytes. It is large enough for the largest value encoded as base64.
+/// The maximum size of a request body, in bytes. It is large enough for the largest value encoded
+/// as base64.
 pub const BODY_BYTES_MAX: usize = 2 * VALUE_BYTES_MAX;
 /// The time allowed for a request body to arrive.
 pub const BODY_WITHIN: Duration = Duration::from_secs(20);
@@ -51,16 +53,18 @@ pub struct Route {
     pub needs_key: bool,
     /// The description in the OpenAPI document.
     pub about: &'static str,
-    /// The OpenAPI links to follow-up operations: each operation's ID, and the parameter that it takes from this
-    /// route's response.
+    /// The OpenAPI links to follow-up operations: each operation's ID, and the parameter that it
+    /// takes from this route's response.
     pub links: Vec<(&'static str, Option<Member>)>,
     pub params: fn(&mut SchemaGenerator) -> Schema,
     pub content: fn(&mut SchemaGenerator) -> Option<Value>,
     pub replies: fn(&mut SchemaGenerator) -> Value,
-    /// The part of the path before its first placeholder. `matches` compares it first, to reject most paths cheaply.
+    /// The part of the path before its first placeholder. `matches` compares it first, to reject
+    /// most paths cheaply.
     prefix: &'static str,
     around_key: Option<AroundKey>,
-    /// The conditional headers that the handler does not take as parameters. `Undeclared` handles them.
+    /// The conditional headers that the handler does not take as parameters. `Undeclared` handles
+    /// them.
     undeclared: Vec<&'static str>,
     run: Box<dyn Fn(RequestContext, Vec<u8>) -> Answering>,
 }
@@ -165,8 +169,9 @@ impl Route {
         }
     }
 
-    /// Adds OpenAPI links to the follow-up operations `ids`. Each link passes on the path parameters that both routes
-    /// have. If `member` is given, it also passes that value from this route's response as a parameter.
+    /// Adds OpenAPI links to the follow-up operations `ids`. Each link passes on the path
+    /// parameters that both routes have. If `member` is given, it also passes that value from this
+    /// route's response as a parameter.
     pub fn leads_to(mut self, ids: &[&'static str], member: Option<Member>) -> Route {
         self.links.extend(ids.iter().map(|id| (*id, member)));
         self
@@ -262,8 +267,8 @@ async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec
     futures_lite::future::or(whole, late).await
 }
 
-/// Refuses a partial or compressed body, which would otherwise be stored as if it were the complete, uncompressed
-/// value.
+/// Refuses a partial or compressed body, which would otherwise be stored as if it were the
+/// complete, uncompressed value.
 fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
     if head.headers.contains_key(CONTENT_RANGE) {
         return Err(Problem::malformed("Content-Range is not supported. Send the whole value"));
@@ -287,8 +292,8 @@ fn trace_id(head: &Parts) -> [u8; 16] {
     id().unwrap_or(0).to_be_bytes()
 }
 
-/// Hashes a request with its `Idempotency-Key` and its principal. Every node computes the same hash, so a retry is
-/// recognized at any node. Returns `None` if the request has no key.
+/// Hashes a request with its `Idempotency-Key` and its principal. Every node computes the same
+/// hash, so a retry is recognized at any node. Returns `None` if the request has no key.
 pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
     use siphasher::sip128::{Hasher128, SipHasher13};
     use std::hash::Hasher;
@@ -301,7 +306,8 @@ pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> 
         hasher.write(&(part.len() as u64).to_be_bytes());
         hasher.write(part);
     }
-    // Omit the anonymous principal, so that its fingerprints equal those that older releases compute.
+    // Omit the anonymous principal, so that its fingerprints equal those that older releases
+    // compute.
     if principal != PrincipalId::ANONYMOUS {
         hasher.write(&principal.0.to_be_bytes());
     }
@@ -342,7 +348,8 @@ fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
         return Err("the request body must be a JSON object".into());
     }
     serde_json::from_slice(body).map_err(|why| {
-        // Parse again to find the path of the invalid field, so that valid requests do not pay for tracking it.
+        // Parse again to find the path of the invalid field, so that valid requests do not pay for
+        // tracking it.
         let again = &mut serde_json::Deserializer::from_slice(body);
         let named = serde_path_to_error::deserialize::<_, T>(again).err();
         let why = named.map_or_else(|| why.to_string(), |it| it.to_string());

@@ -1,5 +1,5 @@
-//! The session routes. A session owns a caller's locks and deliveries, and can be renewed at any node. Its expiry
-//! releases them all.
+//! The session routes. A session owns a caller's locks and deliveries, and can be renewed at any
+//! node. Its expiry releases them all.
 
 use super::route::{Document, RequestContext, Route};
 use super::values::{Bytes, Span, millis, textual};
@@ -20,8 +20,8 @@ use wire::limits::{SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN};
 
 /// The default TTL of a session.
 const TTL: Duration = Duration::from_secs(30);
-/// The time for which the response to a write with an `Idempotency-Key` is remembered while the cluster's feature level
-/// is below 15.
+/// The time for which the response to a write with an `Idempotency-Key` is remembered while the
+/// cluster's feature level is below 15.
 const KEY_REMEMBERED: Duration = Duration::from_secs(120);
 
 /// The prefix of every session ID that the HTTP API generates.
@@ -67,19 +67,20 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// A session's ID. Only the principal that opened the session may use it; anybody may use a session that was opened
-/// anonymously.
+/// A session's ID. Only the principal that opened the session may use it; anybody may use a session
+/// that was opened anonymously.
 #[derive(Clone, Copy)]
 pub struct SessionId(pub [u8; 16]);
 textual!(SessionId, { "pattern": "^[0-9a-f]{32}$", "examples": ["687474709b3d4c2e8a6f7b1d0e9c3a45"] });
 
-/// The type of the `Idempotency-Key` header parameter. It validates the header and lists it in the OpenAPI document.
-/// Handlers do not read it, because `RequestContext::fingerprint` already includes the key.
+/// The type of the `Idempotency-Key` header parameter. It validates the header and lists it in the
+/// OpenAPI document. Handlers do not read it, because `RequestContext::fingerprint` already
+/// includes the key.
 pub type Key = Option<Bytes<1, 255>>;
 
 impl SessionId {
-    /// Returns the ID for a new session or lease. With an `Idempotency-Key`, every retry gets the same ID. Without one,
-    /// the ID is random.
+    /// Returns the ID for a new session or lease. With an `Idempotency-Key`, every retry gets the
+    /// same ID. Without one, the ID is random.
     pub async fn for_request(ctx: &RequestContext) -> Result<SessionId, Problem> {
         let mut id = match ctx.fingerprint {
             Some(fingerprint) => fingerprint,
@@ -89,20 +90,22 @@ impl SessionId {
         Ok(SessionId(id))
     }
 
-    /// True if this ID was created for an HTTP caller by `for_request`. It is false for the ID in the receipt of a pop
-    /// without a `session` parameter, which names a lease or session of the gateway. Callers see no other kind of ID.
+    /// True if this ID was created for an HTTP caller by `for_request`. It is false for the ID in
+    /// the receipt of a pop without a `session` parameter, which names a lease or session of the
+    /// gateway. Callers see no other kind of ID.
     pub fn is_callers(self) -> bool {
         self.0.starts_with(ID_PREFIX)
     }
 
-    /// Returns the ID's bytes. Fails unless the session was opened over HTTP, because callers may use and close only
-    /// such sessions.
+    /// Returns the ID's bytes. Fails unless the session was opened over HTTP, because callers may
+    /// use and close only such sessions.
     pub fn owner(self) -> Result<[u8; 16], Problem> {
         let why = "this session was not opened over HTTP. Open one with POST /v1/sessions";
         self.is_callers().then_some(self.0).ok_or_else(|| Problem::of(Code::SessionUnknown, why))
     }
 
-    /// Returns a proxy that acts for this session. It is used while the cluster's feature level is below 15.
+    /// Returns a proxy that acts for this session. It is used while the cluster's feature level is
+    /// below 15.
     pub async fn borrowed(self, ctx: &RequestContext) -> Result<ProxiedSession, Problem> {
         ctx.gateway.borrowed(self.owner()?, Numbering::Runs).await
     }
@@ -116,7 +119,8 @@ impl SessionId {
         Ok(renewed.await?)
     }
 
-    /// Returns a handle to the topic `name`. Messages received through it belong to this session or lease.
+    /// Returns a handle to the topic `name`. Messages received through it belong to this session or
+    /// lease.
     pub async fn topic(self, ctx: &RequestContext, name: &[u8]) -> Result<Topic, Problem> {
         let topic = match ctx.gateway.delegate_if_upgraded().await? {
             Some(delegate) if self.is_callers() => delegate.topic(self.0, name),
@@ -169,8 +173,8 @@ pub async fn begin(
     })
 }
 
-/// Returns a cache handle for the request's single write to `key`. With an `Idempotency-Key`, that write is applied
-/// once however often it is sent.
+/// Returns a cache handle for the request's single write to `key`. With an `Idempotency-Key`, that
+/// write is applied once however often it is sent.
 pub async fn cache_for_write(ctx: &RequestContext, key: &[u8]) -> Result<Cache, Problem> {
     let Some(fingerprint) = ctx.fingerprint else {
         return Ok(ctx.gateway.client().await?.cache());
@@ -195,8 +199,8 @@ struct Open {
 /// An open session.
 #[derive(Serialize, JsonSchema)]
 struct Session {
-    /// The session's id. Keep it secret: any caller with the same principal can act for the session,
-    /// and anyone at all if it was opened without a credential.
+    /// The session's id. Keep it secret: any caller with the same principal can act for the
+    /// session, and anyone at all if it was opened without a credential.
     session: SessionId,
     /// The session's TTL, counted from each renewal.
     ttl: Span,
@@ -213,8 +217,9 @@ impl Document for Session {
 
 async fn open(ctx: RequestContext, open: Open, (): ()) -> Result<Session, Problem> {
     let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ctx).await?);
-    // Most requests through `delegate` need feature level 15, but no level check is needed here. Opening and closing a
-    // session use no call sequence numbers, so they work the same way at every level.
+    // Most requests through `delegate` need feature level 15, but no level check is needed here.
+    // Opening and closing a session use no call sequence numbers, so they work the same way at
+    // every level.
     let delegate = ctx.gateway.delegate().await?;
     begin(&ctx, || delegate.open(session.0, ttl)).await?;
     Ok(Session { session, ttl: Span(ttl) })

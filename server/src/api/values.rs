@@ -1,4 +1,5 @@
-//! The value types of requests and responses, each with its parser, its formatter and its JSON Schema.
+//! The value types of requests and responses, each with its parser, its formatter and its JSON
+//! Schema.
 
 use crate::gateway::Problem;
 use base64::Engine;
@@ -17,11 +18,12 @@ use std::time::Duration;
 /// The cap on a request's wait. Proxies time out requests that take longer.
 pub const WAIT_MAX: Duration = Duration::from_secs(55);
 
-/// The phrase in a serde error message that marks a value as well-formed but out of range. `parse_problem` searches for
-/// it, because serde's errors carry only a message and no error kind.
+/// The phrase in a serde error message that marks a value as well-formed but out of range.
+/// `parse_problem` searches for it, because serde's errors carry only a message and no error kind.
 const OUT_OF_RANGE: &str = "the length must be";
 
-/// Converts a serde error message to a problem, distinguishing out-of-range values from malformed ones.
+/// Converts a serde error message to a problem, distinguishing out-of-range values from malformed
+/// ones.
 pub fn parse_problem(detail: String) -> Problem {
     if detail.contains(OUT_OF_RANGE) {
         Problem::invalid(detail)
@@ -86,8 +88,8 @@ macro_rules! choice {
 }
 pub(super) use choice;
 
-/// A name of `MIN` to `MAX` bytes. In JSON it is a string in which `%`, control characters and invalid UTF-8 are
-/// percent-encoded.
+/// A name of `MIN` to `MAX` bytes. In JSON it is a string in which `%`, control characters and
+/// invalid UTF-8 are percent-encoded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Bytes<const MIN: usize, const MAX: usize>(pub Vec<u8>);
 /// The name of a lock or a queue, or a cache key.
@@ -205,7 +207,8 @@ impl<const MIN: u32, const MAX: u32> JsonSchema for Within<MIN, MAX> {
     }
 }
 
-/// A fencing token, a version or an ID. It is encoded as a string, because JSON numbers are exact only up to 2^53.
+/// A fencing token, a version or an ID. It is encoded as a string, because JSON numbers are exact
+/// only up to 2^53.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Decimal(pub u64);
 textual!(Decimal, { "pattern": "^[0-9]{1,20}$", "examples": ["42"] });
@@ -278,8 +281,8 @@ impl FromStr for Prefer {
     }
 }
 
-/// Returns a request's wait time, capped at `WAIT_MAX`. The `wait` parameter overrides the `Prefer` header, and the
-/// default is zero.
+/// Returns a request's wait time, capped at `WAIT_MAX`. The `wait` parameter overrides the `Prefer`
+/// header, and the default is zero.
 pub fn wait(parameter: Option<Span>, prefer: Option<Prefer>) -> Duration {
     let asked = parameter.map(|span| span.0).or(prefer.and_then(|prefer| prefer.0));
     asked.unwrap_or_default().min(WAIT_MAX)

@@ -38,7 +38,8 @@ impl Addresses {
     }
 }
 
-/// Chooses the IP address to listen on when `--listen` is not given. `advertised` is the node's advertised address.
+/// Chooses the IP address to listen on when `--listen` is not given. `advertised` is the node's
+/// advertised address.
 fn default_ip(advertised: Option<&str>, is_local: bool) -> IpAddr {
     match advertised.and_then(|it| wire::text::address(it, PORT).ok()?.parse().ok()) {
         Some(SocketAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),

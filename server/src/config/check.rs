@@ -1,4 +1,5 @@
-//! The validation of a complete configuration: the range of each setting, and conflicts between settings.
+//! The validation of a complete configuration: the range of each setting, and conflicts between
+//! settings.
 
 use super::{
     CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, ENGINES_MAX, INITIAL_MEMBERS_MAX, Pin,
@@ -106,7 +107,8 @@ impl Config {
                 format!("{resp} is also the address of listen or http; give resp its own port"),
             );
         }
-        // Clients are redirected to the advertised address, so it cannot be a wildcard such as 0.0.0.0.
+        // Clients are redirected to the advertised address, so it cannot be a wildcard such as
+        // 0.0.0.0.
         let advertised = self.advertised(self.listen);
         if let Ok(address) = Address::parse(&advertised)
             && address.ip().is_some_and(|ip| ip.is_unspecified())

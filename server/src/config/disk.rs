@@ -1,5 +1,5 @@
-//! The division of a node's disk. By default the WALs take at most a third of the available space, and leave the rest to
-//! snapshots and message bodies.
+//! The division of a node's disk. By default the WALs take at most a third of the available space,
+//! and leave the rest to snapshots and message bodies.
 
 use super::{Config, SEGMENT_BYTES_DEFAULT, SEGMENT_BYTES_MIN, SEGMENTS_MAX_DEFAULT, SEGMENTS_MIN};
 
@@ -22,14 +22,15 @@ impl WalSpace {
         WalSpace(available / DISK_PER_WAL / u64::from(engines.max(1)))
     }
 
-    /// The default of `--segment-size`, a whole number of MiB. Segments shrink before their number does, because two of
-    /// them are a reserve.
+    /// The default of `--segment-size`, a whole number of MiB. Segments shrink before their number
+    /// does, because two of them are a reserve.
     pub(super) fn segment_bytes(self) -> u64 {
         let mib = (self.0 / u64::from(SEGMENTS_MAX_DEFAULT)) >> 20;
         (mib << 20).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_DEFAULT)
     }
 
-    /// The default of `--segments-max`. A WAL keeps its `existing` fully allocated segments, which take their space anyway.
+    /// The default of `--segments-max`. A WAL keeps its `existing` fully allocated segments, which
+    /// take their space anyway.
     pub(super) fn segments(self, segment_bytes: u64, existing: u32) -> u32 {
         self.ceiling(segment_bytes).clamp(SEGMENTS_MIN, SEGMENTS_MAX_DEFAULT).max(existing)
     }
@@ -54,8 +55,9 @@ impl Config {
     pub fn queue_disk_bytes(&self, wal_bytes: u64) -> u64 {
         self.queue_disk.unwrap_or_else(|| {
             let disk = node::host::environment::disk_bytes(&self.data_dir);
-            // Give queues a third of the space that the WALs leave, but at least 1/12 of the disk. On a small disk this
-            // minimum may overcommit space, on the assumption that the WALs stay below their maximum size.
+            // Give queues a third of the space that the WALs leave, but at least 1/12 of the disk.
+            // On a small disk this minimum may overcommit space, on the assumption that the WALs
+            // stay below their maximum size.
             disk.saturating_sub(wal_bytes).max(disk / 4) / 3
         })
     }

@@ -1,15 +1,15 @@
 //! The setting `log`: a level, or a filter such as `info,engine=debug`.
 //!
-//! `tracing` treats any word that is not a level as a module name, and then logs only that module. A misspelt level would
-//! turn the log off, so unknown words are dropped with a warning.
+//! `tracing` treats any word that is not a level as a module name, and then logs only that module.
+//! A misspelt level would turn the log off, so unknown words are dropped with a warning.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
 
 /// The log targets: the crates that log, and `audit` for the audit log.
 const CRATES: [&str; 3] = ["node", "server", "audit"];
-/// The log targets that a filter may name in addition to `CRATES`. A prefix of one, such as `tercet`, is accepted too.
-/// `engine` is an alias for `node` and `server`.
+/// The log targets that a filter may name in addition to `CRATES`. A prefix of one, such as
+/// `tercet`, is accepted too. `engine` is an alias for `node` and `server`.
 const ROOTS: [&str; 3] = ["engine", "tercetd", "glommio"];
 
 /// Parses `text` into a log filter. A directive that can match nothing is left out, with a warning.

@@ -9,13 +9,13 @@ use node::storage::wal::segments;
 use rustix::process::{Resource, getrlimit};
 use std::path::Path;
 
-/// The upper limit on the default number of engines in a new cluster. It is limited because each engine costs every
-/// node a WAL of up to 768 MiB, and every client a connection.
+/// The upper limit on the default number of engines in a new cluster. It is limited because each
+/// engine costs every node a WAL of up to 768 MiB, and every client a connection.
 const ENGINES_DEFAULT_MAX: u32 = 32;
 /// The memory assumed per engine when choosing the default engine count, in bytes.
 const MEMORY_BYTES_PER_ENGINE: u64 = 512 << 20;
-/// The number of file descriptors assumed per engine when choosing the default engine count: enough for its files, its
-/// peers and 250 clients.
+/// The number of file descriptors assumed per engine when choosing the default engine count: enough
+/// for its files, its peers and 250 clients.
 const FILES_PER_ENGINE: u64 = 512;
 
 const _: () = assert!(ENGINES_DEFAULT_MAX <= ENGINES_MAX);
@@ -25,8 +25,8 @@ const _: () = assert!(ENGINES_DEFAULT_MAX <= ENGINES_MAX);
 pub struct Host {
     /// The CPUs in the affinity mask.
     cpus: Vec<usize>,
-    /// The number of CPUs that the process can keep busy. With a CPU quota, this can be less than the number in the
-    /// affinity mask.
+    /// The number of CPUs that the process can keep busy. With a CPU quota, this can be less than
+    /// the number in the affinity mask.
     parallelism: u32,
     pub(super) memory_bytes: u64,
     /// The disk space that is available to the WALs, or `u64::MAX` if that is unknown.
@@ -58,8 +58,8 @@ impl Host {
         Host { memory_bytes, ..self.clone() }
     }
 
-    /// The default number of threads: one per engine, up to the available CPUs. If `engines` is `None`, it assumes as
-    /// many engines as memory, disk space and file descriptors allow.
+    /// The default number of threads: one per engine, up to the available CPUs. If `engines` is
+    /// `None`, it assumes as many engines as memory, disk space and file descriptors allow.
     pub fn cores(&self, engines: Option<u32>) -> u32 {
         let fitting = (self.memory_bytes / MEMORY_BYTES_PER_ENGINE)
             .min(self.disk_bytes / DISK_BYTES_PER_ENGINE)
@@ -71,8 +71,9 @@ impl Host {
 
     /// Returns the CPU of each thread under `--pin auto`.
     ///
-    /// Threads are pinned only if the node uses every CPU in its affinity mask. A node cannot see where other processes
-    /// are pinned, so if it picked a subset, all nodes on the machine would pick the same CPUs and compete for them.
+    /// Threads are pinned only if the node uses every CPU in its affinity mask. A node cannot see
+    /// where other processes are pinned, so if it picked a subset, all nodes on the machine would
+    /// pick the same CPUs and compete for them.
     ///
     /// # Errors
     /// The reason why the threads are not pinned.

@@ -1,7 +1,8 @@
 //! The division of a node's memory budget, `--memory`.
 //!
-//! The default shares add up to 7/8 of the budget. Those for buffers and scripts also have a maximum. Below
-//! 2 GiB, the Redis port may take more than its share, so that it still serves the largest requests.
+//! The default shares add up to 7/8 of the budget. Those for buffers and scripts also have a
+//! maximum. Below 2 GiB, the Redis port may take more than its share, so that it still serves the
+//! largest requests.
 
 use super::{
     Bytes, CACHE_BYTES_MAX, CACHE_BYTES_MIN, Config, ConfigError, QUEUE_MEMORY_MAX, REPLICATION,
@@ -92,8 +93,8 @@ impl MemoryBudget {
 }
 
 impl Config {
-    /// The cache budget of one shard if this node bootstraps a cluster, in bytes. By default it is a whole number of
-    /// MiB.
+    /// The cache budget of one shard if this node bootstraps a cluster, in bytes. By default it is
+    /// a whole number of MiB.
     pub fn cache_bytes(&self) -> u64 {
         self.cache_bytes_max.unwrap_or_else(|| {
             let (replicas, nodes) = (REPLICATION as u64, self.peers.len().max(REPLICATION) as u64);

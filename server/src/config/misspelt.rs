@@ -1,17 +1,20 @@
 //! Warnings about environment variables that resemble a setting's variable.
 //!
-//! An unknown `TERCET_*` variable is not an error, because clients, Compose and Kubernetes share the prefix.
+//! An unknown `TERCET_*` variable is not an error, because clients, Compose and Kubernetes share
+//! the prefix.
 
 use super::Arguments;
 use clap::CommandFactory;
 
 const PREFIX: &str = "TERCET_";
-/// Environment variables of the CLI and of Compose that a node may inherit, without the `TERCET_` prefix.
+/// Environment variables of the CLI and of Compose that a node may inherit, without the `TERCET_`
+/// prefix.
 const OTHERS: [&str; 5] = ["MEMLOCK", "NODES", "QUEUE", "SERVER", "SERVERS"];
 /// The Jaro similarity above which a name counts as a misspelling.
 const SIMILARITY_MIN: f64 = 0.8;
 
-/// Returns warnings about misspelt environment variables. The warnings omit the values, which may be secrets.
+/// Returns warnings about misspelt environment variables. The warnings omit the values, which may
+/// be secrets.
 pub(super) fn warnings() -> Vec<String> {
     let known = known_names();
     let warnings = std::env::vars_os().filter_map(|(name, value)| {

@@ -1,7 +1,9 @@
-//! The server's configuration. A flag overrides the environment, which overrides files, which override the defaults.
+//! The server's configuration. A flag overrides the environment, which overrides files, which
+//! override the defaults.
 //!
-//! Each setting is declared once, in [`Settings`], which defines its flag, its `TERCET_*` variable and its TOML key.
-//! [`Config`] is the complete and validated result, which the rest of the server reads.
+//! Each setting is declared once, in [`Settings`], which defines its flag, its `TERCET_*` variable
+//! and its TOML key. [`Config`] is the complete and validated result, which the rest of the server
+//! reads.
 //!
 //! # Invariants
 //!
@@ -61,18 +63,19 @@ pub const QUEUE_MEMORY_MIN: u64 = 64 << 10;
 pub const QUEUE_MEMORY_MAX: u64 = 128 << 30;
 /// The minimum disk budget for queues, in bytes.
 pub const QUEUE_DISK_MIN: u64 = 1 << 20;
-/// The default number of shards per engine in a new cluster with up to three initial members. With three members, each
-/// engine on each node then leads one shard. The default is no higher because more shards cost more CPU time per
-/// operation.
+/// The default number of shards per engine in a new cluster with up to three initial members. With
+/// three members, each engine on each node then leads one shard. The default is no higher because
+/// more shards cost more CPU time per operation.
 pub const SHARDS_PER_ENGINE: u32 = 3;
-/// The number of replicas of each shard in a new cluster, capped by the number of nodes. `tercet cluster config`
-/// changes it later.
+/// The number of replicas of each shard in a new cluster, capped by the number of nodes.
+/// `tercet cluster config` changes it later.
 pub const REPLICATION: usize = 3;
 /// The minimum segment size. It fits the segment's opening checkpoint and the largest WAL batch.
 pub const SEGMENT_BYTES_MIN: u64 = (WAL_BATCH_BYTES_MAX + (1 << 20)) as u64;
 /// The maximum size of a WAL segment, in bytes.
 pub const SEGMENT_BYTES_MAX: u64 = 4 << 30;
-/// The minimum number of WAL segments: enough that one can always be freed while another is written.
+/// The minimum number of WAL segments: enough that one can always be freed while another is
+/// written.
 pub const SEGMENTS_MIN: u32 = engine::wal::SEGMENTS_MIN;
 /// The default threshold for logging a request as slow.
 pub const SLOW_AFTER_DEFAULT: Duration = Duration::from_millis(500);
@@ -138,8 +141,9 @@ EXIT CODES:
 
 /// The Tercet server: distributed locks, durable queues and a coherent cache on one Raft engine.
 ///
-/// Run one process per host. To bootstrap a cluster, start all its initial members with empty data directories and the
-/// same --peers. From then on the data directories store the cluster's identity.
+/// Run one process per host. To bootstrap a cluster, start all its initial members with empty data
+/// directories and the same --peers. From then on the data directories store the cluster's
+/// identity.
 #[derive(Parser, Debug)]
 #[command(name = "tercetd", version, after_long_help = HELP_AFTER, max_term_width = 100)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -150,15 +154,16 @@ pub struct Arguments {
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
-    /// image uses this for its settings.
+    /// Read fallback settings from this TOML file; flags, the environment and --config override
+    /// them. The container image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
-    /// Validate the configuration and the keys and certificates that it names, print the effective settings as TOML,
-    /// and exit. No secret is printed.
+    /// Validate the configuration and the keys and certificates that it names, print the effective
+    /// settings as TOML, and exit. No secret is printed.
     #[arg(long)]
     pub check_config: bool,
-    /// Ask the running node at the --http address whether it is ready, and exit with 0 if it is. For health checks.
+    /// Ask the running node at the --http address whether it is ready, and exit with 0 if it is.
+    /// For health checks.
     #[arg(long, conflicts_with = "check_config")]
     pub check_ready: bool,
     /// The settings.
@@ -173,21 +178,22 @@ pub struct Arguments {
 pub enum Command {
     /// Create the data directory of a new single-node cluster from a backup
     ///
-    /// The whole backup is validated before anything is written. The new cluster has the same messages and cache entries
-    /// as the old one. --shards may be any multiple of the backup's count, and --cache-size may differ. Sessions, held locks and in-flight deliveries are not restored.
-    /// New fencing tokens, versions and message ids are higher than any that the old cluster issued. Add nodes with
-    /// `tercet cluster add-node`.
+    /// The whole backup is validated before anything is written. The new cluster has the same
+    /// messages and cache entries as the old one. --shards may be any multiple of the backup's
+    /// count, and --cache-size may differ. Sessions, held locks and in-flight deliveries are not
+    /// restored. New fencing tokens, versions and message ids are higher than any that the old
+    /// cluster issued. Add nodes with `tercet cluster add-node`.
     ///
-    /// Pass the same settings as for running the node: --node, --engines, --segment-size, --wal and the advertised
-    /// address (from --advertise or --listen) are stored in the data directory.
+    /// Pass the same settings as for running the node: --node, --engines, --segment-size, --wal and
+    /// the advertised address (from --advertise or --listen) are stored in the data directory.
     Restore(RestoreArguments),
     /// Write a backup from this node's data after the cluster has permanently lost its majority
     ///
-    /// This is a last resort that can lose acknowledged writes: see docs/operate/backup.md. If the other nodes can
-    /// still be started, start them instead. The command reads the data directory of a stopped node without changing
-    /// it, and reports what it finds for each shard. It writes FILE only with --accept-loss; `tercetd restore FILE`
-    /// then creates a new cluster from it. It refuses to run while enough other nodes answer to form a majority with
-    /// this one.
+    /// This is a last resort that can lose acknowledged writes: see docs/operate/backup.md. If the
+    /// other nodes can still be started, start them instead. The command reads the data directory
+    /// of a stopped node without changing it, and reports what it finds for each shard. It writes
+    /// FILE only with --accept-loss; `tercetd restore FILE` then creates a new cluster from it. It
+    /// refuses to run while enough other nodes answer to form a majority with this one.
     Recover(RecoverArguments),
     /// Print a shell completion script
     Completions {
@@ -213,17 +219,19 @@ pub struct RecoverArguments {
     /// Skip the check for reachable nodes, because the other nodes are permanently lost.
     #[arg(long)]
     pub others_are_gone: bool,
-    /// Merge a file recovered from another survivor, taking the more recent copy of each shard. May be repeated.
+    /// Merge a file recovered from another survivor, taking the more recent copy of each shard. May
+    /// be repeated.
     #[arg(long, value_name = "FILE")]
     pub with: Vec<PathBuf>,
-    /// Where two sources have conflicting histories, keep this one: the data directory, one of its directories, or a --with file.
+    /// Where two sources have conflicting histories, keep this one: the data directory, one of its
+    /// directories, or a --with file.
     #[arg(long, value_name = "PATH")]
     pub prefer: Option<PathBuf>,
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
-    /// image uses this for its settings.
+    /// Read fallback settings from this TOML file; flags, the environment and --config override
+    /// them. The container image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
     /// The settings.
@@ -243,8 +251,8 @@ pub struct RestoreArguments {
     /// Read settings from this TOML file.
     #[arg(long, env = "TERCET_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Read fallback settings from this TOML file; flags, the environment and --config override them. The container
-    /// image uses this for its settings.
+    /// Read fallback settings from this TOML file; flags, the environment and --config override
+    /// them. The container image uses this for its settings.
     #[arg(long, env = "TERCET_DEFAULTS", value_name = "FILE")]
     pub defaults: Option<PathBuf>,
     /// The settings.
@@ -252,7 +260,8 @@ pub struct RestoreArguments {
     pub settings: Settings,
 }
 
-/// Parses a setting as clap does: with the setting's custom parser if it has one, and otherwise with `FromStr`.
+/// Parses a setting as clap does: with the setting's custom parser if it has one, and otherwise
+/// with `FromStr`.
 macro_rules! parse {
     ($text:expr, $ty:ty) => {
         $text.parse::<$ty>().map_err(|why| why.to_string())
@@ -264,7 +273,8 @@ macro_rules! parse {
 
 macro_rules! settings {
     ($($(#[$meta:meta])* $field:ident: $ty:ty $(= $parser:path)?,)*) => {
-        /// The settings as the user gave them, in flags, environment variables or a configuration file.
+        /// The settings as the user gave them, in flags, environment variables or a configuration
+        /// file.
         #[derive(clap::Args, Serialize, Clone, Default, PartialEq, Debug)]
         #[serde(rename_all = "kebab-case")]
         pub struct Settings {
@@ -296,81 +306,87 @@ settings! {
     /// This node's id, 1 or higher. It cannot change once the data directory exists [default: 1]
     #[arg(long, env = "TERCET_NODE", value_name = "ID", help_heading = "Identity")]
     node: u32 = values::number,
-    /// The cluster's initial members, including this node (at most 9). Leave it empty for a single node. A node that
-    /// joins an existing cluster lists itself and some of that cluster's nodes.
+    /// The cluster's initial members, including this node (at most 9). Leave it empty for a single
+    /// node. A node that joins an existing cluster lists itself and some of that cluster's nodes.
     ///
-    /// Give each node's advertised address. After bootstrap this setting does not change the membership, but its
-    /// addresses are tried before those that the cluster has stored.
+    /// Give each node's advertised address. After bootstrap this setting does not change the
+    /// membership, but its addresses are tried before those that the cluster has stored.
     #[arg(long, env = "TERCET_PEERS", value_name = "ID=HOST:PORT,...", help_heading = "Identity")]
     peers: Peers,
     /// The directory for all of this node's data; created if missing [default: ./tercet-data]
     #[arg(long, env = "TERCET_DATA_DIR", value_name = "DIR", help_heading = "Identity")]
     data_dir: PathBuf,
-    /// This node's number of engines. An engine is one write-ahead log (WAL) with its shards, run by one thread. From
-    /// feature level 17 on, nodes may differ, and a restart changes the number [default: --cores, up to the number of
-    /// shards, and never fewer than before; at bootstrap and below level 17, the number that the other nodes have]
+    /// This node's number of engines. An engine is one write-ahead log (WAL) with its shards, run
+    /// by one thread. From feature level 17 on, nodes may differ, and a restart changes the number
+    /// [default: --cores, up to the number of shards, and never fewer than before; at bootstrap and
+    /// below level 17, the number that the other nodes have]
     #[arg(long, env = "TERCET_ENGINES", value_name = "N", help_heading = "Identity")]
     engines: u32 = values::number,
-    /// The number of shards of a new cluster. `tercet cluster split` doubles it later [default: --engines times 3, or
-    /// times the number of initial members if there are more than 3]
+    /// The number of shards of a new cluster. `tercet cluster split` doubles it later [default:
+    /// --engines times 3, or times the number of initial members if there are more than 3]
     #[arg(long, env = "TERCET_SHARDS", value_name = "N", help_heading = "Identity")]
     shards: u32 = values::number,
-    /// The node's failure domain, such as an availability zone or a rack. The replicas of a shard go to different
-    /// zones, and a node without a zone is a zone of its own
+    /// The node's failure domain, such as an availability zone or a rack. The replicas of a shard
+    /// go to different zones, and a node without a zone is a zone of its own
     #[arg(long, env = "TERCET_ZONE", value_name = "NAME", help_heading = "Identity")]
     zone: String = values::zone,
-    /// Keep only replicas that never vote or lead, for bounded-staleness reads in a distant region. It needs --zone.
-    /// The non-voting nodes of a zone share one replica of each shard [default: false]
+    /// Keep only replicas that never vote or lead, for bounded-staleness reads in a distant region.
+    /// It needs --zone. The non-voting nodes of a zone share one replica of each shard [default:
+    /// false]
     #[arg(long, env = "TERCET_NON_VOTING", value_name = "true|false", help_heading = "Identity")]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     non_voting: bool,
-    /// The address to listen on for clients and other nodes. With 0.0.0.0, also set --advertise or --peers; otherwise
-    /// the node detects an address to advertise [default: 0.0.0.0:7400 if --advertise or --peers is set, on all IPv6
-    /// addresses too if that names the node by one; otherwise 127.0.0.1:7400]
+    /// The address to listen on for clients and other nodes. With 0.0.0.0, also set --advertise or
+    /// --peers; otherwise the node detects an address to advertise [default: 0.0.0.0:7400 if
+    /// --advertise or --peers is set, on all IPv6 addresses too if that names the node by one;
+    /// otherwise 127.0.0.1:7400]
     #[arg(long, env = "TERCET_LISTEN", value_name = "ADDR:PORT", help_heading = "Network")]
     listen: SocketAddr = values::listen::<PORT>,
-    /// The address at which clients and other nodes reach this node [default: this node's entry in --peers, otherwise
-    /// the listen address]
+    /// The address at which clients and other nodes reach this node [default: this node's entry in
+    /// --peers, otherwise the listen address]
     #[arg(long, env = "TERCET_ADVERTISE", value_name = "HOST:PORT", help_heading = "Network")]
     advertise: String,
-    /// The address to listen on for HTTP: the API, the console, metrics and health probes. Unless --security is
-    /// required, anyone who can connect has access to all data [default: 127.0.0.1:7480]
+    /// The address to listen on for HTTP: the API, the console, metrics and health probes. Unless
+    /// --security is required, anyone who can connect has access to all data [default:
+    /// 127.0.0.1:7480]
     #[arg(long, env = "TERCET_HTTP", value_name = "ADDR:PORT", help_heading = "Network")]
     http: SocketAddr = values::listen::<HTTP_PORT>,
-    /// The maximum number of HTTP connections, of which 16 are reserved for health probes and metrics [default: 10016,
-    /// or 1/8 of the open-file limit if that is smaller]
+    /// The maximum number of HTTP connections, of which 16 are reserved for health probes and
+    /// metrics [default: 10016, or 1/8 of the open-file limit if that is smaller]
     #[arg(long, env = "TERCET_HTTP_CONNECTIONS", value_name = "N", help_heading = "Network")]
     http_connections: u32 = values::number,
-    /// The address to listen on for Redis clients (RESP2 and RESP3). Unless --security is required, anyone who can connect
-    /// has access to all Redis databases [default: off]
+    /// The address to listen on for Redis clients (RESP2 and RESP3). Unless --security is required,
+    /// anyone who can connect has access to all Redis databases [default: off]
     #[arg(long, env = "TERCET_RESP", value_name = "ADDR:PORT", help_heading = "Network")]
     resp: SocketAddr = values::listen::<RESP_PORT>,
-    /// The maximum number of Redis connections [default: 10016, or 1/8 of the open-file limit if that is smaller]
+    /// The maximum number of Redis connections [default: 10016, or 1/8 of the open-file limit if
+    /// that is smaller]
     #[arg(long, env = "TERCET_RESP_CONNECTIONS", value_name = "N", help_heading = "Network")]
     resp_connections: u32 = values::number,
-    /// The layout of the Redis databases in a new cluster: single keeps each database in one shard, so that commands on any
-    /// keys are atomic, and spread divides its keys among all shards. Once the databases were used, only
-    /// `tercet cluster resp-layout` changes it [default: spread]
+    /// The layout of the Redis databases in a new cluster: single keeps each database in one shard,
+    /// so that commands on any keys are atomic, and spread divides its keys among all shards. Once
+    /// the databases were used, only `tercet cluster resp-layout` changes it [default: spread]
     #[arg(long, env = "TERCET_RESP_LAYOUT", value_name = "single|spread", help_heading = "Network")]
     resp_layout: String = values::resp_layout,
     /// The origins whose web pages may call the HTTP API (CORS), such as `https://app.example`
     #[arg(long, env = "TERCET_CORS_ORIGINS", value_name = "ORIGIN,...", help_heading = "Network")]
     cors_origins: String,
-    /// The security mode of both ports: open (no TLS and no credentials), optional (TLS and credentials are accepted,
-    /// and callers without one have access to all data) or required. To switch a serving cluster, restart each node as
-    /// optional, and then each as required [default: required if --node-secret is set, otherwise open]
+    /// The security mode of both ports: open (no TLS and no credentials), optional (TLS and
+    /// credentials are accepted, and callers without one have access to all data) or required. To
+    /// switch a serving cluster, restart each node as optional, and then each as required [default:
+    /// required if --node-secret is set, otherwise open]
     #[arg(long, env = "TERCET_SECURITY", value_name = "open|optional|required", help_heading = "Security")]
     security: SecurityMode,
-    /// The file that `tercet init` wrote, the same on all nodes. The node issues its own certificate from it, and
-    /// reloads it when it changes. It must be outside the data directory
+    /// The file that `tercet init` wrote, the same on all nodes. The node issues its own
+    /// certificate from it, and reloads it when it changes. It must be outside the data directory
     #[arg(long, env = "TERCET_NODE_SECRET", value_name = "FILE", help_heading = "Security")]
     node_secret: PathBuf,
-    /// Further host names and IP addresses for the node's own certificate, such as a load balancer's. The advertised
-    /// host and localhost are always included
+    /// Further host names and IP addresses for the node's own certificate, such as a load
+    /// balancer's. The advertised host and localhost are always included
     #[arg(long, env = "TERCET_TLS_NAMES", value_name = "NAME,...", help_heading = "Security")]
     tls_names: String,
-    /// A PEM certificate chain to present to clients and HTTP callers instead of the node's own certificate. It is
-    /// reloaded when it changes
+    /// A PEM certificate chain to present to clients and HTTP callers instead of the node's own
+    /// certificate. It is reloaded when it changes
     #[arg(long, env = "TERCET_TLS_CERT", value_name = "FILE", help_heading = "Security")]
     tls_cert: PathBuf,
     /// The PEM private key of --tls-cert. It must be outside the data directory
@@ -379,7 +395,8 @@ settings! {
     /// The PEM certificates of the CAs whose client certificates are accepted as credentials
     #[arg(long, env = "TERCET_CLIENT_CA", value_name = "FILE", help_heading = "Security")]
     client_ca: PathBuf,
-    /// A JWKS file with the public keys whose JWTs are accepted as credentials. It is reloaded when it changes
+    /// A JWKS file with the public keys whose JWTs are accepted as credentials. It is reloaded when
+    /// it changes
     #[arg(long, env = "TERCET_JWT_KEYS", value_name = "FILE", help_heading = "Security")]
     jwt_keys: PathBuf,
     /// The issuer (iss) that a JWT must name
@@ -388,88 +405,102 @@ settings! {
     /// The audience (aud) that a JWT must name
     #[arg(long, env = "TERCET_JWT_AUDIENCE", value_name = "AUDIENCE", help_heading = "Security")]
     jwt_audience: String,
-    /// The file to append the audit log to, as JSON lines. It is reopened after a rotation [default: the node's log,
-    /// under the target audit; in open mode, no audit log]
+    /// The file to append the audit log to, as JSON lines. It is reopened after a rotation
+    /// [default: the node's log, under the target audit; in open mode, no audit log]
     #[arg(long, env = "TERCET_AUDIT_LOG", value_name = "FILE", help_heading = "Security")]
     audit_log: PathBuf,
-    /// The number of data-plane threads. The node uses at most one per engine [default: the number of available CPUs;
-    /// a new cluster uses at most 32, and one per 512MiB of memory, 204MiB of free disk space and 512 open files]
+    /// The number of data-plane threads. The node uses at most one per engine [default: the number
+    /// of available CPUs; a new cluster uses at most 32, and one per 512MiB of memory, 204MiB of
+    /// free disk space and 512 open files]
     #[arg(long, env = "TERCET_CORES", value_name = "N", help_heading = "Machine")]
     cores: u32 = values::number,
-    /// The node's memory budget, from which the defaults for the cache and queues, and the limits on logs, buffers and
-    /// scripts follow [default: the memory of the host, or the limit of its container or systemd unit]
+    /// The node's memory budget, from which the defaults for the cache and queues, and the limits
+    /// on logs, buffers and scripts follow [default: the memory of the host, or the limit of its
+    /// container or systemd unit]
     #[arg(long, env = "TERCET_MEMORY", value_name = "BYTES", help_heading = "Machine")]
     memory: Bytes,
-    /// CPU pinning of the data-plane threads: auto, none, or a list of CPUs such as 0,2,4-7. With auto, threads are
-    /// pinned only if there are as many threads as available CPUs and no CPU quota applies [default: auto]
+    /// CPU pinning of the data-plane threads: auto, none, or a list of CPUs such as 0,2,4-7. With
+    /// auto, threads are pinned only if there are as many threads as available CPUs and no CPU
+    /// quota applies [default: auto]
     #[arg(long, env = "TERCET_PIN", value_name = "auto|none|CPUS", help_heading = "Machine")]
     pin: Pin,
-    /// The I/O backend: uring (io_uring, the fastest), epoll, or auto, which uses io_uring unless the host refuses it
-    /// [default: auto]
+    /// The I/O backend: uring (io_uring, the fastest), epoll, or auto, which uses io_uring unless
+    /// the host refuses it [default: auto]
     #[arg(long, env = "TERCET_IO", value_name = "auto|uring|epoll", help_heading = "Machine")]
     io: Io,
-    /// The WAL write method: mapped (memory map and fdatasync), direct (direct I/O), or auto, which picks one with a
-    /// short benchmark. It is fixed when the data directory is created [default: auto]
+    /// The WAL write method: mapped (memory map and fdatasync), direct (direct I/O), or auto, which
+    /// picks one with a short benchmark. It is fixed when the data directory is created [default:
+    /// auto]
     #[arg(long, env = "TERCET_WAL", value_name = "auto|mapped|direct", help_heading = "Machine")]
     wal: Wal,
-    /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a cluster [default: 64MiB,
-    /// or less on a small disk]
+    /// The size of a WAL segment, from 17MiB to 4GiB. It is fixed once the node belongs to a
+    /// cluster [default: 64MiB, or less on a small disk]
     #[arg(long, env = "TERCET_SEGMENT_SIZE", value_name = "BYTES", help_heading = "Machine")]
     segment_size: Bytes,
-    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: follows the size of the
-    /// state, within a third of the available disk space]
+    /// The maximum number of segments in each engine's WAL, from 4 to 4096 [default: follows the
+    /// size of the state, within a third of the available disk space]
     #[arg(long, env = "TERCET_SEGMENTS_MAX", value_name = "N", help_heading = "Machine")]
     segments_max: u32 = values::number,
-    /// The memory budget for cache entries, per shard, of a new cluster. `tercet cluster config set` changes it later
-    /// [default: 1/8 of --memory on the initial member with the lowest id, divided among the shards on a node]
+    /// The memory budget for cache entries, per shard, of a new cluster.
+    /// `tercet cluster config set` changes it later [default: 1/8 of --memory on the initial member
+    /// with the lowest id, divided among the shards on a node]
     #[arg(long, env = "TERCET_CACHE_SIZE", value_name = "BYTES", help_heading = "Machine")]
     cache_size: Bytes,
 
-    /// The node's memory budget for queues. 75% holds message metadata, at least 48 bytes per message; when that is
-    /// full, pushes are refused. The other 25% holds message bodies; bodies that do not fit are kept on disk
-    /// [default: 1/4 of --memory]
+    /// The node's memory budget for queues. 75% holds message metadata, at least 48 bytes per
+    /// message; when that is full, pushes are refused. The other 25% holds message bodies; bodies
+    /// that do not fit are kept on disk [default: 1/4 of --memory]
     #[arg(long, env = "TERCET_QUEUE_MEMORY", value_name = "BYTES", help_heading = "Machine")]
     queue_memory: Bytes,
-    /// The node's disk budget for message bodies; when it is full, pushes are refused. The files can occupy up to twice
-    /// this size [default: 1/3 of the file system's size after subtracting the WALs, and at least 1/12 of its size]
+    /// The node's disk budget for message bodies; when it is full, pushes are refused. The files
+    /// can occupy up to twice this size [default: 1/3 of the file system's size after subtracting
+    /// the WALs, and at least 1/12 of its size]
     #[arg(long, env = "TERCET_QUEUE_DISK", value_name = "BYTES", help_heading = "Machine")]
     queue_disk: Bytes,
-    /// The lower bound of the random election timeout: how long a follower waits without hearing from the leader before
-    /// it starts an election. It must be at least twice --heartbeat-ms [default: 150]
+    /// The lower bound of the random election timeout: how long a follower waits without hearing
+    /// from the leader before it starts an election. It must be at least twice --heartbeat-ms
+    /// [default: 150]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MIN_MS", value_name = "MS", help_heading = "Consensus")]
     election_timeout_min_ms: u32 = values::millis,
-    /// The upper bound of the random election timeout. It must be greater than the lower bound [default: 300]
+    /// The upper bound of the random election timeout. It must be greater than the lower bound
+    /// [default: 300]
     #[arg(long, env = "TERCET_ELECTION_TIMEOUT_MAX_MS", value_name = "MS", help_heading = "Consensus")]
     election_timeout_max_ms: u32 = values::millis,
     /// The interval between an idle leader's heartbeats [default: 50]
     #[arg(long, env = "TERCET_HEARTBEAT_MS", value_name = "MS", help_heading = "Consensus")]
     heartbeat_ms: u32 = values::millis,
-    /// The interval at which the replicas of each shard that this node leads compare a hash of their state, and the pause between two checks of this node's files [default: 600000]
+    /// The interval at which the replicas of each shard that this node leads compare a hash of
+    /// their state, and the pause between two checks of this node's files [default: 600000]
     #[arg(long, env = "TERCET_STATE_CHECK_MS", value_name = "MS", help_heading = "Consensus")]
     state_check_ms: u32 = values::millis,
-    /// The highest feature level that the cluster may reach while this node is a member. Set it to the current level
-    /// during an upgrade to keep a rollback possible [default: the highest level that this version supports]
+    /// The highest feature level that the cluster may reach while this node is a member. Set it to
+    /// the current level during an upgrade to keep a rollback possible [default: the highest level
+    /// that this version supports]
     #[arg(long, env = "TERCET_LEVEL_MAX", value_name = "N", help_heading = "Consensus")]
     level_max: u32 = values::number,
-    /// The method that makes reads linearizable: lease (the leader answers locally while its lease is valid) or
-    /// read-index (the leader first confirms its leadership with a majority) [default: lease]
+    /// The method that makes reads linearizable: lease (the leader answers locally while its lease
+    /// is valid) or read-index (the leader first confirms its leadership with a majority) [default:
+    /// lease]
     #[arg(long, env = "TERCET_READS", value_name = "lease|read-index", help_heading = "Consensus")]
     reads: ReadMode,
-    /// The log level (off, error, warn, info, debug or trace), or a filter such as info,engine=debug [default: info]
+    /// The log level (off, error, warn, info, debug or trace), or a filter such as
+    /// info,engine=debug [default: info]
     #[arg(long, env = "TERCET_LOG", value_name = "LEVEL", help_heading = "Logs")]
     log: String,
     /// The format of the log on standard error: human or json [default: human]
     #[arg(long, env = "TERCET_LOG_FORMAT", value_name = "human|json", help_heading = "Logs")]
     log_format: LogFormat,
-    /// The threshold for logging a slow request with a breakdown of its time, at most once per second. Time that the
-    /// request asked to wait is not counted. 0 disables this log [default: 500]
+    /// The threshold for logging a slow request with a breakdown of its time, at most once per
+    /// second. Time that the request asked to wait is not counted. 0 disables this log [default:
+    /// 500]
     #[arg(long, env = "TERCET_SLOW_MS", value_name = "MS", help_heading = "Logs")]
     slow_ms: u32 = values::millis,
-    /// The OpenTelemetry collector to export spans to, using OTLP over HTTP. Tracing is off without it
+    /// The OpenTelemetry collector to export spans to, using OTLP over HTTP. Tracing is off without
+    /// it
     #[arg(long, env = "TERCET_OTLP", value_name = "http://HOST:4318", help_heading = "Tracing")]
     otlp: Collector,
-    /// Trace a random 1 in N of the requests that have no trace id; 0 traces none of them. Requests with a trace id are
-    /// always traced [default: 1000]
+    /// Trace a random 1 in N of the requests that have no trace id; 0 traces none of them. Requests
+    /// with a trace id are always traced [default: 1000]
     #[arg(long, env = "TERCET_TRACE_ONE_IN", value_name = "N", help_heading = "Tracing")]
     trace_one_in: u32 = values::number,
 }
@@ -485,7 +516,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// The number of engines with which a new data directory is created.
     pub engines: u32,
-    /// The value of `--engines`. With `None`, the count is derived from the cores or adopted from the cluster.
+    /// The value of `--engines`. With `None`, the count is derived from the cores or adopted from
+    /// the cluster.
     pub engines_asked: Option<u32>,
     /// The number of shards at bootstrap.
     pub shards: u32,
@@ -501,7 +533,8 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The advertised address, if one was configured.
     pub advertise: Option<String>,
-    /// The auto-detected IP address to advertise, if the node listens on all interfaces and has none configured.
+    /// The auto-detected IP address to advertise, if the node listens on all interfaces and has
+    /// none configured.
     pub detected: Option<IpAddr>,
     /// The listen address for HTTP.
     pub http: SocketAddr,
@@ -519,8 +552,9 @@ pub struct Config {
     pub security: SecurityConfig,
     /// The number of data-plane threads in a new cluster.
     pub cores: u32,
-    /// The maximum number of data-plane threads. It equals `--cores` if that is set. Otherwise it can exceed `cores` on
-    /// a large host, so that a node with more engines than a new cluster would get still has one thread per engine.
+    /// The maximum number of data-plane threads. It equals `--cores` if that is set. Otherwise it
+    /// can exceed `cores` on a large host, so that a node with more engines than a new cluster
+    /// would get still has one thread per engine.
     pub threads_max: u32,
     /// The CPU pinning of the data-plane threads.
     pub pin: Pin,
@@ -584,7 +618,8 @@ impl Config {
         let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
         let host = host.with_memory(memory.0);
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
-        // Cap the default engine count at the shard count, because each engine needs at least one shard.
+        // Cap the default engine count at the shard count, because each engine needs at least one
+        // shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
         let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.clone().unwrap_or_default());
         let members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
@@ -654,7 +689,8 @@ impl Config {
         self.threads_max.min(engines).min(listed)
     }
 
-    /// Returns the criteria by which the engines select requests for timing reports: slow requests and traced ones.
+    /// Returns the criteria by which the engines select requests for timing reports: slow requests
+    /// and traced ones.
     pub fn observed(&self) -> Observed {
         let traced = match (&self.otlp, self.trace_one_in) {
             (None, _) => Traced::None,

@@ -6,12 +6,14 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use wire::text::{self, Address};
 
-/// The validated security settings. They contain the paths of secret files, but not the secrets themselves.
+/// The validated security settings. They contain the paths of secret files, but not the secrets
+/// themselves.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SecurityConfig {
     /// The security mode. Open mode ignores all the files below except the audit log.
     pub mode: SecurityMode,
-    /// True if the operator set the mode. Otherwise the mode is `Required` with a node secret, and `Open` without one.
+    /// True if the operator set the mode. Otherwise the mode is `Required` with a node secret, and
+    /// `Open` without one.
     pub is_explicit: bool,
     /// The path of the node secret. It is set unless the mode is open.
     pub node_secret: Option<PathBuf>,
@@ -55,8 +57,8 @@ impl SecurityConfig {
             pair[0],
             jwt[0],
         ];
-        // Refuse TLS settings without a node secret, unless `--security open` is explicit. Otherwise a forgotten secret
-        // would silently switch TLS off.
+        // Refuse TLS settings without a node secret, unless `--security open` is explicit.
+        // Otherwise a forgotten secret would silently switch TLS off.
         if s.node_secret.is_none()
             && s.security != Some(SecurityMode::Open)
             && let Some((key, _)) = needs_secret.into_iter().find(|(_, is_set)| *is_set)

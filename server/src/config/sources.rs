@@ -9,18 +9,19 @@ use std::ffi::OsStr;
 use std::path::Path;
 use toml::{Spanned, Value};
 
-/// Maps the key of each explicitly given setting to its source, such as "--node", "TERCET_NODE" or "/etc/tercet.toml,
-/// line 3".
+/// Maps the key of each explicitly given setting to its source, such as "--node", "TERCET_NODE" or
+/// "/etc/tercet.toml, line 3".
 pub(super) type Sources = BTreeMap<String, String>;
 
 impl Arguments {
-    /// Parses this process's flags and environment. An empty variable counts as unset. Exits on a usage error, as clap
-    /// does.
+    /// Parses this process's flags and environment. An empty variable counts as unset. Exits on a
+    /// usage error, as clap does.
     pub fn matches() -> ArgMatches {
         parse(Arguments::command())
     }
 
-    /// Like [`Arguments::matches`], but also records where each setting came from. `--version` prints `version`.
+    /// Like [`Arguments::matches`], but also records where each setting came from. `--version`
+    /// prints `version`.
     pub fn of_process(version: &'static str) -> Arguments {
         let matches = parse(Arguments::command().version(version));
         let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
@@ -47,8 +48,8 @@ fn variable(key: &str) -> String {
     format!("TERCET_{}", key.to_uppercase().replace('-', "_"))
 }
 
-/// Treats empty environment variables as unset. Deployment templates often define empty ones, which must not override
-/// the configuration file.
+/// Treats empty environment variables as unset. Deployment templates often define empty ones, which
+/// must not override the configuration file.
 fn without_empty_variables(command: clap::Command) -> clap::Command {
     let is_empty = |name: &OsStr| {
         std::env::var(name).is_ok_and(|value| wire::text::items(&value).next().is_none())
@@ -58,7 +59,8 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
         .mut_args(|arg| if arg.get_env().is_some_and(is_empty) { arg.env(None) } else { arg })
 }
 
-/// Names the environment variable in an error if the invalid value came from one. By itself, clap names only the flag.
+/// Names the environment variable in an error if the invalid value came from one. By itself, clap
+/// names only the flag.
 fn with_variable(mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(flag)) = error.get(ContextKind::InvalidArg)
         && let Some(ContextValue::String(value)) = error.get(ContextKind::InvalidValue)
@@ -71,17 +73,18 @@ fn with_variable(mut error: clap::Error) -> clap::Error {
     error
 }
 
-/// The `advertise` value in the container image's defaults file. It lets clients on the container's host reach a
-/// standalone node through the published port. This default is ignored if `peers` or `listen` is set, because it suits
-/// only a node with no network settings of its own.
+/// The `advertise` value in the container image's defaults file. It lets clients on the container's
+/// host reach a standalone node through the published port. This default is ignored if `peers` or
+/// `listen` is set, because it suits only a node with no network settings of its own.
 const IMAGE_ADVERTISE: &str = "127.0.0.1:7400";
 
 impl Config {
-    /// Loads and validates the configuration. Flags and the environment override the files, which override the
-    /// defaults.
+    /// Loads and validates the configuration. Flags and the environment override the files, which
+    /// override the defaults.
     ///
     /// # Errors
-    /// [`ConfigError`], with a one-line message, if a file cannot be loaded or a setting is invalid.
+    /// [`ConfigError`], with a one-line message, if a file cannot be loaded or a setting is
+    /// invalid.
     pub fn load(arguments: &Arguments) -> Result<Config, ConfigError> {
         let (files, mut settings) = match &arguments.command {
             Some(Command::Restore(it)) => ([&it.config, &it.defaults], it.settings.clone()),
@@ -124,8 +127,8 @@ impl Config {
     }
 }
 
-/// Parses the text of a configuration file. Records each setting's file and line in `sources`, unless a source with
-/// higher precedence is already recorded there.
+/// Parses the text of a configuration file. Records each setting's file and line in `sources`,
+/// unless a source with higher precedence is already recorded there.
 pub(super) fn read_file(
     path: &Path,
     text: &str,
@@ -146,8 +149,8 @@ pub(super) fn read_file(
     Ok(settings)
 }
 
-/// Converts a TOML value to the text that the corresponding flag takes. Only list settings accept an array, and only
-/// `peers` accepts a table.
+/// Converts a TOML value to the text that the corresponding flag takes. Only list settings accept
+/// an array, and only `peers` accepts a table.
 pub(super) fn as_flag(key: &str, value: &Value) -> Result<String, String> {
     let scalar = |value: &Value| match value {
         Value::String(text) => Ok(text.clone()),

@@ -52,7 +52,8 @@ fn the_environment_goes_between_flags_and_file() {
             id
         })
         .collect();
-    // clap already gives flags precedence over environment variables, so check only that the variables exist.
+    // clap already gives flags precedence over environment variables, so check only that the
+    // variables exist.
     for field in ["node", "peers", "data_dir", "listen", "http", "cores", "log", "config"] {
         assert!(names.iter().any(|n| n == field), "{field} has no environment");
     }

@@ -1,4 +1,5 @@
-//! The types of the settings' values. Each has the same syntax in a flag, in the environment and in a file.
+//! The types of the settings' values. Each has the same syntax in a flag, in the environment and in
+//! a file.
 
 use engine::cluster::PeerAddresses;
 use engine::ids::NodeId;
@@ -42,7 +43,8 @@ impl FromStr for Peers {
     type Err = String;
     fn from_str(text: &str) -> Result<Peers, String> {
         let mut peers = BTreeMap::new();
-        // White space separates peers, so first remove it around each `=`, to keep `1 = a` as one item.
+        // White space separates peers, so first remove it around each `=`, to keep `1 = a` as one
+        // item.
         let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
         for row in text::items(&text) {
             let (id, address) = row
@@ -54,8 +56,8 @@ impl FromStr for Peers {
                 .filter(|id| *id > 0)
                 .ok_or_else(|| format!("{id:?} is not a node id; ids are numbers from 1"))?;
             let address = &text::address(address, PORT)?;
-            // Skip a repeated `ID=ADDRESS` pair. A deployment template can then list the initial members followed by
-            // the node itself, even if the node is one of them.
+            // Skip a repeated `ID=ADDRESS` pair. A deployment template can then list the initial
+            // members followed by the node itself, even if the node is one of them.
             if peers.get(&NodeId(id)).is_some_and(|known| known == address) {
                 continue;
             }
@@ -79,7 +81,8 @@ impl fmt::Display for Peers {
     }
 }
 
-/// Parses a listen address. A host name must resolve to a single address, or have exactly one IPv4 address.
+/// Parses a listen address. A host name must resolve to a single address, or have exactly one IPv4
+/// address.
 pub(super) fn listen<const DEFAULT_PORT: u16>(text: &str) -> Result<SocketAddr, String> {
     let address = Address::parse(text)?;
     let port = address.port().unwrap_or(DEFAULT_PORT);
@@ -153,8 +156,8 @@ impl fmt::Display for Bytes {
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize)]
 #[serde(into = "String")]
 pub enum Pin {
-    /// Pins one thread to each CPU if there are as many threads as CPUs and no CPU quota applies. Otherwise threads are
-    /// not pinned.
+    /// Pins one thread to each CPU if there are as many threads as CPUs and no CPU quota applies.
+    /// Otherwise threads are not pinned.
     #[default]
     Auto,
     /// Threads are not pinned to CPUs.

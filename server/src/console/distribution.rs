@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use wire::message::{CacheFollow, CacheWatch, LockWatch};
 use wire::request::Family;
 
-/// The long-poll requests. They are left out of the latency histograms, because their duration says nothing about the
-/// node's speed.
+/// The long-poll requests. They are left out of the latency histograms, because their duration says
+/// nothing about the node's speed.
 const LONG_POLLS: [wire::Kind; 3] = [LockWatch::KIND, CacheWatch::KIND, CacheFollow::KIND];
 
 /// A histogram in which bucket `i` counts values in `2^(i-1)..2^i`.
@@ -20,7 +20,8 @@ pub struct Distribution {
 /// This node's histograms.
 #[derive(Clone, Default)]
 pub struct Distributions {
-    /// Latencies in microseconds, by request kind. Only requests on sessions, locks, queues and the cache count.
+    /// Latencies in microseconds, by request kind. Only requests on sessions, locks, queues and the
+    /// cache count.
     pub requests: BTreeMap<&'static str, Distribution>,
     pub sync_us: Distribution,
     pub write_bytes: Distribution,
@@ -66,8 +67,8 @@ impl Distribution {
         self.sum += other.sum;
     }
 
-    /// Subtracts an earlier histogram. The subtraction saturates, because the counts are sums over engines, and so
-    /// decrease when an engine does not report its status.
+    /// Subtracts an earlier histogram. The subtraction saturates, because the counts are sums over
+    /// engines, and so decrease when an engine does not report its status.
     fn since(&self, before: &Distribution) -> Distribution {
         let buckets = std::array::from_fn(|at| self.buckets[at].saturating_sub(before.buckets[at]));
         Distribution { buckets, sum: self.sum.saturating_sub(before.sum) }

@@ -16,15 +16,16 @@ const STEP: (i64, i64) = (380, 116);
 /// The margin around the boxes. `BEND` is the sideways offset of an arrow that curves around them.
 const MARGIN: i64 = 16;
 const BEND: i64 = 120;
-/// The width of one character of a lock's name in pixels, and the maximum number of characters shown.
+/// The width of one character of a lock's name in pixels, and the maximum number of characters
+/// shown.
 const CHAR_WIDTH: i64 = 8;
 const CHARS_MAX: usize = 22;
 
 /// A time series chart, in 100 by 100 coordinates that are scaled to fit.
 pub struct Chart {
     pub lines: Vec<Line>,
-    /// The label at the top of the value axis. `middle` labels that axis's midpoint, and `begins` the start of the time
-    /// axis.
+    /// The label at the top of the value axis. `middle` labels that axis's midpoint, and `begins`
+    /// the start of the time axis.
     pub top: String,
     pub middle: String,
     pub begins: String,
@@ -124,7 +125,8 @@ impl Bars {
 }
 
 impl Picture {
-    /// Places each waiter to the left of the holder that it waits for. The members of a deadlock cycle share a column.
+    /// Places each waiter to the left of the holder that it waits for. The members of a deadlock
+    /// cycle share a column.
     pub fn of(graph: &Graph) -> Picture {
         let places = graph.layout();
         let margin = if graph.circles.is_empty() { MARGIN } else { MARGIN + 3 * BEND / 2 };
@@ -155,15 +157,17 @@ impl Picture {
 }
 
 impl Arrow {
-    /// Routes an arrow between two boxes, given by their top left corners. If the boxes are adjacent in one column, a
-    /// downward arrow runs right of their centre and an upward arrow left of it, so that the two do not overlap.
+    /// Routes an arrow between two boxes, given by their top left corners. If the boxes are
+    /// adjacent in one column, a downward arrow runs right of their centre and an upward arrow left
+    /// of it, so that the two do not overlap.
     fn between(from: (i64, i64), to: (i64, i64), lock: &[u8]) -> Arrow {
         let label = show::short(&show::name(lock), CHARS_MAX);
         let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
         let straight = |x: i64, y: i64, to_y: i64, beside: i64| {
             (format!("M{x} {y}V{to_y}"), x + beside, (y + to_y) / 2)
         };
-        // Builds a Bézier curve and its midpoint from four x coordinates: the start, two control points and the end.
+        // Builds a Bézier curve and its midpoint from four x coordinates: the start, two control
+        // points and the end.
         let curve = |[x, pull, to_pull, to_x]: [i64; 4]| {
             let (y, to_y) = (from.1 + BOX.1 / 2, to.1 + BOX.1 / 2);
             let path = format!("M{x} {y}C{pull} {y} {to_pull} {to_y} {to_x} {to_y}");

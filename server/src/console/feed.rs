@@ -1,5 +1,5 @@
-//! A value that a background task recomputes for as long as the value has subscribers. It lets all viewers of a console
-//! page share one computation.
+//! A value that a background task recomputes for as long as the value has subscribers. It lets all
+//! viewers of a console page share one computation.
 //!
 //! Only the newest value is kept, so a slow subscriber skips values and builds no backlog.
 
@@ -18,8 +18,9 @@ pub struct Feed<T> {
 }
 
 impl<T: 'static> Feed<T> {
-    /// Starts a task that calls `make` in a loop and publishes each result. The task ends once the feed has had no
-    /// subscriber for the time that `linger` returns. The loop never sleeps, so `make` must do its own waiting.
+    /// Starts a task that calls `make` in a loop and publishes each result. The task ends once the
+    /// feed has had no subscriber for the time that `linger` returns. The loop never sleeps, so
+    /// `make` must do its own waiting.
     pub fn start(
         linger: impl Fn() -> Duration + 'static,
         mut make: impl AsyncFnMut() -> T + 'static,
@@ -48,7 +49,8 @@ impl<T: 'static> Feed<T> {
         self.after(&mut 0).await
     }
 
-    /// Waits until more than `seen` values have been produced. Updates `seen`, and returns the newest value.
+    /// Waits until more than `seen` values have been produced. Updates `seen`, and returns the
+    /// newest value.
     pub async fn after(&self, seen: &mut u64) -> Rc<T> {
         while self.count.get() == *seen {
             self.made.listen().await;

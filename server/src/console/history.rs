@@ -1,4 +1,5 @@
-//! The last hour of the cluster's counters and of its deepest queues, with which charts start when a page opens.
+//! The last hour of the cluster's counters and of its deepest queues, with which charts start when
+//! a page opens.
 
 use super::limits::{
     DEPTHS_RECORDED_MAX, HISTORY_MAX, NAMES_LISTED_MAX, RECORD_EVERY, TOPICS_RECORDED_MAX,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// The pause between two polls of all nodes.
 pub const OVERVIEW_EVERY: Duration = Duration::from_millis(400);
-/// The time for which the console keeps polling the nodes after its last page closes. This preserves the charts'
-/// history while the user moves from one page to another.
+/// The time for which the console keeps polling the nodes after its last page closes. This
+/// preserves the charts' history while the user moves from one page to another.
 pub const OVERVIEW_LINGER: Duration = Duration::from_secs(15);
 /// The length of the history that charts show.
 pub const HISTORY_MAX: Duration = Duration::from_secs(3600);
@@ -30,7 +30,8 @@ pub const CHANGES_MAX: usize = 12;
 pub const PAGES_MAX: usize = 32;
 /// The pause between two renderings of a page that queries the shards.
 pub const PAGE_EVERY: Duration = Duration::from_secs(1);
-/// The time for which a page's feed outlives its last request, so that the browser's event stream can reuse it.
+/// The time for which a page's feed outlives its last request, so that the browser's event stream
+/// can reuse it.
 pub const PAGE_LINGER: Duration = Duration::from_secs(1);
 /// A slow page pauses for this many times as long as its rendering took.
 pub const PAGE_REST_FACTOR: u32 = 4;
@@ -42,7 +43,8 @@ pub const NAMES_LISTED_MAX: usize = 20_000;
 pub const CONNECTIONS_LISTED_MAX: usize = 20_000;
 /// The maximum number of locks, and of queues, that are shown for one client.
 pub const HOLDINGS_SHOWN_MAX: usize = 5;
-/// The time for which one part of a page waits for the shards, before it reports their data as missing.
+/// The time for which one part of a page waits for the shards, before it reports their data as
+/// missing.
 pub const ASK_WITHIN: Duration = Duration::from_millis(1500);
 /// The maximum number of paginated requests that are sent to the shards to fill one list.
 pub const LIST_PAGES_MAX: usize = 512;
@@ -60,10 +62,11 @@ pub const DRAWN_MAX: usize = 40;
 pub const VALUE_BYTES_MAX: usize = 160;
 /// The maximum number of bytes of a value that are shown on the key's detail page.
 pub const KEY_VALUE_BYTES_MAX: usize = 4096;
-/// The number of messages that are shown for a queue. A queue with more partitions than this shows one message per
-/// partition.
+/// The number of messages that are shown for a queue. A queue with more partitions than this shows
+/// one message per partition.
 pub const MESSAGE_ROWS: usize = 12;
-/// The total payload size, in bytes, after which a list of messages stops reading further partitions.
+/// The total payload size, in bytes, after which a list of messages stops reading further
+/// partitions.
 pub const MESSAGES_BYTES_MAX: usize = 8 << 20;
 
 const _: () = assert!(PERCENTILES_OVER.as_secs() < DETAILED_FOR.as_secs());

@@ -9,7 +9,8 @@ use super::show;
 pub struct Listing {
     /// A part of the names, or `^` and their prefix.
     pub search: Vec<u8>,
-    /// The title of the column by which the list is sorted. Any other text selects the list's own order.
+    /// The title of the column by which the list is sorted. Any other text selects the list's own
+    /// order.
     pub sort: String,
     /// The number of pages before this one.
     pub skipped: usize,
@@ -70,7 +71,8 @@ impl Listing {
         self.skipped.min(count.saturating_sub(1) / ROWS_MAX)
     }
 
-    /// Creates the table of this page's `rows`, out of `count`. The titles of the `sortable` columns are links.
+    /// Creates the table of this page's `rows`, out of `count`. The titles of the `sortable`
+    /// columns are links.
     pub fn table(&self, list: &List<'_>, rows: Vec<Vec<Cell>>, count: usize) -> Card {
         let skipped = self.skipped_of(count);
         let first = skipped * ROWS_MAX;

@@ -21,7 +21,8 @@ pub const LOGIN: &str = "/console/login";
 pub const LOGOUT: &str = "/console/logout";
 /// The largest login form, in bytes.
 const FORM_BYTES_MAX: usize = 8 << 10;
-/// The time allowed for the login form's body to arrive. It is short because the sender is not authenticated yet.
+/// The time allowed for the login form's body to arrive. It is short because the sender is not
+/// authenticated yet.
 const FORM_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Template)]
@@ -30,7 +31,8 @@ struct Form<'a> {
     problem: Option<&'a str>,
 }
 
-/// Answers a login or logout request. Returns `None` if the path does not support the request's method.
+/// Answers a login or logout request. Returns `None` if the path does not support the request's
+/// method.
 pub async fn answer(
     guard: &Guard,
     caller: &Caller,
@@ -54,8 +56,8 @@ pub async fn answer(
     })
 }
 
-/// Builds the response to a refused request for a console page: the login form for a browser, and otherwise a problem
-/// document.
+/// Builds the response to a refused request for a console page: the login form for a browser, and
+/// otherwise a problem document.
 pub fn refuse(head: &Parts, refusal: &Refusal) -> Answer {
     let mut answer = refused(refusal);
     let accept = head.headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
@@ -104,12 +106,14 @@ async fn read_token(body: Incoming) -> Result<String, Problem> {
     Ok(token_of(&String::from_utf8_lossy(&form.to_bytes())))
 }
 
-/// Extracts the token from the form field `token`. The field may contain a bare token or a whole connection string.
+/// Extracts the token from the form field `token`. The field may contain a bare token or a whole
+/// connection string.
 fn token_of(form: &str) -> String {
     let field = form.split('&').find_map(|it| it.strip_prefix("token=")).unwrap_or_default();
     let field = field.replace('+', " ");
     let field = percent_encoding::percent_decode_str(&field).decode_utf8_lossy();
-    // Extract the token manually: the `ConnectionString` parser would let a caller name files on this node.
+    // Extract the token manually: the `ConnectionString` parser would let a caller name files on
+    // this node.
     let in_url = field.trim().strip_prefix("tercets://").and_then(|rest| rest.split_once('@'));
     in_url.map_or(field.trim(), |(token, _)| token).to_owned()
 }

@@ -8,19 +8,19 @@
 //! | `/console/login`, `/console/logout` | the forms that set and delete the cookie, unless the node is open |
 //!
 //! # How it works
-//! The [`mod@overview`] polls the status of all nodes twice a second. A page ([`pages`]) takes the newest overview,
-//! queries the cluster for the rest as any client would, and lays the data out as a [`mod@sheet`], which templates
-//! render as HTML. The script only applies updates to the page, and calls the HTTP API when the user confirms an
-//! action.
+//! The [`mod@overview`] polls the status of all nodes twice a second. A page ([`pages`]) takes the
+//! newest overview, queries the cluster for the rest as any client would, and lays the data out as
+//! a [`mod@sheet`], which templates render as HTML. The script only applies updates to the page,
+//! and calls the HTTP API when the user confirms an action.
 //!
 //! # Invariants
-//! - While no page is open, only the [`mod@history`] is recorded. All viewers of a page share one [`feed`], and [`limits`]
-//!   bounds its cost.
-//! - No name becomes markup: templates escape all text, and the content security policy allows only the assets' script
-//!   and style.
+//! - While no page is open, only the [`mod@history`] is recorded. All viewers of a page share one
+//!   [`feed`], and [`limits`] bounds its cost.
+//! - No name becomes markup: templates escape all text, and the content security policy allows only
+//!   the assets' script and style.
 //! - The console changes nothing itself.
-//! - Pages need the permission `cluster:read`. Each principal has its own [`Console`], whose pages are made with its
-//!   rights.
+//! - Pages need the permission `cluster:read`. Each principal has its own [`Console`], whose pages
+//!   are made with its rights.
 //! - Every link to this node is relative, so the console works under a proxy's path prefix.
 //!
 //! # Limits
@@ -109,7 +109,8 @@ enum Viewer<'a> {
     Anybody,
     /// Login is available, but the viewer has not logged in.
     Anonymous,
-    /// The name of a principal that authenticated with a client certificate or an `Authorization` header.
+    /// The name of a principal that authenticated with a client certificate or an `Authorization`
+    /// header.
     Named(&'a str),
     /// The name of a principal that authenticated with the login cookie.
     LoggedIn(&'a str),
@@ -128,8 +129,8 @@ impl Console {
     }
 }
 
-/// The access rule of `/`, or of a path that begins with `/console`. The root redirect and the assets are public,
-/// because the login page needs them.
+/// The access rule of `/`, or of a path that begins with `/console`. The root redirect and the
+/// assets are public, because the login page needs them.
 pub fn access(path: &str) -> Access {
     match relative(path) {
         path if path.is_empty() || path.starts_with("assets/") => Access::Public,
@@ -141,7 +142,8 @@ fn relative(path: &str) -> &str {
     path.strip_prefix("/console").unwrap_or(path).trim_start_matches('/')
 }
 
-/// Answers a GET of `/` or of a path under `/console`. The caller must already have passed the path's `access` rule.
+/// Answers a GET of `/` or of a path under `/console`. The caller must already have passed the
+/// path's `access` rule.
 pub async fn answer(
     consoles: &Tenants<Console>,
     caller: &Caller,
@@ -191,7 +193,8 @@ async fn whole(
     Ok(respond(StatusCode::OK, HTML, frame.to_string()))
 }
 
-/// Streams the cluster's health after each poll, and the page's content whenever that content changes.
+/// Streams the cluster's health after each poll, and the page's content whenever that content
+/// changes.
 fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
     let health = overview(console)?.follow().map(|overview| overview.event.clone());
@@ -209,8 +212,8 @@ fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     Ok(overview.upgrade().unwrap_or_else(|| {
         let mut poller = Poller::new(Rc::clone(&console.gateway), facts, console.history.samples());
         let gateway = Rc::clone(&console.gateway);
-        // Stop polling at once if the principal lost its rights, or every node would keep denying and auditing the
-        // polls.
+        // Stop polling at once if the principal lost its rights, or every node would keep denying
+        // and auditing the polls.
         let linger = move || if gateway.is_retired() { Duration::ZERO } else { OVERVIEW_LINGER };
         let feed = Feed::start(linger, async move || poller.take().await);
         *overview = Rc::downgrade(&feed);

@@ -29,7 +29,8 @@ pub struct Overview {
     pub growth: Growth,
     /// The shard layout that this node knows.
     pub layout: Layout,
-    /// The total cache budget of all shards, in bytes; `None` until the cluster stores it as a setting.
+    /// The total cache budget of all shards, in bytes; `None` until the cluster stores it as a
+    /// setting.
     pub cache_total_bytes: Option<u64>,
     /// Further details from each responding node's status, by node ID.
     pub nodes: BTreeMap<u32, NodeDetails>,
@@ -60,12 +61,14 @@ pub struct NodeDetails {
     pub wal_bytes: u64,
     pub queue_file_bytes: u64,
     pub disk_free_bytes: Option<u64>,
-    /// The node's resident anonymous memory. `None` if the node's release is too old to report memory and CPU time.
+    /// The node's resident anonymous memory. `None` if the node's release is too old to report
+    /// memory and CPU time.
     pub memory_bytes: Option<u64>,
-    /// Follower lag in log entries, keyed by Raft group and follower node. It covers the shards that this node leads.
+    /// Follower lag in log entries, keyed by Raft group and follower node. It covers the shards
+    /// that this node leads.
     pub lags: BTreeMap<(u32, u32), u64>,
-    /// The counters of the state machines and of near-cache tracking (`machine` and `copies` in `/status`), by name.
-    /// Each is summed over the shards that this node leads.
+    /// The counters of the state machines and of near-cache tracking (`machine` and `copies` in
+    /// `/status`), by name. Each is summed over the shards that this node leads.
     led: BTreeMap<String, u64>,
     counts: Counts,
 }
@@ -133,8 +136,8 @@ impl Poller {
                 let view = View::new(&topology, &vec![Err(unasked); topology.nodes.len()]);
                 (view, Growth::default(), BTreeMap::new())
             });
-        // Keep the previous histograms if an engine did not answer. A partial sum would cause a spike when it answers
-        // again.
+        // Keep the previous histograms if an engine did not answer. A partial sum would cause a
+        // spike when it answers again.
         let is_whole = gathered.engines.len() == self.facts.engines as usize;
         let distributions = self
             .history
@@ -180,8 +183,9 @@ impl Overview {
         shards(&self.view.groups(|group| group.leader.is_some()))
     }
 
-    /// Returns one time window, as `(start, end)`, for each sample but the first. The window ends at that sample. It
-    /// starts at the newest sample that is at least `over` older, or at the oldest sample if the history is too short.
+    /// Returns one time window, as `(start, end)`, for each sample but the first. The window ends
+    /// at that sample. It starts at the newest sample that is at least `over` older, or at the
+    /// oldest sample if the history is too short.
     pub fn spans(&self, over: Duration) -> impl Iterator<Item = (&Sample, &Sample)> {
         self.history.iter().skip(1).map(move |now| {
             let older = self.history.partition_point(|it| it.at + over <= now.at);
@@ -388,9 +392,10 @@ fn rows<'a>(of: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> + use<
     of[list].as_array().into_iter().flatten()
 }
 
-/// Returns the address for a link to a node's console, given the node's HTTP listen address and its advertised
-/// `address`. A wildcard host in `http` is replaced with the advertised host. The result is empty if `http` is a
-/// loopback address and `address` is not, because other hosts cannot reach that console.
+/// Returns the address for a link to a node's console, given the node's HTTP listen address and its
+/// advertised `address`. A wildcard host in `http` is replaced with the advertised host. The result
+/// is empty if `http` is a loopback address and `address` is not, because other hosts cannot reach
+/// that console.
 fn reached_at(http: &str, address: &str) -> String {
     let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
     match (http.parse::<SocketAddr>(), address.rsplit_once(':')) {

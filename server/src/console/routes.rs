@@ -52,8 +52,8 @@ impl Page {
         }
     }
 
-    /// Parses a page's URL. Lock, queue and key names are passed in the query string, because a browser would resolve a
-    /// name such as `..` in a path.
+    /// Parses a page's URL. Lock, queue and key names are passed in the query string, because a
+    /// browser would resolve a name such as `..` in a path.
     pub fn read(path: &str, query: &str) -> Option<Page> {
         let given = |key: &str| {
             let value = query.split('&').find_map(|it| it.strip_prefix(key)?.strip_prefix('='));

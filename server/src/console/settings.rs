@@ -1,5 +1,5 @@
-//! The node's settings as the console shows them. Each has an effective value, a configured value, and the source of
-//! the configured value.
+//! The node's settings as the console shows them. Each has an effective value, a configured value,
+//! and the source of the configured value.
 
 use super::overview::Overview;
 use crate::config::{Arguments, Bytes, Config, Settings};
@@ -31,7 +31,8 @@ pub(super) enum Source {
 }
 
 impl Configured {
-    /// Finds the source of each setting. `config` was just loaded from the arguments of this process.
+    /// Finds the source of each setting. `config` was just loaded from the arguments of this
+    /// process.
     pub fn of(config: &Config) -> Configured {
         let given = Arguments::matches();
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
@@ -59,7 +60,8 @@ impl Configured {
         Configured { config: config.clone(), settings }
     }
 
-    /// Returns the effective value of a setting that depends on the host, the data directory or the cluster.
+    /// Returns the effective value of a setting that depends on the host, the data directory or the
+    /// cluster.
     pub(super) fn effective(&self, key: &str, overview: &Overview) -> Option<String> {
         let (facts, shards) = (&overview.facts, overview.layout.count());
         let (config, segment) = (&self.config, facts.settings.segment_size?);

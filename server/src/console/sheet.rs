@@ -1,4 +1,5 @@
-//! A sheet is the content of a page: a heading, tiles with one number each, and cards with a table or a picture each.
+//! A sheet is the content of a page: a heading, tiles with one number each, and cards with a table
+//! or a picture each.
 //!
 //! All strings are plain text. `templates/console/sheet.html` escapes them, so pages need not.
 
@@ -37,8 +38,8 @@ pub struct Search {
     pub sort: String,
 }
 
-/// A button that changes the cluster. On a click, the console's JavaScript asks for confirmation, shows the equivalent
-/// command, and calls the HTTP API.
+/// A button that changes the cluster. On a click, the console's JavaScript asks for confirmation,
+/// shows the equivalent command, and calls the HTTP API.
 pub struct Action {
     /// The button's label.
     pub verb: &'static str,
@@ -46,7 +47,8 @@ pub struct Action {
     pub title: String,
     pub consequence: &'static str,
     pub method: &'static str,
-    /// The API URL to call. The login cookie authorizes only the calls that `security::browser::is_console` lists.
+    /// The API URL to call. The login cookie authorizes only the calls that
+    /// `security::browser::is_console` lists.
     pub url: String,
     /// The equivalent `tercet` command, without the trailing arguments in `last_words`.
     pub command: String,
@@ -64,7 +66,8 @@ pub enum Care {
     NeedsPayload,
 }
 
-/// A status colour. Colour is never the only indicator: the accompanying text also gives the status.
+/// A status colour. Colour is never the only indicator: the accompanying text also gives the
+/// status.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub enum Tone {
     #[default]
@@ -219,7 +222,8 @@ impl Card {
         Card { title, note, command, is_half: false, missing, content, column_links, links }
     }
 
-    /// Creates a card with a table that is truncated to [`ROWS_MAX`] rows, with a note if there are more.
+    /// Creates a card with a table that is truncated to [`ROWS_MAX`] rows, with a note if there are
+    /// more.
     pub fn table(
         title: &'static str,
         columns: &[&str],
@@ -230,14 +234,15 @@ impl Card {
         card.missing(rest.next().map(|_| format!("Only the first {ROWS_MAX} are shown.")))
     }
 
-    /// Creates a card with a table that is never truncated. The caller must limit the number of rows.
+    /// Creates a card with a table that is never truncated. The caller must limit the number of
+    /// rows.
     pub fn whole_table(title: &'static str, columns: &[&str], rows: Vec<Vec<Cell>>) -> Card {
         let columns = columns.iter().map(|it| String::from(*it)).collect();
         Card::new(title, Content::Table(Table { columns, rows }))
     }
 
-    /// Replaces a table that has no rows with the explanation `why`. If some data could not be fetched, `why` may be
-    /// untrue, so "Nothing to show." is used instead.
+    /// Replaces a table that has no rows with the explanation `why`. If some data could not be
+    /// fetched, `why` may be untrue, so "Nothing to show." is used instead.
     pub fn or_empty(mut self, why: &'static str) -> Card {
         if matches!(&self.content, Content::Table(table) if table.rows.is_empty()) {
             let why = if self.missing.is_empty() { why } else { "Nothing to show." };
@@ -286,8 +291,8 @@ impl Card {
 }
 
 impl Table {
-    /// Returns each column's title with the CSS class of the column's cells, so that the title is aligned like the
-    /// cells.
+    /// Returns each column's title with the CSS class of the column's cells, so that the title is
+    /// aligned like the cells.
     fn heads(&self) -> impl Iterator<Item = (&String, &'static str)> {
         let kind = |at: usize| self.rows.first().map_or("", |row| row[at].kind);
         self.columns.iter().enumerate().map(move |(at, title)| (title, kind(at)))

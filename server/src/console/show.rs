@@ -1,4 +1,5 @@
-//! Formats names and numbers for display, for URLs and for shell commands. The templates do the HTML escaping.
+//! Formats names and numbers for display, for URLs and for shell commands. The templates do the
+//! HTML escaping.
 
 use super::limits::VALUE_BYTES_MAX;
 use std::fmt::Write;
@@ -7,8 +8,8 @@ use std::time::Duration;
 /// The placeholder for an absent value.
 pub const NOTHING: &str = "–";
 
-/// Formats arbitrary bytes. Invisible and bidirectional control characters are escaped, so that distinct names stay
-/// distinguishable.
+/// Formats arbitrary bytes. Invisible and bidirectional control characters are escaped, so that
+/// distinct names stay distinguishable.
 pub fn name(bytes: &[u8]) -> String {
     let mut text = String::new();
     for chunk in bytes.utf8_chunks() {
@@ -74,7 +75,8 @@ pub fn argument(bytes: &[u8]) -> String {
     }
 }
 
-/// Returns the display term for a variant of a protocol enum. Some variants keep older names for compatibility.
+/// Returns the display term for a variant of a protocol enum. Some variants keep older names for
+/// compatibility.
 pub fn term(value: impl std::fmt::Debug) -> String {
     String::from(match client::text::kebab_case(value).as_str() {
         "buried" => "dead-lettered",

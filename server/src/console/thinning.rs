@@ -4,7 +4,8 @@ use super::limits::{DETAILED_FOR, HISTORY_MAX, RECORD_EVERY};
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// Drops the samples that are older than the history, and all but one per `RECORD_EVERY` of those that are not recent.
+/// Drops the samples that are older than the history, and all but one per `RECORD_EVERY` of those
+/// that are not recent.
 pub fn thin<T>(samples: &mut VecDeque<T>, now: Instant, time_of: impl Fn(&T) -> Instant) {
     let mut kept_at: Option<Instant> = None;
     samples.retain(|sample| {

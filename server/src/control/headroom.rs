@@ -1,4 +1,5 @@
-//! Measures the node's memory and disk space for its engines, which decide what the node can still take.
+//! Measures the node's memory and disk space for its engines, which decide what the node can still
+//! take.
 
 use super::Cores;
 use crate::config::MemoryBudget;
@@ -51,9 +52,9 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
 
 /// Returns the space that the node's files take, and the free space at the same moment.
 ///
-/// A scan of the files misses one that is renamed during the scan, or written after it. That space would count as another
-/// program's, and could cause a false shortage. So the free space is read between two scans, which must agree. If the files keep
-/// changing, the larger scan counts.
+/// A scan of the files misses one that is renamed during the scan, or written after it. That space
+/// would count as another program's, and could cause a false shortage. So the free space is read
+/// between two scans, which must agree. If the files keep changing, the larger scan counts.
 fn measure_disk(mut own: impl FnMut() -> u64, mut free: impl FnMut() -> u64) -> (u64, u64) {
     let (mut before, mut attempts) = (own(), 1);
     loop {

@@ -1,4 +1,5 @@
-//! Logs the changes of the shards' leaders. Many shards change together, so each line covers several.
+//! Logs the changes of the shards' leaders. Many shards change together, so each line covers
+//! several.
 
 use super::State;
 use client::text::format_ranges;
@@ -8,7 +9,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use tracing::{debug, info, warn};
 
-/// The time without a leader from which a shard counts as having lost its majority. An election is much shorter.
+/// The time without a leader from which a shard counts as having lost its majority. An election is
+/// much shorter.
 const NO_MAJORITY_AFTER: Duration = Duration::from_secs(3);
 /// The interval between two checks for such shards.
 const CHECK_EVERY: Duration = Duration::from_secs(1);

@@ -2,19 +2,21 @@
 //!
 //! # How it works
 //!
-//! The thread runs an async [`executor`], and is not pinned to a CPU. Its main task drains the mailbox that the engines
-//! fill, and then waits on the mailbox's wake-up descriptor. Other tasks answer probes and
-//! the console from the start of the process. Blocking work has its own threads: [`workers`] handle snapshots, WAL
-//! segments and pages of messages, one thread writes the manifest, one verifies files, and one exports spans. A
-//! graceful shutdown first transfers the leadership of every shard.
+//! The thread runs an async [`executor`], and is not pinned to a CPU. Its main task drains the
+//! mailbox that the engines fill, and then waits on the mailbox's wake-up descriptor. Other tasks
+//! answer probes and the console from the start of the process. Blocking work has its own threads:
+//! [`workers`] handle snapshots, WAL segments and pages of messages, one thread writes the
+//! manifest, one verifies files, and one exports spans. A graceful shutdown first transfers the
+//! leadership of every shard.
 //!
 //! # Invariants
 //!
-//! - An engine never waits for this thread. Its messages go into a bounded mailbox, and a reply that does not fit the
-//!   engine's mailbox is delivered later.
-//! - A failure to write a snapshot or a segment stops the node, because the engine would wait forever. So does a failure to
-//!   write the manifest, because after a restart the node would look for its peers at stale addresses. The exception is a
-//!   deleted data directory, from which the node never restarts.
+//! - An engine never waits for this thread. Its messages go into a bounded mailbox, and a reply
+//!   that does not fit the engine's mailbox is delivered later.
+//! - A failure to write a snapshot or a segment stops the node, because the engine would wait
+//!   forever. So does a failure to write the manifest, because after a restart the node would look
+//!   for its peers at stale addresses. The exception is a deleted data directory, from which the
+//!   node never restarts.
 
 mod headroom;
 mod leaders;
@@ -109,8 +111,8 @@ pub struct Setup {
 
     /// The node's fixed properties.
     pub facts: Facts,
-    /// The data plane. The reference is weak because `daemon::serve` needs sole ownership of the `DataPlane` to join
-    /// the data threads, after the control plane has ended.
+    /// The data plane. The reference is weak because `daemon::serve` needs sole ownership of the
+    /// `DataPlane` to join the data threads, after the control plane has ended.
     pub plane: Weak<DataPlane>,
     /// The data directory.
     pub dir: Arc<DataDir>,
@@ -134,8 +136,8 @@ pub struct Setup {
     pub check_every: Duration,
     /// The maximum number of gateway threads.
     pub gateway_threads: usize,
-    /// The maximum number of principals (authenticated identities) for which one thread keeps a gateway, the internal
-    /// client that sends a principal's requests to the cluster.
+    /// The maximum number of principals (authenticated identities) for which one thread keeps a
+    /// gateway, the internal client that sends a principal's requests to the cluster.
     pub principals_max: usize,
 }
 
@@ -146,8 +148,9 @@ pub struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// Serves the data plane in `setup`, and blocks until the control thread ends. Returns `None` after a requested
-    /// stop, or `Some` with the fatal error that ended it. In both cases the data plane has been asked to stop.
+    /// Serves the data plane in `setup`, and blocks until the control thread ends. Returns `None`
+    /// after a requested stop, or `Some` with the fatal error that ended it. In both cases the data
+    /// plane has been asked to stop.
     ///
     /// # Errors
     /// When the control plane's thread panicked.
@@ -292,7 +295,8 @@ fn publish_members(site: &Site, state: &State, on_members: &dyn Fn()) {
 
 /// Installs the first access policy for the HTTP and Redis ports, once two conditions hold:
 ///
-/// - No engine is still waiting for the cluster's current policy. Each has received it, or has given up.
+/// - No engine is still waiting for the cluster's current policy. Each has received it, or has
+///   given up.
 /// - This thread's copy of the policy, in `state.nodes`, is at least as new as every engine's.
 async fn await_policy(state: Rc<State>) {
     while state.guard.awaits_policy() {
@@ -308,17 +312,19 @@ async fn await_policy(state: Rc<State>) {
     state.guard.set_policy(state.nodes.borrow().policy());
 }
 
-/// Registers the mailbox's wake-up descriptor with the executor. This makes the descriptor non-blocking, which is safe
-/// because it has no other reader.
+/// Registers the mailbox's wake-up descriptor with the executor. This makes the descriptor
+/// non-blocking, which is safe because it has no other reader.
 fn doorbell(inbox: &Inbox<ToControl>) -> Result<Async<File>, Fatal> {
     let bell = inbox.bell().try_clone_to_owned().and_then(|bell| Async::new(File::from(bell)));
     bell.map_err(|e| Fatal::Ring(format!("cannot watch the control plane's wake-up event: {e}")))
 }
 
-/// Waits for the mailbox's next wake-up. Returns at once if a data thread has failed or the shutdown is complete.
+/// Waits for the mailbox's next wake-up. Returns at once if a data thread has failed or the
+/// shutdown is complete.
 async fn wait_for_message(state: &State, bell: &mut Async<File>) {
-    // Check for a failed data thread before waiting. A failure right after this check is not missed: a data thread
-    // first records its failure and then signals `bell`, which ends the wait below.
+    // Check for a failed data thread before waiting. A failure right after this check is not
+    // missed: a data thread first records its failure and then signals `bell`, which ends the wait
+    // below.
     if let Some((_, reason)) = state.cores.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
     } else if state.shutdown.get() != Shutdown::Done
@@ -329,7 +335,8 @@ async fn wait_for_message(state: &State, bell: &mut Async<File>) {
 }
 
 async fn wait_for_ring(bell: &mut Async<File>) -> io::Result<()> {
-    // Yield first: a read that succeeds at once does not yield, so busy engines could otherwise starve the other tasks.
+    // Yield first: a read that succeeds at once does not yield, so busy engines could otherwise
+    // starve the other tasks.
     futures_lite::future::yield_now().await;
     bell.read_exact(&mut [0; 8]).await
 }
@@ -342,8 +349,8 @@ enum Shutdown {
     Done,
 }
 
-/// Transfers the leadership of every shard. The node stops once that is done and HTTP requests have finished, or at the
-/// timeout.
+/// Transfers the leadership of every shard. The node stops once that is done and HTTP requests have
+/// finished, or at the timeout.
 async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration) {
     info!("stopping");
     systemd::notify_stopping();
@@ -354,7 +361,8 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
             state.send_to_engine(engine, ToCore::Resign { engine }).await;
         }
         loop {
-            // Bypass the status cache, because a cached status may predate the request to transfer leadership.
+            // Bypass the status cache, because a cached status may predate the request to transfer
+            // leadership.
             let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
             let is_done =
                 |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_new_leader);
@@ -391,8 +399,8 @@ async fn deliver<T>(to: &Sender<T>, mut message: T) {
     }
 }
 
-/// A weak handle to the data plane. It is upgraded only for the duration of a method call, because at shutdown
-/// `daemon::serve` needs sole ownership of the `DataPlane` to join the data threads.
+/// A weak handle to the data plane. It is upgraded only for the duration of a method call, because
+/// at shutdown `daemon::serve` needs sole ownership of the `DataPlane` to join the data threads.
 #[derive(Clone)]
 struct Cores(Weak<DataPlane>);
 
@@ -402,7 +410,8 @@ impl Cores {
         self.0.upgrade().map_or(Ok(()), |plane| plane.send(plane.thread_of(engine), message))
     }
 
-    /// Asks every data thread for the status of its engines. A thread whose mailbox is full is skipped.
+    /// Asks every data thread for the status of its engines. A thread whose mailbox is full is
+    /// skipped.
     fn ask(&self, ticket: u64) {
         let Some(plane) = self.0.upgrade() else { return };
         for thread in 0..plane.threads() {
@@ -420,8 +429,8 @@ impl Cores {
         }
     }
 
-    /// Checks whether the data directory was deleted. A failed write does not stop the node then, because its memory may
-    /// have the only copy of the data.
+    /// Checks whether the data directory was deleted. A failed write does not stop the node then,
+    /// because its memory may have the only copy of the data.
     fn has_lost_files(&self) -> bool {
         self.0.upgrade().is_some_and(|plane| plane.check_files())
     }
@@ -478,8 +487,8 @@ struct State {
     prober: Prober,
     /// The time of the last warning about a long round-trip time.
     round_trip_warned_at: Cell<Option<Instant>>,
-    /// True if, at some time since startup, every replica placed on this node existed and had caught up. It is never
-    /// reset.
+    /// True if, at some time since startup, every replica placed on this node existed and had
+    /// caught up. It is never reset.
     had_all_replicas: Cell<bool>,
     shutdown: Cell<Shutdown>,
     /// The latest known state of the meta shard, which includes the cluster's membership.
@@ -508,8 +517,8 @@ impl State {
         }
     }
 
-    /// Adopts a snapshot of the meta shard's state if it is newer than the current state. Returns true if it was
-    /// adopted.
+    /// Adopts a snapshot of the meta shard's state if it is newer than the current state. Returns
+    /// true if it was adopted.
     fn adopt_members(&self, nodes: &[u8]) -> bool {
         let Ok(newer) = Meta::restore(nodes) else { return false };
         let mut nodes = self.nodes.borrow_mut();
@@ -533,7 +542,8 @@ impl State {
         true
     }
 
-    /// Stops serving at once, and records that the node must stay stopped. The server reports the reason as it exits.
+    /// Stops serving at once, and records that the node must stay stopped. The server reports the
+    /// reason as it exits.
     fn halt(&self, dir: &DataDir, halt: Halt) {
         self.cores.stop();
         if let Err(error) = dir.write_halt(Some(halt)) {
@@ -558,7 +568,8 @@ impl State {
 
     async fn gathered(&self) -> Gathered {
         let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
-        // Skip shards that a split is still creating: they have no leader yet, which is not an outage.
+        // Skip shards that a split is still creating: they have no leader yet, which is not an
+        // outage.
         engines.iter_mut().for_each(|engine| engine.groups.retain(|group| !group.is_forming));
         let fatal = self.fatal.borrow().clone();
         let behind =
@@ -576,9 +587,9 @@ impl State {
             + engines.iter().map(|it| it.scrub.damaged).sum::<u64>();
         Gathered {
             damaged_files,
-            // `lacking` counts the replicas that are missing or catching up, and makes the node unready. That is wanted
-            // only during startup. Once the node has had all its replicas, report 0, so that moving another replica
-            // here does not fail the readiness probe.
+            // `lacking` counts the replicas that are missing or catching up, and makes the node
+            // unready. That is wanted only during startup. Once the node has had all its replicas,
+            // report 0, so that moving another replica here does not fail the readiness probe.
             lacking: if self.had_all_replicas.get() { 0 } else { lacking },
             engines,
             counters,
@@ -595,9 +606,9 @@ impl State {
     }
 }
 
-/// Sends the node's status document to `engine`, whose clients requested it. Building the document waits for every
-/// engine, so it runs in a separate task. Each engine requests one document at a time, so there is at most one task per
-/// engine.
+/// Sends the node's status document to `engine`, whose clients requested it. Building the document
+/// waits for every engine, so it runs in a separate task. Each engine requests one document at a
+/// time, so there is at most one task per engine.
 fn report(state: &Rc<State>, engine: u32) {
     let state = Rc::clone(state);
     let task = async move {
@@ -607,8 +618,8 @@ fn report(state: &Rc<State>, engine: u32) {
     executor::spawn(task).detach();
 }
 
-/// Returns a function with which any thread can fetch the node's state, and starts the task that answers those calls.
-/// The channel needs no limit, because each caller waits for its reply.
+/// Returns a function with which any thread can fetch the node's state, and starts the task that
+/// answers those calls. The channel needs no limit, because each caller waits for its reply.
 fn gather(state: &Rc<State>) -> http::Gather {
     let (ask, asked) = async_channel::unbounded::<async_channel::Sender<Gathered>>();
     let state = Rc::clone(state);
@@ -624,14 +635,15 @@ fn gather(state: &Rc<State>) -> http::Gather {
     Box::new(move || {
         let (reply, replied) = async_channel::bounded(1);
         drop(ask.try_send(reply));
-        // The `expect` cannot fail, because the channels are never closed: at shutdown, the executor leaks the
-        // answering task instead of dropping it. A call made after shutdown just waits until the process exits.
+        // The `expect` cannot fail, because the channels are never closed: at shutdown, the
+        // executor leaks the answering task instead of dropping it. A call made after shutdown just
+        // waits until the process exits.
         Box::pin(async move { replied.recv().await.expect("the task is never dropped") })
     })
 }
 
-/// Starts the thread that waits for SIGTERM and SIGINT. The first signal requests a graceful stop, and a second one
-/// exits the process with `second_code`.
+/// Starts the thread that waits for SIGTERM and SIGINT. The first signal requests a graceful stop,
+/// and a second one exits the process with `second_code`.
 ///
 /// # Errors
 /// When the handlers or the thread can't be made.

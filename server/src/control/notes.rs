@@ -187,8 +187,8 @@ impl State {
         self.notes.set(counts);
     }
 
-    /// Warns about a long round-trip time. The warning is rate-limited, because every engine reports the same
-    /// condition.
+    /// Warns about a long round-trip time. The warning is rate-limited, because every engine
+    /// reports the same condition.
     fn warn_of_round_trip(&self, node: NodeId, round_trip: Duration, timeout_min: Duration) {
         let warned_at = self.round_trip_warned_at.get();
         if warned_at.is_some_and(|at: Instant| at.elapsed() < ROUND_TRIP_WARN_EVERY) {
@@ -196,7 +196,8 @@ impl State {
         }
         self.round_trip_warned_at.set(Some(Instant::now()));
         let ms = |d: Duration| d.as_millis();
-        // Recommend an election timeout of ten round trips, rounded up to 100 ms. That has proved sufficient.
+        // Recommend an election timeout of ten round trips, rounded up to 100 ms. That has proved
+        // sufficient.
         let min = ms(round_trip * 10).div_ceil(100) * 100;
         let max = 2 * min;
         warn!(

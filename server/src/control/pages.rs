@@ -1,5 +1,5 @@
-//! The threads that do the I/O for pages, the files that store queue messages. One writes and removes pages in
-//! order. Another reads them, so that a read never waits for a sync.
+//! The threads that do the I/O for pages, the files that store queue messages. One writes and
+//! removes pages in order. Another reads them, so that a read never waits for a sync.
 
 use super::workers::{Jobs, Workers};
 use super::{Cores, FULL_RETRY};
@@ -46,8 +46,9 @@ impl Pagers {
     }
 }
 
-/// Runs page jobs until the channel closes. Jobs are taken in small batches, so that the pages that an engine saves in
-/// one batch share a directory sync. An error includes the index of the affected engine.
+/// Runs page jobs until the channel closes. Jobs are taken in small batches, so that the pages that
+/// an engine saves in one batch share a directory sync. An error includes the index of the affected
+/// engine.
 fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32, io::Error)> {
     let tell = |engine, mut message| {
         while let Err(back) = cores.try_send(engine, message) {
@@ -74,7 +75,8 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
                     .unwrap_or_else(
                         |why| tracing::warn!(%group, shard = %group.label(), page, "cannot rename a page of messages: {why}"),
                     ),
-                // Only log a failed removal: the leftover file just wastes space until the next start.
+                // Only log a failed removal: the leftover file just wastes space until the next
+                // start.
                 PageJob::Remove { group, page } => pages::remove(&dir, group, page).unwrap_or_else(
                     |why| tracing::warn!(%group, shard = %group.label(), page, "cannot remove a page of messages: {why}"),
                 ),

@@ -34,8 +34,8 @@ impl Default for Queries {
 }
 
 impl Queries {
-    /// Returns the status of each engine that answers within `ANSWER_WITHIN`, sorted by engine index. A result younger
-    /// than `GATHERED_FOR` is reused.
+    /// Returns the status of each engine that answers within `ANSWER_WITHIN`, sorted by engine
+    /// index. A result younger than `GATHERED_FOR` is reused.
     pub async fn ask(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let _guard = self.serial.lock().await;
         if let Some((at, answers)) = &*self.last.borrow()
@@ -46,8 +46,8 @@ impl Queries {
         self.ask_uncached(cores, engines).await
     }
 
-    /// Queries the engines' status, bypassing the cache. The result reflects every message sent to the engines before
-    /// this call.
+    /// Queries the engines' status, bypassing the cache. The result reflects every message sent to
+    /// the engines before this call.
     pub async fn ask_uncached(&self, cores: &Cores, engines: u32) -> Vec<EngineStatus> {
         let ticket = self.next_ticket.replace(self.next_ticket.get() + 1);
         let (sender, receiver) = async_channel::bounded(engines as usize);

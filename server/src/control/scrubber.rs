@@ -1,5 +1,5 @@
-//! The thread that verifies the files which the engines scrub. There is one for the node, so that its pace limits the load
-//! on the disk.
+//! The thread that verifies the files which the engines scrub. There is one for the node, so that
+//! its pace limits the load on the disk.
 
 use super::{Cores, FULL_RETRY};
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender};

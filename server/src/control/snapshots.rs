@@ -63,7 +63,8 @@ impl SnapshotWriters {
         }
     }
 
-    /// Waits for the jobs in progress, and drops the waiting reads, writes and removals. The next start removes the files that this leaves.
+    /// Waits for the jobs in progress, and drops the waiting reads, writes and removals. The next
+    /// start removes the files that this leaves.
     pub fn join(self) {
         self.is_stopping.store(true, Relaxed);
         self.scrubber.join();
@@ -126,7 +127,8 @@ impl Writer {
                         None => snapshots::remove(&dir, group, index),
                     };
                     if let Err(e) = removed {
-                        // Only log a failed removal: the leftover file just wastes space until the next start.
+                        // Only log a failed removal: the leftover file just wastes space until the
+                        // next start.
                         tracing::warn!(%group, shard = %group.label(), %index, engine, "cannot remove a snapshot: {e}");
                     }
                 }
@@ -147,7 +149,8 @@ impl Writer {
         });
     }
 
-    /// Writes one part of a snapshot. The first part creates the file, and the last one finishes it.
+    /// Writes one part of a snapshot. The first part creates the file, and the last one finishes
+    /// it.
     fn write(&mut self, engine_dir: &Path, part: &SnapshotPart) -> io::Result<()> {
         let name = (part.group, part.index);
         let begin = || Writing::begin(engine_dir, part.group, part.index, part.term);

@@ -7,7 +7,8 @@
 //! | `WATCHDOG=1` | whenever all engines have answered a status query |
 //! | `STOPPING=1` | when the leadership transfer begins |
 //!
-//! The watchdog does not require a majority. A node without one is healthy, and restarting it would not bring its peers back.
+//! The watchdog does not require a majority. A node without one is healthy, and restarting it would
+//! not bring its peers back.
 
 use crate::http::Site;
 use node::io::executor;
@@ -24,11 +25,12 @@ use tracing::warn;
 const STARTING_POLL_EVERY: Duration = Duration::from_millis(100);
 /// The maximum polling interval once the node has been ready.
 const POLL_EVERY_MAX: Duration = Duration::from_secs(1);
-/// The minimum number of polls per systemd watchdog period. Several are needed, because a poll resets the watchdog only
-/// if every engine answers in time.
+/// The minimum number of polls per systemd watchdog period. Several are needed, because a poll
+/// resets the watchdog only if every engine answers in time.
 const POLLS_MIN: u32 = 4;
 
-/// Reports the node's state to systemd until the task is dropped. Returns at once if `NOTIFY_SOCKET` is not set.
+/// Reports the node's state to systemd until the task is dropped. Returns at once if
+/// `NOTIFY_SOCKET` is not set.
 pub async fn report_status(site: Arc<Site>) {
     let Some(mut manager) = Manager::of_environment() else { return };
     let watchdog = std::env::var("WATCHDOG_USEC").ok().and_then(|it| it.parse().ok());
@@ -124,7 +126,8 @@ impl Manager {
             None => SocketAddr::from_pathname(name)?,
         };
         let socket = UnixDatagram::unbound()?;
-        // Use a non-blocking socket, so that the control thread does not hang if systemd stops reading.
+        // Use a non-blocking socket, so that the control thread does not hang if systemd stops
+        // reading.
         socket.set_nonblocking(true)?;
         Ok(Manager { socket, address, fails: false })
     }

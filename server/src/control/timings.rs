@@ -1,4 +1,5 @@
-//! Consumes the engines' request timings: slow requests are logged, and traced requests are exported as spans.
+//! Consumes the engines' request timings: slow requests are logged, and traced requests are
+//! exported as spans.
 
 use super::{Cores, State};
 use crate::telemetry::otlp::Exporter;
@@ -10,14 +11,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tracing::{error, warn};
 
-/// The interval at which request timings are fetched from the data threads. They are polled, because waking the control
-/// thread would cost a data thread a system call.
+/// The interval at which request timings are fetched from the data threads. They are polled,
+/// because waking the control thread would cost a data thread a system call.
 const FETCH_EVERY: Duration = Duration::from_millis(50);
 /// The minimum interval between log lines about slow requests.
 const SLOW_LOGGED_EVERY: Duration = Duration::from_secs(1);
 
-/// Starts collecting request timings from the data threads. Await the returned future to collect the remaining timings
-/// and stop.
+/// Starts collecting request timings from the data threads. Await the returned future to collect
+/// the remaining timings and stop.
 pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
     let exporter = state.facts.settings.otlp.clone().and_then(|collector| {
         Exporter::start(collector, &state.facts, Arc::clone(&state.spans))
@@ -48,11 +49,13 @@ async fn fetch_for_ever(observer: Rc<RefCell<Observer>>) {
 struct Observer {
     cores: Cores,
     exporter: Option<Exporter>,
-    /// The slowest request since the last log line, with the number of the engine that served the request.
+    /// The slowest request since the last log line, with the number of the engine that served the
+    /// request.
     slowest: Option<(u32, Timing)>,
     /// The time at which a slow request was last logged.
     logged_at: Option<Instant>,
-    /// The total number of slow requests that the data threads had counted when one was last logged.
+    /// The total number of slow requests that the data threads had counted when one was last
+    /// logged.
     logged: u64,
 }
 
@@ -73,9 +76,9 @@ impl Observer {
             && let Some((engine, timing)) = self.slowest.take()
         {
             let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
-            // `counted - self.logged` is the number of slow requests since the previous log line. Report at least 1.
-            // The difference can be 0, because timings arrive later than counts: the previous line may already have
-            // counted the request in `timing`.
+            // `counted - self.logged` is the number of slow requests since the previous log line.
+            // Report at least 1. The difference can be 0, because timings arrive later than counts:
+            // the previous line may already have counted the request in `timing`.
             log_slow(engine, &timing, u64::max(counted - self.logged, 1));
             (self.logged_at, self.logged) = (Some(Instant::now()), counted);
         }

@@ -1,12 +1,13 @@
-//! Threads for blocking file operations. Each data thread has its own, so their throughput grows with the cores, and no data
-//! thread waits for another's files.
+//! Threads for blocking file operations. Each data thread has its own, so their throughput grows
+//! with the cores, and no data thread waits for another's files.
 
 use super::Cores;
 use crossbeam::channel::{Receiver, Sender};
 use std::io;
 use std::thread::JoinHandle;
 
-/// One worker's jobs, each with its engine. The queue has no limit, because engines limit the jobs that they have outstanding.
+/// One worker's jobs, each with its engine. The queue has no limit, because engines limit the jobs
+/// that they have outstanding.
 pub type Jobs<T> = Receiver<(u32, T)>;
 
 /// The workers for one kind of job.

@@ -83,10 +83,11 @@ impl Writers {
     /// True if the zero-filling of WAL segment file number `slot` must finish soon.
     /// `wanted` is the queue of requests for more segments. There are three cases:
     ///
-    /// - Another request is queued. This means that the engine has opened the segment before `slot`, and needs `slot`
-    ///   next.
+    /// - Another request is queued. This means that the engine has opened the segment before
+    ///   `slot`, and needs `slot` next.
     /// - `wanted` is closed, because the node is stopping.
-    /// - `slot` is the last segment that the WAL may have, so no further request will come to signal the first case.
+    /// - `slot` is the last segment that the WAL may have, so no further request will come to
+    ///   signal the first case.
     fn is_urgent(&self, slot: u32, wanted: &Jobs<Slot>) -> bool {
         let mut select = Select::new();
         select.recv(wanted);
@@ -94,8 +95,9 @@ impl Writers {
     }
 }
 
-/// Starts the thread that writes membership updates to the manifest. It also checks the file every `check_every`, and
-/// replaces it if it is damaged. The thread ends when the returned sender is dropped.
+/// Starts the thread that writes membership updates to the manifest. It also checks the file every
+/// `check_every`, and replaces it if it is damaged. The thread ends when the returned sender is
+/// dropped.
 pub(super) fn start_manifest(
     dir: Arc<DataDir>,
     mut manifest: Manifest,
@@ -126,7 +128,8 @@ pub(super) fn start_manifest(
     Ok((sender, thread))
 }
 
-/// Writes the manifest again if its file is unreadable. A failure does not stop the node, and the next check tries again.
+/// Writes the manifest again if its file is unreadable. A failure does not stop the node, and the
+/// next check tries again.
 fn repair_manifest(dir: &DataDir, manifest: &Manifest, cores: &Cores, damaged: &AtomicU64) {
     if matches!(dir.read_any(), Ok(Some(_))) || cores.has_lost_files() {
         return;

@@ -1,8 +1,8 @@
-//! Builds the manifest, the file with a node's identity and fixed settings, from the configuration. If the data
-//! directory already has a manifest, the two are reconciled.
+//! Builds the manifest, the file with a node's identity and fixed settings, from the configuration.
+//! If the data directory already has a manifest, the two are reconciled.
 //!
-//! Until the node belongs to a cluster, the configuration takes precedence. After that the stored manifest does, and a
-//! setting that differs from it is [ignored](super::ignored).
+//! Until the node belongs to a cluster, the configuration takes precedence. After that the stored
+//! manifest does, and a setting that differs from it is [ignored](super::ignored).
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -13,7 +13,8 @@ use node::storage::wal::{Writer, trial};
 use std::path::Path;
 use tracing::info;
 
-/// The value of `Manifest::writer_why` when the WAL writer was set by the operator, and not chosen automatically.
+/// The value of `Manifest::writer_why` when the WAL writer was set by the operator, and not chosen
+/// automatically.
 const CONFIGURED: &str = "configured";
 
 /// Creates the manifest of a new data directory, with a fresh incarnation and no cluster.
@@ -31,8 +32,8 @@ pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> 
     Ok(manifest)
 }
 
-/// Updates the manifest of a node that has not joined a cluster yet, to match the configuration. This is safe, because
-/// such a node has stored no data.
+/// Updates the manifest of a node that has not joined a cluster yet, to match the configuration.
+/// This is safe, because such a node has stored no data.
 pub(super) fn adjust(
     dir: &DataDir,
     config: &Config,
@@ -56,7 +57,8 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
     let (writer, writer_why) = match config.wal {
         Wal::Mapped => (Writer::Mapped, CONFIGURED.to_owned()),
         Wal::Direct => {
-            // Check now that direct I/O works, because the WAL writer is stored in the manifest for good.
+            // Check now that direct I/O works, because the WAL writer is stored in the manifest for
+            // good.
             trial::check_direct(dir.path()).map_err(|e| DirError::Io {
                 path: dir.path().to_owned(),
                 what: format!("opening a file for direct I/O: {e}. Use --wal auto on a file system without O_DIRECT"),
@@ -87,8 +89,8 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
     })
 }
 
-/// Switches away from an automatically chosen direct-I/O WAL writer if the file system is not known to make direct
-/// writes durable.
+/// Switches away from an automatically chosen direct-I/O WAL writer if the file system is not known
+/// to make direct writes durable.
 pub(super) fn ensure_durable_writer(manifest: &mut Manifest, dir: &Path) {
     let writer = trial::safe_writer(dir, manifest.writer, manifest.writer_why == CONFIGURED);
     if writer != manifest.writer {

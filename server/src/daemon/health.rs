@@ -1,6 +1,7 @@
 //! `tercetd --check-ready`: a health check for a container image that has no shell and no curl.
 //!
-//! The check loads the same configuration as the node, so it finds the HTTP address regardless of where that is set.
+//! The check loads the same configuration as the node, so it finds the HTTP address regardless of
+//! where that is set.
 
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream};

@@ -1,5 +1,5 @@
-//! Warnings about flags that are ignored once a node belongs to a cluster. Each warning explains how to change the
-//! value instead.
+//! Warnings about flags that are ignored once a node belongs to a cluster. Each warning explains
+//! how to change the value instead.
 
 use super::LOG_TARGET;
 use crate::config::{Bytes, Config, REPLICATION, Wal};
@@ -13,7 +13,8 @@ use tracing::warn;
 /// The advice shown for a setting that cannot change once the data directory exists.
 const REPLACE: &str = "To change it, start the node with an empty data directory, and run `tercet cluster replace-node`";
 
-/// Warns at startup about flags that the cluster's or the data directory's stored settings override.
+/// Warns at startup about flags that the cluster's or the data directory's stored settings
+/// override.
 pub(super) fn warn_of_flags(config: &Config, manifest: &Manifest) {
     let meta = manifest.record().members();
     let cluster = of_cluster(config, manifest, &meta);
@@ -22,8 +23,8 @@ pub(super) fn warn_of_flags(config: &Config, manifest: &Manifest) {
     }
 }
 
-/// The cache size of each shard, in bytes. It comes from the cluster settings in `meta` if they exist, and otherwise
-/// from the manifest.
+/// The cache size of each shard, in bytes. It comes from the cluster settings in `meta` if they
+/// exist, and otherwise from the manifest.
 pub(super) fn cache_bytes(manifest: &Manifest, meta: &Meta) -> u64 {
     match meta.has_settings() {
         true => meta.settings().cache_total_bytes / u64::from(meta.target_shards()),
@@ -45,8 +46,9 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
             Bytes(cache)
         ));
     }
-    // `--zone` needs `Level::SCALING`, so warn if the cluster's feature level is lower. A new cluster (`meta.epoch()`
-    // is 0) is about to raise its level automatically, so assume that it reaches `level_max`.
+    // `--zone` needs `Level::SCALING`, so warn if the cluster's feature level is lower. A new
+    // cluster (`meta.epoch()` is 0) is about to raise its level automatically, so assume that it
+    // reaches `level_max`.
     let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
     if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::SCALING) {
         let role = if config.is_voting { "" } else { " and --non-voting" };
@@ -73,8 +75,8 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
     warnings
 }
 
-/// The number of shards that have a replica on this node. If the placement does not list the node yet, the number is
-/// estimated by spreading all replicas evenly over the nodes.
+/// The number of shards that have a replica on this node. If the placement does not list the node
+/// yet, the number is estimated by spreading all replicas evenly over the nodes.
 fn shards_here(manifest: &Manifest, meta: &Meta) -> u64 {
     let placed = meta.placement().map(|it| engine::machine::meta::sum_by_node(it, |_| 1));
     placed.and_then(|it| it.get(&manifest.node).copied()).unwrap_or_else(|| {

@@ -1,4 +1,5 @@
-//! The first phase of startup: lock the data directory, bind the ports, start the control plane and join a cluster.
+//! The first phase of startup: lock the data directory, bind the ports, start the control plane and
+//! join a cluster.
 //!
 //! HTTP answers from this phase on, so that probes can report what the node is waiting for.
 
@@ -50,8 +51,8 @@ pub(super) struct Node {
     pub security: Option<Arc<tls::Security>>,
 }
 
-/// Locks the data directory, binds the ports, and waits until the node belongs to a cluster. Returns `None` if a stop
-/// is requested first.
+/// Locks the data directory, binds the ports, and waits until the node belongs to a cluster.
+/// Returns `None` if a stop is requested first.
 pub(super) fn join(
     config: Config,
     guard: Guard,
@@ -62,9 +63,9 @@ pub(super) fn join(
         let manifest = dir.read(config.node)?;
         Ok((Arc::new(dir), manifest))
     };
-    // Lock an existing directory before binding the ports. If the node is started twice, the error then names the
-    // running process instead of a busy port. Create a new directory only after binding, so that a busy port leaves no
-    // directory behind.
+    // Lock an existing directory before binding the ports. If the node is started twice, the error
+    // then names the running process instead of a busy port. Create a new directory only after
+    // binding, so that a busy port leaves no directory behind.
     let existing = DataDir::exists(&config.data_dir).then(take).transpose()?;
     let listener = bind("the data plane", "listen", config.listen)?;
     let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
@@ -120,7 +121,8 @@ pub(super) fn join(
     }))
 }
 
-/// Creates or adjusts the manifest, and checks that the directory may be served in the configured security mode.
+/// Creates or adjusts the manifest, and checks that the directory may be served in the configured
+/// security mode.
 fn prepare(config: &Config, dir: &DataDir, found: Option<Manifest>) -> Result<Manifest, Failure> {
     let manifest = match found {
         Some(manifest) if manifest.has_cluster() => manifest,
@@ -161,8 +163,9 @@ fn start_control(
     Ok((control::start(port).map_err(Failure::System)?, state))
 }
 
-/// Binds an address, retrying for `BIND_WITHIN` while it is in use. A quick restart needs the retries: a killed
-/// process's io_uring keeps its listening sockets open until shortly after the process has exited.
+/// Binds an address, retrying for `BIND_WITHIN` while it is in use. A quick restart needs the
+/// retries: a killed process's io_uring keeps its listening sockets open until shortly after the
+/// process has exited.
 fn bind(
     what: &'static str,
     flag: &'static str,

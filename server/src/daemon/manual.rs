@@ -1,4 +1,5 @@
-//! `tercetd completions`, `man` and `--check-config`: output that is generated from the declaration of the settings.
+//! `tercetd completions`, `man` and `--check-config`: output that is generated from the declaration
+//! of the settings.
 
 use crate::config::{Arguments, Config};
 use clap::CommandFactory;

@@ -1,7 +1,8 @@
 //! The `tercetd` process: its subcommands, and the life of a node from startup to its exit code.
 //!
-//! A node loads its configuration, checks the host, joins a cluster (`join`), and then serves until it is asked to stop
-//! or meets a fatal error (`serve`). Every error ends as one line on standard error and an exit code (`failure`).
+//! A node loads its configuration, checks the host, joins a cluster (`join`), and then serves until
+//! it is asked to stop or meets a fatal error (`serve`). Every error ends as one line on standard
+//! error and an exit code (`failure`).
 
 mod data_dir;
 mod failure;
@@ -32,7 +33,8 @@ use tracing::info;
 /// The target of this folder's log lines, which `--log tercetd=LEVEL` selects.
 const LOG_TARGET: &str = "tercetd";
 
-/// Runs `tercetd` with the arguments and the environment of this process, and returns its exit code. `--version` prints `version`.
+/// Runs `tercetd` with the arguments and the environment of this process, and returns its exit
+/// code. `--version` prints `version`.
 pub fn main(version: &'static str) -> ExitCode {
     let started = Instant::now();
     abort_on_panic();
@@ -47,8 +49,8 @@ pub fn main(version: &'static str) -> ExitCode {
     }
 }
 
-/// Makes a panic in any thread abort the process, even in builds that unwind, so that a node never runs on with a dead
-/// shard.
+/// Makes a panic in any thread abort the process, even in builds that unwind, so that a node never
+/// runs on with a dead shard.
 fn abort_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -106,7 +108,8 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
             security.as_deref(),
             make,
             &mut |text| {
-                // Ignore write errors, so that a closed standard output does not abort the recovery.
+                // Ignore write errors, so that a closed standard output does not abort the
+                // recovery.
                 let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
             },
         )?);

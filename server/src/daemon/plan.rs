@@ -32,9 +32,9 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
     }
 }
 
-/// Collects the quantities that determine how many file descriptors this node needs. `links` counts connections to the
-/// current peers only. `descriptors::connection_limits` doubles that count, to leave room for nodes and engines that
-/// are added later.
+/// Collects the quantities that determine how many file descriptors this node needs. `links` counts
+/// connections to the current peers only. `descriptors::connection_limits` doubles that count, to
+/// leave room for nodes and engines that are added later.
 pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::Needs {
     let members = record.members();
     let peers = || members.nodes().filter(|it| it.node != record.node).map(|it| it.engines.max(1));
@@ -50,8 +50,9 @@ pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::N
     }
 }
 
-/// Divides the file descriptors between data and gateway threads. Returns the connection limits per data thread, the
-/// number of gateway threads, and the maximum number of principals per gateway thread.
+/// Divides the file descriptors between data and gateway threads. Returns the connection limits per
+/// data thread, the number of gateway threads, and the maximum number of principals per gateway
+/// thread.
 pub(super) fn divide_files(
     config: &Config,
     manifest: &Manifest,

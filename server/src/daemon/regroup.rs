@@ -1,5 +1,5 @@
-//! Changes a member's engine count at startup to match its cores or `--engines`, as far as the cluster and the host
-//! allow.
+//! Changes a member's engine count at startup to match its cores or `--engines`, as far as the
+//! cluster and the host allow.
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -12,8 +12,9 @@ use node::storage::wal::segments;
 use std::time::Instant;
 use tracing::{info, warn};
 
-/// Redistributes the data directory's shards if the engine count should change, and returns the resulting manifest. If
-/// the change is not possible, the node keeps its engines and logs the reason.
+/// Redistributes the data directory's shards if the engine count should change, and returns the
+/// resulting manifest. If the change is not possible, the node keeps its engines and logs the
+/// reason.
 pub(super) fn regroup(
     config: &Config,
     dir: &DataDir,

@@ -1,4 +1,5 @@
-//! `tercetd restore`: checks the settings against a backup, and creates a data directory from the backup.
+//! `tercetd restore`: checks the settings against a backup, and creates a data directory from the
+//! backup.
 
 use super::LOG_TARGET;
 use super::data_dir::blank;
@@ -17,7 +18,8 @@ use tracing::warn;
 pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(), Failure> {
     let backup = Backup::open(&arguments.file, &arguments.identity)?;
     let (shards, cache_bytes_max) = size(config, backup.source())?;
-    // Without --engines, use one engine per core but no more engines than shards, as a new node does.
+    // Without --engines, use one engine per core but no more engines than shards, as a new node
+    // does.
     let engines = config.engines_asked.unwrap_or(config.engines.min(shards));
     if engines > shards {
         return Err(Failure::Config(ConfigError::Invalid(format!(
@@ -46,8 +48,8 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
     Ok(())
 }
 
-/// Returns the restored cluster's shard count, and the cache size per shard in bytes. Without `--cache-size`, the
-/// backup's total cache size is divided among the new shards.
+/// Returns the restored cluster's shard count, and the cache size per shard in bytes. Without
+/// `--cache-size`, the backup's total cache size is divided among the new shards.
 fn size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
     let (count, least) = (source.layout.count(), source.shards_min());
     let shards = config.shards_asked.unwrap_or(least);

@@ -1,8 +1,8 @@
 //! Records the security mode in the data directory, so that a lost setting cannot expose the data.
 //!
-//! A node without a node secret defaults to open mode. If its directory has been secured before, the node refuses to
-//! start with that default, and needs an explicit `--security open`. The mode `optional` is never a default, so it
-//! needs no such check.
+//! A node without a node secret defaults to open mode. If its directory has been secured before,
+//! the node refuses to start with that default, and needs an explicit `--security open`. The mode
+//! `optional` is never a default, so it needs no such check.
 
 use super::LOG_TARGET;
 use super::failure::Failure;
@@ -10,8 +10,8 @@ use crate::config::{ConfigError, SecurityConfig, SecurityMode};
 use node::storage::data_dir::{DataDir, Manifest};
 use tracing::warn;
 
-/// Records the security mode in the data directory. Fails if a previously secured directory would become open by
-/// default: opening it requires an explicit `--security open`.
+/// Records the security mode in the data directory. Fails if a previously secured directory would
+/// become open by default: opening it requires an explicit `--security open`.
 pub(super) fn enforce(
     config: &SecurityConfig,
     dir: &DataDir,
@@ -39,9 +39,9 @@ pub(super) fn record(mode: SecurityMode, dir: &DataDir) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Returns the reason why a data directory counts as secured, or `None` if it is open. `recorded` is the content of the
-/// file `SECURITY`, which may be missing after an upgrade or a restore. In that case the directory counts as secured if
-/// its access policy has principals.
+/// Returns the reason why a data directory counts as secured, or `None` if it is open. `recorded`
+/// is the content of the file `SECURITY`, which may be missing after an upgrade or a restore. In
+/// that case the directory counts as secured if its access policy has principals.
 fn why_secured(recorded: Option<&str>, has_principals: bool) -> Option<&'static str> {
     match recorded.map(str::parse::<SecurityMode>) {
         Some(Ok(SecurityMode::Open)) => None,

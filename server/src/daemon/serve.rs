@@ -1,5 +1,5 @@
-//! The second phase of startup, and shutdown: open the engines, run the data and control planes, and wait for them to
-//! end.
+//! The second phase of startup, and shutdown: open the engines, run the data and control planes,
+//! and wait for them to end.
 
 use super::LOG_TARGET;
 use super::data_dir::ensure_durable_writer;
@@ -90,8 +90,8 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         principals_max,
         on_members: Box::new(move || node.redis.on_members()),
         check_every: node.config.check_every,
-        // A shutdown waits one election timeout for the leadership transfer, and another for an election in case the
-        // transfer fails.
+        // A shutdown waits one election timeout for the leadership transfer, and another for an
+        // election in case the transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
     finish(ended, plane)?;

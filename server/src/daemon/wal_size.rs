@@ -7,7 +7,8 @@ use node::storage::data_dir::Manifest;
 use node::storage::wal::segments;
 use tracing::warn;
 
-/// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the disk.
+/// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
+/// disk.
 pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
     let existing = Vec::from_iter((0..manifest.engines).map(|engine| {
         // A new engine has no directory yet. Other errors are reported when the engine opens.
@@ -32,8 +33,8 @@ pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
     limits
 }
 
-/// The number of segments to which a large state may raise a WAL's limit, unless `--segments-max` is set. Each segment is an
-/// open file, so the WALs take at most 1/64 of the open-file limit.
+/// The number of segments to which a large state may raise a WAL's limit, unless `--segments-max`
+/// is set. Each segment is an open file, so the WALs take at most 1/64 of the open-file limit.
 pub(super) fn ceiling(config: &Config, segment_bytes: u64, engines: u32) -> Option<u32> {
     let space = WalSpace::of(segments::available_bytes(&config.data_dir), engines);
     let files = u32::try_from(descriptors::files_max() / 64).unwrap_or(u32::MAX) / engines;

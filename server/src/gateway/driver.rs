@@ -1,8 +1,9 @@
-//! Runs the I/O of a gateway's client as a task (`drive`) on the gateway thread itself, so that no request crosses
-//! threads.
+//! Runs the I/O of a gateway's client as a task (`drive`) on the gateway thread itself, so that no
+//! request crosses threads.
 //!
-//! This also batches writes. A call on the client only wakes the I/O task, which runs after the tasks that are already
-//! queued. All requests that those tasks make therefore go out in one write to each engine.
+//! This also batches writes. A call on the client only wakes the I/O task, which runs after the
+//! tasks that are already queued. All requests that those tasks make therefore go out in one write
+//! to each engine.
 
 use crate::http;
 use client::{Client, Config, Driver, Error};
@@ -14,15 +15,16 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::{Instant, sleep};
 
-/// Connects a client. On a gateway thread, a task on that thread does the client's I/O. The console's client is created
-/// on the control thread instead, and gets an I/O thread of its own.
+/// Connects a client. On a gateway thread, a task on that thread does the client's I/O. The
+/// console's client is created on the control thread instead, and gets an I/O thread of its own.
 pub async fn connect(config: Config) -> Result<Client, Error> {
     if !http::is_gateway_thread() {
         return config.start().await;
     }
     let (client, driver) = config.start_driven()?;
-    // `AsyncFd::with_interest` is deprecated in favour of an `unsafe` function, which requires that the descriptor
-    // stays the same and open. The call is sound here, because `driver` owns one descriptor for as long as it lives.
+    // `AsyncFd::with_interest` is deprecated in favour of an `unsafe` function, which requires that
+    // the descriptor stays the same and open. The call is sound here, because `driver` owns one
+    // descriptor for as long as it lives.
     #[allow(deprecated, reason = "this crate has no unsafe code")]
     let driver = AsyncFd::with_interest(driver, Interest::READABLE)
         .map_err(|why| Error::Machine { what: format!("could not watch a poller: {why}") })?;
@@ -43,8 +45,8 @@ async fn drive(mut driver: AsyncFd<Driver>) {
         let Some(rest) = driver.get_mut().turn(context.waker(), is_readable) else {
             return Poll::Ready(());
         };
-        // Reset the timer only if it has fired or would fire too late. Firing early costs one idle iteration, which is
-        // cheaper than a reset in every iteration.
+        // Reset the timer only if it has fired or would fire too late. Firing early costs one idle
+        // iteration, which is cheaper than a reset in every iteration.
         let due = Instant::now() + rest;
         if timer.is_elapsed() || due < timer.deadline() {
             timer.as_mut().reset(due);

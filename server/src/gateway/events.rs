@@ -1,6 +1,7 @@
 //! Server-sent events, for the API and the console.
 //!
-//! All streams of a node share one limit. A stream sends a comment when it is idle, and ends when the node stops.
+//! All streams of a node share one limit. A stream sends a comment when it is idle, and ends when
+//! the node stops.
 
 use super::shares::STREAMS_MAX;
 use super::{Gateway, Problem};
@@ -14,8 +15,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 use wire::Code;
 
-/// The idle time after which a stream sends a keep-alive. That prevents proxy timeouts, and detects a disconnected
-/// reader.
+/// The idle time after which a stream sends a keep-alive. That prevents proxy timeouts, and detects
+/// a disconnected reader.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The media type of a stream.
 pub const MEDIA_TYPE: &str = "text/event-stream";
@@ -26,8 +27,8 @@ pub fn event(name: &str, data: &str) -> Bytes {
     format!("event: {name}\n{lines}\n").into()
 }
 
-/// Responds with a stream of server-sent events. The stream ends when the events run out, `within` has passed, or the
-/// node stops.
+/// Responds with a stream of server-sent events. The stream ends when the events run out, `within`
+/// has passed, or the node stops.
 pub fn stream(
     gateway: &Rc<Gateway>,
     events: impl stream::Stream<Item = Bytes> + 'static,

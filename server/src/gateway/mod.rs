@@ -1,16 +1,17 @@
 //! The gateway, through which any node can answer an HTTP request for any name.
 //!
-//! It is a client of its own cluster, built on the library that applications use. Each gateway thread has a gateway
-//! of its own, and does the client's I/O itself (`driver`). The console has one more, on the control thread. To the data plane,
-//! each is just one more client.
+//! It is a client of its own cluster, built on the library that applications use. Each gateway
+//! thread has a gateway of its own, and does the client's I/O itself (`driver`). The console has
+//! one more, on the control thread. To the data plane, each is just one more client.
 //!
-//! Each principal has separate gateways (`tenants`). Their clients connect with the node's certificate and name the principal, so
-//! the engines enforce the caller's rights and quotas.
+//! Each principal has separate gateways (`tenants`). Their clients connect with the node's
+//! certificate and name the principal, so the engines enforce the caller's rights and quotas.
 //!
 //! # Invariants
 //!
 //! - Nothing here blocks its thread.
-//! - The gateway keeps no state that a caller needs later. Sessions, tokens and receipts are valid at every node.
+//! - The gateway keeps no state that a caller needs later. Sessions, tokens and receipts are valid
+//!   at every node.
 //! - A gateway has no rights of its own, and shares no cached data with another principal's.
 
 mod driver;
@@ -49,11 +50,13 @@ const NEAR_BYTES_MAX: usize = 16 << 20;
 /// The near cache's memory limit in each principal's gateway, in bytes.
 const OWN_NEAR_BYTES_MAX: usize = 1 << 20;
 
-/// The resources that all gateways of a node share, because they are limited per node and not per thread.
+/// The resources that all gateways of a node share, because they are limited per node and not per
+/// thread.
 #[derive(Default)]
 pub struct Shared {
     shares: Shares,
-    /// The near cache for anonymous callers. It uses the client of the first gateway that needed it.
+    /// The near cache for anonymous callers. It uses the client of the first gateway that needed
+    /// it.
     near: OnceCell<NearCache>,
     legacy: OnceCell<Legacy>,
     /// The deadline of each call, if it is not the library's default.
@@ -73,7 +76,8 @@ pub struct Gateway {
     shared: Arc<Shared>,
     principal: PrincipalId,
     share: Share,
-    /// This principal's near cache, created on first use. Anonymous callers use `Shared::near` instead.
+    /// This principal's near cache, created on first use. Anonymous callers use `Shared::near`
+    /// instead.
     near: OnceCell<NearCache>,
     link: OnceCell<Link>,
     /// The handles of each topic and of its subscriptions, by the topic's name.
@@ -84,8 +88,8 @@ pub struct Gateway {
 }
 
 struct Link {
-    /// The gateway's client. It is not closed at shutdown, because closing would wait for engines that have stopped.
-    /// Its sessions own nothing, and expire.
+    /// The gateway's client. It is not closed at shutdown, because closing would wait for engines
+    /// that have stopped. Its sessions own nothing, and expire.
     client: ManuallyDrop<Client>,
     delegate: Delegate,
 }
@@ -129,7 +133,8 @@ impl Gateway {
         self.principal
     }
 
-    /// Whether this gateway gets no new requests, because its principal lost a permission, was removed or was idle.
+    /// Whether this gateway gets no new requests, because its principal lost a permission, was
+    /// removed or was idle.
     pub fn is_retired(&self) -> bool {
         self.is_retired.get()
     }
@@ -207,9 +212,10 @@ impl Gateway {
         budget::Share::new(&self.site.bodies, self.principal)
     }
 
-    /// Fails with `Busy` if the caller has too many response bytes waiting to be written. Call this before running a
-    /// request that changes state and may have a large response. A check afterwards would be too late, because `Busy`
-    /// tells the caller that the request had no effect.
+    /// Fails with `Busy` if the caller has too many response bytes waiting to be written. Call this
+    /// before running a request that changes state and may have a large response. A check
+    /// afterwards would be too late, because `Busy` tells the caller that the request had no
+    /// effect.
     pub fn has_room_for_answers(&self) -> Result<(), Problem> {
         if self.site.is_clogged(self.principal) {
             Err(Problem::of(Code::Busy, http::CLOGGED))
@@ -258,7 +264,8 @@ pub fn client_config(site: &Site, facts: &Facts, principal: PrincipalId) -> clie
 }
 
 impl Drop for Gateway {
-    /// Closes a principal's client in the background. Dropping it here would block the thread that does its I/O.
+    /// Closes a principal's client in the background. Dropping it here would block the thread that
+    /// does its I/O.
     fn drop(&mut self) {
         if self.principal != PrincipalId::ANONYMOUS
             && let Some(Link { client, delegate }) = self.link.take()

@@ -1,9 +1,10 @@
 //! The two ways in which a gateway acts on an HTTP caller's session, lock or delivery.
 //!
-//! - From cluster feature level 15 on, the gateway sends requests in its own sessions, on the caller's behalf
-//!   (`client::gateway`).
-//! - Below that level, some nodes may not support such requests. The gateway then sends requests in the caller's
-//!   session, and derives their sequence numbers from the wall clock (`client::proxy`).
+//! - From cluster feature level 15 on, the gateway sends requests in its own sessions, on the
+//!   caller's behalf (`client::gateway`).
+//! - Below that level, some nodes may not support such requests. The gateway then sends requests in
+//!   the caller's session, and derives their sequence numbers from the wall clock
+//!   (`client::proxy`).
 
 use super::{Gateway, Problem};
 use client::Client;
@@ -19,17 +20,19 @@ use wire::auth::PrincipalId;
 /// The number of topic handles that a gateway keeps. Each caches its topic's policy.
 const TOPICS_MAX: usize = 1024;
 
-/// The client that acts for HTTP callers below feature level 15. All of a node's gateways share one. It derives call
-/// sequence numbers from the clock and the node's ID, so two such clients on one node could pick the same number.
+/// The client that acts for HTTP callers below feature level 15. All of a node's gateways share
+/// one. It derives call sequence numbers from the clock and the node's ID, so two such clients on
+/// one node could pick the same number.
 pub(super) struct Legacy {
-    /// The client. It is never closed, so the messages that it received stay in flight when the node stops.
+    /// The client. It is never closed, so the messages that it received stay in flight when the
+    /// node stops.
     client: ManuallyDrop<Client>,
     proxy: client::proxy::Gateway,
 }
 
 impl Gateway {
-    /// Returns the client that sends requests on behalf of HTTP callers. If the cluster is below feature level 15,
-    /// those requests fail with an error that names the required level.
+    /// Returns the client that sends requests on behalf of HTTP callers. If the cluster is below
+    /// feature level 15, those requests fail with an error that names the required level.
     pub async fn delegate(&self) -> Result<&Delegate, Problem> {
         Ok(&self.link().await?.delegate)
     }
@@ -46,7 +49,8 @@ impl Gateway {
         self.delegate().await.map(Some)
     }
 
-    /// Corrects a request's problem if the lost session that it reports was the gateway's and not the caller's.
+    /// Corrects a request's problem if the lost session that it reports was the gateway's and not
+    /// the caller's.
     pub fn attribute_session_loss(&self, problem: Problem) -> Problem {
         let uses_callers_sessions = self.shared.legacy.is_initialized() && !self.is_upgraded.get();
         if uses_callers_sessions { problem } else { problem.in_own_session() }
@@ -63,9 +67,9 @@ impl Gateway {
 
     /// Returns a queue or topic handle for callers without a session.
     ///
-    /// From feature level 15 on, messages received through the handle are owned by a lease that is created for that
-    /// handle, not by the gateway's session. They therefore do not count towards an in-flight limit shared with other
-    /// queues, and they stay in flight if this node stops.
+    /// From feature level 15 on, messages received through the handle are owned by a lease that is
+    /// created for that handle, not by the gateway's session. They therefore do not count towards
+    /// an in-flight limit shared with other queues, and they stay in flight if this node stops.
     pub async fn topic(&self, name: &[u8]) -> Result<Topic, Problem> {
         self.subscription(name, None).await
     }
@@ -92,9 +96,10 @@ impl Gateway {
     }
 
     async fn legacy(&self) -> Result<&Legacy, Problem> {
-        // The `Legacy` client is shared, so it cannot enforce each caller's rights. Allow only the built-in anonymous
-        // and admin principals, which may both use all data. This excludes nobody who needs the client, because other
-        // principals exist only from feature level 16 on.
+        // The `Legacy` client is shared, so it cannot enforce each caller's rights. Allow only the
+        // built-in anonymous and admin principals, which may both use all data. This excludes
+        // nobody who needs the client, because other principals exist only from feature level 16
+        // on.
         if self.principal > PrincipalId::ADMIN {
             return Err(Problem::of(Code::LevelTooLow, Code::LevelTooLow.advice()));
         }

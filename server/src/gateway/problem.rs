@@ -1,5 +1,5 @@
-//! Errors as problem documents (RFC 9457), and the HTTP status of each error code, chosen so that proxies retry only when that
-//! is safe.
+//! Errors as problem documents (RFC 9457), and the HTTP status of each error code, chosen so that
+//! proxies retry only when that is safe.
 
 use super::Gateway;
 use crate::http::{Answer, problem};
@@ -62,16 +62,17 @@ impl Problem {
         self
     }
 
-    /// Marks the request as partly applied, by changing the status to 409. A status such as 503 would tell a proxy that
-    /// the request had no effect and is safe to retry. An `OutcomeUnknown` problem keeps its status.
+    /// Marks the request as partly applied, by changing the status to 409. A status such as 503
+    /// would tell a proxy that the request had no effect and is safe to retry. An `OutcomeUnknown`
+    /// problem keeps its status.
     pub fn in_part(self) -> Problem {
         let is_unknown = self.code == Code::OutcomeUnknown;
         Problem { status: if is_unknown { self.status } else { StatusCode::CONFLICT }, ..self }
     }
 
-    /// Converts a lost-session error to `Unavailable`, and leaves other errors unchanged. Use it if the request was
-    /// sent in the gateway's own session. The original error would wrongly suggest that the caller's session, or the
-    /// object that it asked for, is gone.
+    /// Converts a lost-session error to `Unavailable`, and leaves other errors unchanged. Use it if
+    /// the request was sent in the gateway's own session. The original error would wrongly suggest
+    /// that the caller's session, or the object that it asked for, is gone.
     pub fn in_own_session(self) -> Problem {
         if !self.is_session_lost {
             return self;
@@ -88,7 +89,8 @@ impl Problem {
         Problem { status, code, detail, ..self }
     }
 
-    /// If this is a 5xx problem and the node is not ready, appends the reason for the unreadiness to the message.
+    /// If this is a 5xx problem and the node is not ready, appends the reason for the unreadiness
+    /// to the message.
     pub async fn with_node_state(mut self, gateway: &Gateway) -> Problem {
         if let (true, Ok(serving)) = (self.status.is_server_error(), gateway.serving())
             && let Some(why) = (serving.gather)().await.unready(&serving.facts)
@@ -162,7 +164,8 @@ impl From<Refusal> for Problem {
 impl From<client::Error> for Problem {
     fn from(error: client::Error) -> Problem {
         let problem = match &error {
-            // Replace the library's message: unlike the library, an HTTP caller must open a new session itself.
+            // Replace the library's message: unlike the library, an HTTP caller must open a new
+            // session itself.
             client::Error::SessionLost { subject, .. }
             | client::Error::Refused { code: Code::OwnerUnknown, subject, .. } => {
                 let why = "the session has ended or never existed, so it holds no locks or \
@@ -172,7 +175,8 @@ impl From<client::Error> for Problem {
                     ..Problem::of(Code::SessionUnknown, format!("{subject}: {why}"))
                 }
             }
-            // For compatibility, keep the error code that earlier releases of the HTTP API returned.
+            // For compatibility, keep the error code that earlier releases of the HTTP API
+            // returned.
             client::Error::Refused { code: Code::KeyUsed, .. } => Problem::key_used(),
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
         };
@@ -193,7 +197,8 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Maps an error code to its HTTP status. After 429 or 503 the request had no effect; after 504 its outcome is unknown.
+/// Maps an error code to its HTTP status. After 429 or 503 the request had no effect; after 504 its
+/// outcome is unknown.
 pub fn status_of(code: Code) -> StatusCode {
     use Code::*;
     match code {

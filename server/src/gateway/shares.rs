@@ -1,7 +1,8 @@
-//! The node's limits on event streams, blocking calls and new sessions, and each principal's share of those limits.
+//! The node's limits on event streams, blocking calls and new sessions, and each principal's share
+//! of those limits.
 //!
-//! A principal may use at most three quarters of each limit, so that it cannot lock other principals out.
-//! Administrators and anonymous callers may use all of it.
+//! A principal may use at most three quarters of each limit, so that it cannot lock other
+//! principals out. Administrators and anonymous callers may use all of it.
 
 use async_lock::{Semaphore, SemaphoreGuardArc};
 use engine::share::Fill;
@@ -11,24 +12,28 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 use wire::auth::PrincipalId;
 
-/// The maximum number of open event streams per node. A stream that watches the cache keeps a call open in each shard.
+/// The maximum number of open event streams per node. A stream that watches the cache keeps a call
+/// open in each shard.
 pub const STREAMS_MAX: usize = 2_048;
 /// The maximum number of threads that run blocking calls at once.
 const BLOCKING_MAX: usize = 8;
-/// The cluster-wide limit on sessions that gateways open per second. It keeps ended sessions from filling a shard,
-/// which has room for 500,000 sessions and remembers each for 20 minutes after it ends.
+/// The cluster-wide limit on sessions that gateways open per second. It keeps ended sessions from
+/// filling a shard, which has room for 500,000 sessions and remembers each for 20 minutes after it
+/// ends.
 pub const SESSIONS_PER_SECOND: f64 = 200.0;
 /// The burst size: the number of sessions that one node may open at once after an idle period.
 pub const SESSIONS_AT_ONCE: f64 = 5_000.0;
 /// The fraction of a limit that one principal may use.
 const SHARE: f64 = 0.75;
 
-/// The streams, blocking threads and session allowance in use by the whole node, or by one principal.
+/// The streams, blocking threads and session allowance in use by the whole node, or by one
+/// principal.
 pub struct Usage {
     fraction: f64,
     streams: AtomicUsize,
     threads: Arc<Semaphore>,
-    /// The token bucket for new sessions: the number that may still be opened, and the time of the last refill.
+    /// The token bucket for new sessions: the number that may still be opened, and the time of the
+    /// last refill.
     sessions: Mutex<(f64, Instant)>,
 }
 
@@ -38,7 +43,8 @@ pub struct Shares {
     principals: Mutex<HashMap<PrincipalId, Arc<Usage>>>,
 }
 
-/// The usage limits that apply to one gateway: the node's limits, and those of the gateway's principal, if any.
+/// The usage limits that apply to one gateway: the node's limits, and those of the gateway's
+/// principal, if any.
 #[derive(Clone)]
 pub struct Share {
     node: Arc<Usage>,
@@ -58,9 +64,9 @@ impl Usage {
         })
     }
 
-    /// Refills the token bucket that limits new sessions, and takes `count` tokens if it has that many. Returns the
-    /// number of tokens before any were taken. `SESSIONS_PER_SECOND` is a cluster-wide rate, so the refill divides it
-    /// by `nodes`, the number of nodes.
+    /// Refills the token bucket that limits new sessions, and takes `count` tokens if it has that
+    /// many. Returns the number of tokens before any were taken. `SESSIONS_PER_SECOND` is a
+    /// cluster-wide rate, so the refill divides it by `nodes`, the number of nodes.
     fn take_sessions(&self, count: f64, nodes: usize) -> f64 {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let earned = sessions.1.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
@@ -69,7 +75,8 @@ impl Usage {
         left
     }
 
-    /// True if the session allowance has fully refilled, so that dropping this record cannot bypass the rate limit.
+    /// True if the session allowance has fully refilled, so that dropping this record cannot bypass
+    /// the rate limit.
     fn is_refilled(&self) -> bool {
         let (left, at) = *self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let slowest = SESSIONS_PER_SECOND * self.fraction / engine::limits::NODES_MAX as f64;
@@ -84,8 +91,9 @@ impl Default for Shares {
 }
 
 impl Shares {
-    /// Returns the handle through which `tenant` is charged against its own limits and the node's. The principal's
-    /// gateways on all threads share one usage count. If `tenant` is `None`, only the node's limits apply.
+    /// Returns the handle through which `tenant` is charged against its own limits and the node's.
+    /// The principal's gateways on all threads share one usage count. If `tenant` is `None`, only
+    /// the node's limits apply.
     pub fn of(&self, tenant: Option<PrincipalId>) -> Share {
         let own = tenant.map(|principal| {
             let mut all = self.principals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -97,8 +105,8 @@ impl Shares {
 }
 
 impl Share {
-    /// Takes a permit for an event stream, if one is available. A principal may use three quarters of the streams that
-    /// other callers are not using.
+    /// Takes a permit for an event stream, if one is available. A principal may use three quarters
+    /// of the streams that other callers are not using.
     pub fn stream(&self) -> Option<StreamPermit> {
         let all = self.node.streams.fetch_add(1, Relaxed);
         let own = self.own.as_ref().map(|own| own.streams.fetch_add(1, Relaxed));
@@ -107,8 +115,8 @@ impl Share {
         (all < STREAMS_MAX && own.is_none_or(|own| fill.room(own as u64) > 0)).then_some(permit)
     }
 
-    /// Waits until a blocking call may start. Returns two permits to keep during the call: one for the principal's
-    /// limit (`None` if the principal has no limit), and one for the node's.
+    /// Waits until a blocking call may start. Returns two permits to keep during the call: one for
+    /// the principal's limit (`None` if the principal has no limit), and one for the node's.
     pub async fn thread(&self) -> (Option<SemaphoreGuardArc>, SemaphoreGuardArc) {
         let own = match &self.own {
             Some(own) => Some(own.threads.acquire_arc().await),
@@ -117,8 +125,8 @@ impl Share {
         (own, self.node.threads.acquire_arc().await)
     }
 
-    /// Charges one new session to the rate limits. `nodes` is the cluster's size. Returns false if too many sessions
-    /// were opened recently.
+    /// Charges one new session to the rate limits. `nodes` is the cluster's size. Returns false if
+    /// too many sessions were opened recently.
     pub fn session(&self, nodes: usize) -> bool {
         self.own.iter().chain([&self.node]).all(|usage| usage.take_sessions(1.0, nodes) >= 1.0)
     }

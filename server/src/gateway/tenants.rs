@@ -1,9 +1,10 @@
-//! One thread's gateways, the internal clients that send callers' requests to the cluster. There is one for anonymous
-//! callers, and one for each principal that has called recently.
+//! One thread's gateways, the internal clients that send callers' requests to the cluster. There is
+//! one for anonymous callers, and one for each principal that has called recently.
 //!
-//! Each gateway has its own connections, topic handles and near cache. `Tenants<T>` pairs it with a `T`, such as that
-//! principal's API or console state. When a principal loses a permission, its gateway is replaced, so that the
-//! principal cannot read cached data to which it no longer has a right.
+//! Each gateway has its own connections, topic handles and near cache. `Tenants<T>` pairs it with a
+//! `T`, such as that principal's API or console state. When a principal loses a permission, its
+//! gateway is replaced, so that the principal cannot read cached data to which it no longer has a
+//! right.
 
 use super::{Gateway, Problem, Shared};
 use crate::http::{Site, sleep, spawn};
@@ -54,7 +55,8 @@ impl<T> Drop for Tenant<T> {
 }
 
 impl<T: 'static> Tenants<T> {
-    /// Creates the table of per-principal gateways. `make` creates the state that is stored with each gateway.
+    /// Creates the table of per-principal gateways. `make` creates the state that is stored with
+    /// each gateway.
     pub fn new(
         site: Arc<Site>,
         shared: Arc<Shared>,

@@ -28,8 +28,8 @@ use wire::Code;
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The size above which a response counts as large, in bytes.
 const SMALL_BYTES_MAX: usize = 32 << 10;
-/// The maximum time for which a closing connection reads and discards input. Closing a socket with unread bytes sends a
-/// TCP reset, which could make the client lose the last response.
+/// The maximum time for which a closing connection reads and discards input. Closing a socket with
+/// unread bytes sends a TCP reset, which could make the client lose the last response.
 const LINGER: Duration = Duration::from_secs(1);
 const USE_TLS: &str =
     "this node requires TLS. Use https://, with the cluster's CA file (ca.pem) and a token";
@@ -74,7 +74,8 @@ pub async fn converse(
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX).half_close(true);
     let mut connection = http.serve_connection(Socket::new(stream, slot, at_eof), service);
-    // Poll for eviction first, so that a connection that was evicted while idle cannot start another request.
+    // Poll for eviction first, so that a connection that was evicted while idle cannot start
+    // another request.
     let ended =
         or(async { Err(slot.evicted().await) }, async { Ok((&mut connection).await) }).await;
     let socket = connection.into_parts().io;
@@ -114,14 +115,15 @@ fn is_event_source(request: &Request<Incoming>) -> bool {
         && request.uri().path().starts_with("/v1/")
 }
 
-/// Changes an error response so that the client can retry. Two kinds of client need this: one whose TLS certificate was
-/// refused, and a browser's `EventSource`.
+/// Changes an error response so that the client can retry. Two kinds of client need this: one whose
+/// TLS certificate was refused, and a browser's `EventSource`.
 fn adapt(answer: Answer, visitor: &Visitor<'_>, is_event_source: bool) -> Answer {
     match answer.status().as_u16() {
-        // Close the connection, because a client can present a renewed certificate only on a new one.
+        // Close the connection, because a client can present a renewed certificate only on a new
+        // one.
         401 if visitor.has_certificate() => closing(answer),
-        // Send a temporary error as the only event of a stream. An EventSource reconnects after a stream ends, but
-        // never after an error status.
+        // Send a temporary error as the only event of a stream. An EventSource reconnects after a
+        // stream ends, but never after an error status.
         429 | 503 | 504 if is_event_source => as_last_event(answer),
         _ => answer,
     }
@@ -156,8 +158,9 @@ async fn answer(
         };
     }
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
-    // Mark the connection's slot busy before checking for shutdown. A stopping node waits only for busy slots. In the
-    // opposite order, it could begin to stop between the two steps, and exit while this request runs.
+    // Mark the connection's slot busy before checking for shutdown. A stopping node waits only for
+    // busy slots. In the opposite order, it could begin to stop between the two steps, and exit
+    // while this request runs.
     let has_slot = slot.occupy(caller.principal());
     if site.is_stopping() {
         let why = Code::Stopping.advice();
@@ -189,8 +192,8 @@ fn closing(mut answer: Answer) -> Answer {
     answer
 }
 
-/// Writes the final response `last`, if any, directly to the stream (bypassing hyper). Then waits for the client to
-/// close.
+/// Writes the final response `last`, if any, directly to the stream (bypassing hyper). Then waits
+/// for the client to close.
 async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
     if let Some(answer) = last.map(closing) {
         let body = answer.body().bytes().expect("a problem is whole");
@@ -226,8 +229,9 @@ impl hyper::body::Body for Tracked {
         if !is_stream {
             return frame;
         }
-        // Charge this piece of the stream to the node's limit on unwritten response bytes. It replaces the charge for
-        // the previous piece, because hyper polls for more only when it has written nearly all earlier pieces.
+        // Charge this piece of the stream to the node's limit on unwritten response bytes. It
+        // replaces the charge for the previous piece, because hyper polls for more only when it has
+        // written nearly all earlier pieces.
         let bytes = match &frame {
             Poll::Ready(Some(Ok(piece))) => piece.data_ref().map_or(0, Bytes::len),
             _ => 0,

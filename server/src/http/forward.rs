@@ -1,8 +1,8 @@
-//! Forwards monitoring and console requests from the gateway threads, which own the connections, to the control thread,
-//! which computes the responses.
+//! Forwards monitoring and console requests from the gateway threads, which own the connections, to
+//! the control thread, which computes the responses.
 //!
-//! If a caller disconnects, its request or stream is cancelled. The control thread produces a streamed body at most 2
-//! pieces ahead of its reader.
+//! If a caller disconnects, its request or stream is cancelled. The control thread produces a
+//! streamed body at most 2 pieces ahead of its reader.
 
 use super::response::{Answer, Body, problem};
 use super::{Later, spawn};
@@ -34,7 +34,8 @@ enum SentBody {
     Stream(Receiver<io::Result<Bytes>>),
 }
 
-/// Creates the forwarding channel. Each connection has one request at a time, which bounds the queue.
+/// Creates the forwarding channel. Each connection has one request at a time, which bounds the
+/// queue.
 pub fn channel() -> (Forwarder, Requests) {
     let (sender, receiver) = async_channel::unbounded();
     (Forwarder(sender), Requests(receiver))
@@ -44,7 +45,8 @@ impl Forwarder {
     /// Forwards a request to the control thread, and returns its response.
     pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
         let (reply, replied) = async_channel::bounded(1);
-        // If the control thread has ended, the send fails and drops `reply`, so the receive below fails too.
+        // If the control thread has ended, the send fails and drops `reply`, so the receive below
+        // fails too.
         drop(self.0.try_send(Forwarded { head, caller, reply }));
         let Ok(response) = replied.recv().await else {
             let why = Code::Stopping.advice();

@@ -1,9 +1,10 @@
-//! The HTTP transport: connections, their limits, and the monitoring paths in the table below. All other paths go to
-//! the [`Front`], the handler for the API and the console.
+//! The HTTP transport: connections, their limits, and the monitoring paths in the table below. All
+//! other paths go to the [`Front`], the handler for the API and the console.
 //!
-//! The control thread accepts connections, and the gateway `threads` run hyper on them. The monitoring paths and the console are
-//! computed on the control thread (`forward`), so they do not delay the API. However many monitoring requests arrive, a data thread
-//! answers at most one short status query per [`GATHERED_FOR`].
+//! The control thread accepts connections, and the gateway `threads` run hyper on them. The
+//! monitoring paths and the console are computed on the control thread (`forward`), so they do not
+//! delay the API. However many monitoring requests arrive, a data thread answers at most one short
+//! status query per [`GATHERED_FOR`].
 //!
 //! | path | response |
 //! |---|---|
@@ -12,16 +13,16 @@
 //! | `/livez` | 200 while the process responds |
 //! | `/readyz` | 200 if every replica on the node knows a leader and has caught up; otherwise 503 with the reason |
 //!
-//! Errors are RFC 9457 problem documents. During startup every path but `/livez` responds with 503 and names what the node is
-//! waiting for.
+//! Errors are RFC 9457 problem documents. During startup every path but `/livez` responds with 503
+//! and names what the node is waiting for.
 //!
-//! Unless the node is open, the port also speaks TLS (`stream`), and each request is authenticated before it is dispatched. The
-//! two probes never need TLS or a credential. HTTP/2 is not supported.
+//! Unless the node is open, the port also speaks TLS (`stream`), and each request is authenticated
+//! before it is dispatched. The two probes never need TLS or a credential. HTTP/2 is not supported.
 //!
 //! # Invariants
 //!
-//! - The four paths above can always get a connection. Other requests may not keep all connections busy, and idle
-//!   connections are closed to make room (`slots`).
+//! - The four paths above can always get a connection. Other requests may not keep all connections
+//!   busy, and idle connections are closed to make room (`slots`).
 //! - A misbehaving connection is closed, and affects nothing else.
 //! - Every limit applies to the node as a whole, not to each thread.
 
@@ -70,12 +71,13 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 /// A boxed future that stays on its thread.
 pub type Later<T> = Pin<Box<dyn Future<Output = T>>>;
-/// The handler for all paths except the monitoring paths. It runs on a gateway thread, and applies the access rules.
-/// Its future is dropped if the caller disconnects.
+/// The handler for all paths except the monitoring paths. It runs on a gateway thread, and applies
+/// the access rules. Its future is dropped if the caller disconnects.
 pub type Front = Box<dyn Fn(Request<Incoming>, Caller) -> Later<Answer>>;
 /// The handler, on the control thread, for requests that a `Front` passes to `Site::forward`.
 pub type Pages = Box<dyn Fn(Parts, Caller) -> Later<Answer>>;
-/// A callback that admits a connection to the Redis port, or refuses it with `None`. It runs on the control thread.
+/// A callback that admits a connection to the Redis port, or refuses it with `None`. It runs on the
+/// control thread.
 pub type Admit = Box<dyn Fn(&TcpStream) -> Option<Conversation> + Send>;
 type MakeFront = Arc<dyn Fn(Arc<Site>) -> Front + Send + Sync>;
 
@@ -92,7 +94,8 @@ pub struct Port {
     /// The node state that this port's handlers share.
     pub site: Arc<Site>,
     listener: Async<TcpListener>,
-    /// The listener for the Redis port. Its connections run on the same gateway threads as HTTP connections.
+    /// The listener for the Redis port. Its connections run on the same gateway threads as HTTP
+    /// connections.
     redis: Option<(Async<TcpListener>, Admit)>,
     threads: Threads,
     forwarded: Requests,
@@ -109,7 +112,8 @@ impl Port {
         guard: Arc<Guard>,
         Handlers { front, pages }: Handlers,
     ) -> io::Result<Port> {
-        // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are only delayed.
+        // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are
+        // only delayed.
         let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, memory, forwarder));
@@ -125,8 +129,8 @@ impl Port {
         Ok(())
     }
 
-    /// Accepts connections, enforces their timeouts and answers forwarded requests. Runs on the control thread until
-    /// the task is dropped.
+    /// Accepts connections, enforces their timeouts and answers forwarded requests. Runs on the
+    /// control thread until the task is dropped.
     pub async fn serve(self) {
         let Port { site, listener, redis, threads, forwarded, pages } = self;
         let (slots, pages) = (Slots::new(Arc::clone(&site.usage)), pages(Arc::clone(&site)));
@@ -166,9 +170,9 @@ async fn accept(
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);
                 }
-                // Yield after each connection. During a flood of connections, there may always be another one to accept
-                // and a free slot for it. This loop would then never wait, and would starve the control thread's other
-                // tasks.
+                // Yield after each connection. During a flood of connections, there may always be
+                // another one to accept and a free slot for it. This loop would then never wait,
+                // and would starve the control thread's other tasks.
                 futures_lite::future::yield_now().await;
             }
             Err(e) => {

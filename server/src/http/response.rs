@@ -35,14 +35,14 @@ impl Body {
         Body::fallible(pieces.map(Ok))
     }
 
-    /// A streamed body that can fail. An error aborts the connection, so that the client cannot mistake a partial body
-    /// for a complete one.
+    /// A streamed body that can fail. An error aborts the connection, so that the client cannot
+    /// mistake a partial body for a complete one.
     pub fn fallible(pieces: impl Stream<Item = io::Result<Bytes>> + 'static) -> Body {
         Body(Pieces::Stream(Box::pin(pieces)))
     }
 
-    /// Returns a body that stops streaming when `end` completes. The result of `end` becomes the body's last piece, or
-    /// its error.
+    /// Returns a body that stops streaming when `end` completes. The result of `end` becomes the
+    /// body's last piece, or its error.
     pub(super) fn until(self, end: impl Future<Output = io::Result<Bytes>> + 'static) -> Body {
         let Pieces::Stream(mut pieces) = self.0 else { return self };
         let mut end = Some(Box::pin(end));
@@ -109,8 +109,8 @@ pub fn nothing(status: StatusCode) -> Answer {
     answer
 }
 
-/// Builds a problem document (RFC 9457) with an error code and the extra JSON members in `more`. Statuses 429 and 503
-/// get a `Retry-After` header.
+/// Builds a problem document (RFC 9457) with an error code and the extra JSON members in `more`.
+/// Statuses 429 and 503 get a `Retry-After` header.
 pub fn problem(
     status: StatusCode,
     code: Code,

@@ -1,7 +1,9 @@
-//! Ends the waiting requests and the streams of an HTTP caller whose credential is revoked or expires.
+//! Ends the waiting requests and the streams of an HTTP caller whose credential is revoked or
+//! expires.
 //!
-//! The HTTP layer must do this, because the engines never see the caller's credential. A gateway's connections name
-//! only the principal, so an engine cannot tell which of the principal's tokens a request used.
+//! The HTTP layer must do this, because the engines never see the caller's credential. A gateway's
+//! connections name only the principal, so an engine cannot tell which of the principal's tokens a
+//! request used.
 
 use super::response::{Answer, refused};
 use super::sleep;
@@ -20,7 +22,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const _: () = assert!(CHECK_EVERY.as_millis() <= 1_000);
 const REDUCED: &str = "the caller's permissions were reduced. Open the stream again";
 
-/// Awaits a response for as long as the credential is valid. A streamed response also ends when the caller loses a permission.
+/// Awaits a response for as long as the credential is valid. A streamed response also ends when the
+/// caller loses a permission.
 pub async fn while_valid(
     guard: &Arc<Guard>,
     identity: &Arc<Identity>,
@@ -51,8 +54,9 @@ pub async fn while_valid(
     })
 }
 
-/// Waits until the credential behind `identity` is no longer valid, or until the identity changes so that `suffices`
-/// returns false, for example by losing a permission. Returns the refusal to send to the caller.
+/// Waits until the credential behind `identity` is no longer valid, or until the identity changes
+/// so that `suffices` returns false, for example by losing a permission. Returns the refusal to
+/// send to the caller.
 async fn withdrawn(
     guard: &Guard,
     identity: &Arc<Identity>,

@@ -107,8 +107,8 @@ impl Site {
         self.usage.busy() > 0 || self.others_busy.load(SeqCst) > 0
     }
 
-    /// Marks a Redis connection as busy until the returned guard is dropped. A stopping node waits for busy
-    /// connections.
+    /// Marks a Redis connection as busy until the returned guard is dropped. A stopping node waits
+    /// for busy connections.
     pub fn answering(&self) -> impl Drop {
         struct Answering<'a>(&'a AtomicUsize);
         impl Drop for Answering<'_> {
@@ -120,7 +120,8 @@ impl Site {
         Answering(&self.others_busy)
     }
 
-    /// Forwards a request to the control thread, and returns its response. The request must already be authorized.
+    /// Forwards a request to the control thread, and returns its response. The request must already
+    /// be authorized.
     pub async fn forward(&self, head: Parts, caller: Caller) -> Answer {
         self.control.forward(head, caller).await
     }

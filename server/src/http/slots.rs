@@ -1,11 +1,13 @@
 //! The limit on HTTP connections, and their timeouts.
 //!
-//! Each connection occupies a slot. The slot is *busy* while an API or console request is being answered, and *idle*
-//! otherwise. When all slots are taken, the connection that has been idle longest is closed to make room. At least
-//! `SLOTS_RESERVED` slots are never busy, so neither silent connections nor long polls can lock out a health probe.
+//! Each connection occupies a slot. The slot is *busy* while an API or console request is being
+//! answered, and *idle* otherwise. When all slots are taken, the connection that has been idle
+//! longest is closed to make room. At least `SLOTS_RESERVED` slots are never busy, so neither
+//! silent connections nor long polls can lock out a health probe.
 //!
-//! The control thread hands out the `Slots` and enforces the timeouts. A gateway thread updates only its connection's
-//! `Slot` and the counters in `Usage`. Only the budget for large responses has a node-wide lock.
+//! The control thread hands out the `Slots` and enforces the timeouts. A gateway thread updates
+//! only its connection's `Slot` and the counters in `Usage`. Only the budget for large responses
+//! has a node-wide lock.
 
 use crate::budget::{Budget, Share};
 use crate::descriptors::SLOTS_RESERVED;
@@ -22,17 +24,20 @@ use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 use wire::auth::PrincipalId;
 
-/// The idle timeout of a connection. It is longer than the usual one-minute idle timeout of proxies, so that the proxy
-/// closes first.
+/// The idle timeout of a connection. It is longer than the usual one-minute idle timeout of
+/// proxies, so that the proxy closes first.
 pub const IDLE_MAX: Duration = Duration::from_secs(75);
-/// The time allowed for a TLS handshake, or for a request's line and headers, counted from the first byte.
+/// The time allowed for a TLS handshake, or for a request's line and headers, counted from the
+/// first byte.
 pub const HEAD_WITHIN: Duration = Duration::from_secs(10);
-/// The write timeout. A connection is closed if its client reads none of a pending response for this long.
+/// The write timeout. A connection is closed if its client reads none of a pending response for
+/// this long.
 pub const WRITE_WITHIN: Duration = Duration::from_secs(20);
-/// The size up to which a body is not charged to a memory budget, so that renewals and releases always fit.
+/// The size up to which a body is not charged to a memory budget, so that renewals and releases
+/// always fit.
 pub const FREE_BYTES: usize = 2 << 10;
-/// The minimum idle time before a connection can be evicted. A connection that only just became idle may have an unread
-/// request.
+/// The minimum idle time before a connection can be evicted. A connection that only just became
+/// idle may have an unread request.
 const GRACE: Duration = Duration::from_millis(100);
 /// The interval at which a new connection retries while all slots are taken.
 const FULL_RETRY: Duration = Duration::from_millis(1);
@@ -53,11 +58,11 @@ pub struct Slots {
     usage: Arc<Usage>,
     /// The slot of every connection. `Slots::watch` removes the entries of closed connections.
     all: RefCell<Vec<Weak<Slot>>>,
-    /// The eviction candidates: the slots that were idle when this list was built, each with the time it became idle.
-    /// The one that has been idle longest is last.
+    /// The eviction candidates: the slots that were idle when this list was built, each with the
+    /// time it became idle. The one that has been idle longest is last.
     ///
-    /// The list is rebuilt only when it is empty. A slot that became idle in the meantime has been idle for less time
-    /// than every listed slot, so it would not be evicted before them anyway.
+    /// The list is rebuilt only when it is empty. A slot that became idle in the meantime has been
+    /// idle for less time than every listed slot, so it would not be evicted before them anyway.
     candidates: RefCell<Vec<(Instant, Weak<Slot>)>>,
 }
 
@@ -71,7 +76,8 @@ struct State {
     /// The time at which the connection became idle, or `None` while it is busy.
     idle_since: Option<Instant>,
     exchange: Exchange,
-    /// The time at which writing stalled because the client stopped reading, or `None` if writing is not stalled.
+    /// The time at which writing stalled because the client stopped reading, or `None` if writing
+    /// is not stalled.
     stalled: Option<Instant>,
     answer: Share<Arc<Budget>>,
     evicted: Option<Evicted>,
@@ -146,7 +152,8 @@ impl Slots {
         slot
     }
 
-    /// Evicts the connection that has been idle longest. Returns false if none has been idle for [`GRACE`].
+    /// Evicts the connection that has been idle longest. Returns false if none has been idle for
+    /// [`GRACE`].
     fn evict(&self) -> bool {
         let mut candidates = self.candidates.borrow_mut();
         if candidates.is_empty() {
@@ -187,8 +194,8 @@ impl Slot {
         }
     }
 
-    /// Records that the TLS handshake is complete. The handshake's duration then does not count against the time limit
-    /// for the first request's headers.
+    /// Records that the TLS handshake is complete. The handshake's duration then does not count
+    /// against the time limit for the first request's headers.
     pub fn on_handshake(&self) {
         let mut state = self.state();
         state.exchange = Exchange::None;
@@ -202,7 +209,8 @@ impl Slot {
         state.set_idle(&self.usage);
     }
 
-    /// Marks the slot as busy with a request of `principal`. Returns false if the limit on busy slots is reached.
+    /// Marks the slot as busy with a request of `principal`. Returns false if the limit on busy
+    /// slots is reached.
     pub fn occupy(&self, principal: PrincipalId) -> bool {
         let (mut state, most) = (self.state(), self.usage.most - SLOTS_RESERVED);
         state.answer.assign(principal);

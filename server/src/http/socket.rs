@@ -1,12 +1,13 @@
-//! Adapts a socket to hyper's I/O traits, and reports reads and writes to the connection's `Slot`, which tracks its
-//! timeouts.
+//! Adapts a socket to hyper's I/O traits, and reports reads and writes to the connection's `Slot`,
+//! which tracks its timeouts.
 //!
 //! # The end of input
 //!
-//! The end of input is ambiguous. The client may have disconnected, or it may have closed only its sending side and
-//! still expect a response, as `nc -N` does (RFC 9112, 9.6). hyper is configured to assume such a half-close, so it
-//! does not read during a request, and would not notice a disconnect. `Socket` therefore checks for the end of input on
-//! every flush. `AtEof` determines whether the current request is then cancelled.
+//! The end of input is ambiguous. The client may have disconnected, or it may have closed only its
+//! sending side and still expect a response, as `nc -N` does (RFC 9112, 9.6). hyper is configured
+//! to assume such a half-close, so it does not read during a request, and would not notice a
+//! disconnect. `Socket` therefore checks for the end of input on every flush. `AtEof` determines
+//! whether the current request is then cancelled.
 
 use super::slots::Slot;
 use super::stream::Stream;
@@ -24,7 +25,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 const READ_BYTES: usize = 4096;
 /// The byte range of the status code in a response's first line.
 const STATUS_AT: Range<usize> = 9..12;
-/// An end of input that arrives within this time after a request's last byte counts as a TCP half-close.
+/// An end of input that arrives within this time after a request's last byte counts as a TCP
+/// half-close.
 const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(100);
 
 /// Selects what happens to the current request when the socket reaches end of input.
@@ -32,23 +34,24 @@ const HALF_CLOSE_WITHIN: Duration = Duration::from_millis(100);
 pub enum AtEof {
     /// The response is still sent.
     Finish,
-    /// The request is cancelled. This applies to waiting requests and streams, which would otherwise keep running after
-    /// the client disconnects.
+    /// The request is cancelled. This applies to waiting requests and streams, which would
+    /// otherwise keep running after the client disconnects.
     Cancel,
-    /// The request is cancelled if the input ends more than `HALF_CLOSE_WITHIN` after the last byte was read. Such a
-    /// delay suggests that the client gave up waiting. An earlier end counts as a half-close, and the response is still
-    /// sent.
+    /// The request is cancelled if the input ends more than `HALF_CLOSE_WITHIN` after the last byte
+    /// was read. Such a delay suggests that the client gave up waiting. An earlier end counts as a
+    /// half-close, and the response is still sent.
     CancelIfLate,
 }
 
 /// A socket that hyper can read and write.
 pub struct Socket<'a> {
     pub stream: Stream,
-    /// The status of the bodiless response that hyper generates for a malformed request. That response is suppressed,
-    /// so that a problem document can replace it.
+    /// The status of the bodiless response that hyper generates for a malformed request. That
+    /// response is suppressed, so that a problem document can replace it.
     pub withheld: Option<StatusCode>,
     slot: &'a Slot,
-    /// An intermediate buffer for socket reads. It is needed because hyper's own buffer is uninitialized memory.
+    /// An intermediate buffer for socket reads. It is needed because hyper's own buffer is
+    /// uninitialized memory.
     buffer: Box<[u8; READ_BYTES]>,
     /// The part of `buffer` that hyper has not read yet.
     unread: Range<usize>,
@@ -62,7 +65,8 @@ impl<'a> Socket<'a> {
         Socket { stream, withheld: None, slot, buffer, unread: 0..0, read_at, at_eof }
     }
 
-    /// Reads from the socket into the buffer, which must be empty. At the end of input, the buffer stays empty.
+    /// Reads from the socket into the buffer, which must be empty. At the end of input, the buffer
+    /// stays empty.
     fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let mut buffer = ReadBuf::new(&mut self.buffer[..]);
         ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
@@ -73,16 +77,16 @@ impl<'a> Socket<'a> {
         Poll::Ready(Ok(()))
     }
 
-    /// Checks for the end of input without blocking. Fails with `ConnectionAborted` if the input has ended and `at_eof`
-    /// calls for cancelling the request.
+    /// Checks for the end of input without blocking. Fails with `ConnectionAborted` if the input
+    /// has ended and `at_eof` calls for cancelling the request.
     fn check_hang_up(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let at_eof = self.at_eof.get();
         if at_eof == AtEof::Finish || !self.unread.is_empty() || self.poll_fill(cx)?.is_pending() {
             return Ok(());
         }
         if !self.unread.is_empty() {
-            // The check read data instead of the end of input. Wake the task, because hyper may be waiting for that
-            // data.
+            // The check read data instead of the end of input. Wake the task, because hyper may be
+            // waiting for that data.
             cx.waker().wake_by_ref();
         } else if at_eof == AtEof::Cancel || self.read_at.elapsed() > HALF_CLOSE_WITHIN {
             return Err(ErrorKind::ConnectionAborted.into());

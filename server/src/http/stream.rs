@@ -1,7 +1,9 @@
-//! A connection's byte stream, with or without TLS. The first byte received shows whether the client uses TLS.
+//! A connection's byte stream, with or without TLS. The first byte received shows whether the
+//! client uses TLS.
 //!
-//! A thread runs its TLS handshakes in turn, and spends at most half of its time on them. A burst of new connections
-//! therefore delays other handshakes, but not the requests of established connections.
+//! A thread runs its TLS handshakes in turn, and spends at most half of its time on them. A burst
+//! of new connections therefore delays other handshakes, but not the requests of established
+//! connections.
 
 use super::sleep;
 use super::slots::Slot;
@@ -19,10 +21,11 @@ use tokio::net::TcpStream;
 
 /// The amount of ciphertext that is read at a time, in bytes.
 const READ_BYTES: usize = 4096;
-/// The maximum number of plaintext bytes to encrypt at a time. It bounds the ciphertext that waits for the socket.
+/// The maximum number of plaintext bytes to encrypt at a time. It bounds the ciphertext that waits
+/// for the socket.
 const WRITE_BYTES: usize = 64 << 10;
-/// The burst allowance of the rate limiter `Handshakes`, which limits TLS handshakes to half of a thread's time. A
-/// handshake step runs at once if the limiter would delay it by no more than this.
+/// The burst allowance of the rate limiter `Handshakes`, which limits TLS handshakes to half of a
+/// thread's time. A handshake step runs at once if the limiter would delay it by no more than this.
 const BURST: Duration = Duration::from_millis(2);
 const NO_TLS: &str = "this node's security is open, so it does not use TLS. Connect with http://, or start the node with --node-secret";
 
@@ -42,8 +45,8 @@ struct Tls {
     written: usize,
 }
 
-/// One thread's rate limiter for TLS handshakes. It stores the earliest time at which another handshake step fits the
-/// thread's time budget.
+/// One thread's rate limiter for TLS handshakes. It stores the earliest time at which another
+/// handshake step fits the thread's time budget.
 pub struct Handshakes(Mutex<Instant>);
 
 impl Default for Handshakes {
@@ -68,8 +71,9 @@ impl Handshakes {
 }
 
 impl Stream {
-    /// Waits for the client's first byte, and completes a TLS handshake if that byte begins one. The timeouts of `slot`
-    /// cover both steps. If `slot` is `None`, the caller must apply its own timeout.
+    /// Waits for the client's first byte, and completes a TLS handshake if that byte begins one.
+    /// The timeouts of `slot` cover both steps. If `slot` is `None`, the caller must apply its own
+    /// timeout.
     pub async fn open(
         mut tcp: TcpStream,
         slot: Option<&Slot>,
@@ -124,14 +128,16 @@ impl Stream {
         Ok(Stream { tcp, tls: Some(tls) })
     }
 
-    /// Detaches a flushed stream from this thread. Appends the plain text that was received but not read to `input`.
+    /// Detaches a flushed stream from this thread. Appends the plain text that was received but not
+    /// read to `input`.
     pub fn into_socket(self, input: &mut Vec<u8>) -> io::Result<Socket> {
         assert!(!self.has_unsent(), "the stream was flushed");
         input.extend(self.tls.iter().flat_map(|it| &it.received));
         Ok(Socket { fd: self.tcp.into_std()?.into(), tls: self.tls.map(|it| Box::new(it.session)) })
     }
 
-    /// Attaches a socket from [`Stream::into_socket`] to this thread. The result of its handshake is not restored.
+    /// Attaches a socket from [`Stream::into_socket`] to this thread. The result of its handshake
+    /// is not restored.
     pub fn of_socket(socket: Socket) -> io::Result<Stream> {
         Ok(Stream {
             tcp: TcpStream::from_std(socket.fd.into())?,
@@ -188,7 +194,8 @@ impl Tls {
         }
         self.written = 0;
         self.unsent.clear();
-        // Shrink the buffer, so that an idle connection does not keep the memory of a large response.
+        // Shrink the buffer, so that an idle connection does not keep the memory of a large
+        // response.
         self.unsent.shrink_to(READ_BYTES);
         Poll::Ready(Ok(()))
     }
@@ -206,8 +213,9 @@ impl AsyncRead for Stream {
             let mut buffer = [std::mem::MaybeUninit::uninit(); READ_BYTES];
             let mut buffer = ReadBuf::uninit(&mut buffer);
             ready!(Pin::new(&mut *tcp).poll_read(cx, &mut buffer))?;
-            // Accept a TCP close without TLS's close_notify as the end of input. This is safe because HTTP and RESP
-            // state the length of each request, so their parsers detect truncation.
+            // Accept a TCP close without TLS's close_notify as the end of input. This is safe
+            // because HTTP and RESP state the length of each request, so their parsers detect
+            // truncation.
             if buffer.filled().is_empty() {
                 break;
             }

@@ -1,11 +1,11 @@
 //! The gateway threads, which serve the connections of the HTTP and Redis ports.
 //!
-//! Each is a single-threaded tokio runtime with its own request handler, a [`Front`](super::Front). A connection goes
-//! to the thread that has the fewest connections, and stays there. The first thread starts with the process. Another
-//! starts only when every running thread has a connection.
+//! Each is a single-threaded tokio runtime with its own request handler, a [`Front`](super::Front).
+//! A connection goes to the thread that has the fewest connections, and stays there. The first
+//! thread starts with the process. Another starts only when every running thread has a connection.
 //!
-//! The threads run until the process exits and never drop their state. Their clients are therefore not closed when the
-//! node stops, and the callers keep their locks and messages.
+//! The threads run until the process exits and never drop their state. Their clients are therefore
+//! not closed when the node stops, and the callers keep their locks and messages.
 
 use super::connection::converse;
 use super::site::Site;
@@ -128,7 +128,8 @@ async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accept
     std::future::pending().await
 }
 
-/// Whether this is a gateway thread. The only other thread that handles requests is the control thread.
+/// Whether this is a gateway thread. The only other thread that handles requests is the control
+/// thread.
 pub fn is_gateway_thread() -> bool {
     Handle::try_current().is_ok()
 }
@@ -145,7 +146,8 @@ pub fn spawn(task: impl Future<Output = ()> + 'static) {
 /// Waits for `duration` on this thread's timers.
 pub async fn sleep(duration: Duration) {
     if is_gateway_thread() {
-        // Boxing the timer keeps request futures small. The allocation is rare, because few requests sleep.
+        // Boxing the timer keeps request futures small. The allocation is rare, because few
+        // requests sleep.
         Box::pin(tokio::time::sleep(duration)).await;
     } else {
         executor::sleep(duration).await;

@@ -1,12 +1,15 @@
-//! The encoding of a data directory's `MANIFEST`: TOML, followed by a line with the CRC-32C of the text before it.
+//! The encoding of a data directory's `MANIFEST`: TOML, followed by a line with the CRC-32C of the
+//! text before it.
 //!
 //! # Invariants
 //!
-//! - The checksum is verified before the text is parsed. The `format` key is checked before any other key.
+//! - The checksum is verified before the text is parsed. The `format` key is checked before any
+//!   other key.
 //! - A manifest with an unknown key is rejected as damaged.
-//! - While the cluster is at the oldest feature level, the manifest is written in `FORMAT_OLDEST`, so that an older
-//!   release can still read it after a rollback.
-//! - The format rises with that of the node list. An older release would otherwise report the manifest as damaged.
+//! - While the cluster is at the oldest feature level, the manifest is written in `FORMAT_OLDEST`,
+//!   so that an older release can still read it after a rollback.
+//! - The format rises with that of the node list. An older release would otherwise report the
+//!   manifest as damaged.
 
 use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
@@ -35,7 +38,8 @@ struct Form {
     incarnation: String,
     engines: u32,
     shards: u32,
-    /// The cache budget per shard, in bytes. Early development versions omitted this key, and always used 64 MiB.
+    /// The cache budget per shard, in bytes. Early development versions omitted this key, and
+    /// always used 64 MiB.
     #[serde(default = "cache_bytes_default")]
     cache_bytes_max: u64,
     segment_bytes: u64,
@@ -44,7 +48,8 @@ struct Form {
     /// [`Manifest::nodes`], in hex. Not written before format 2.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     nodes: String,
-    /// The indexes of the engines that were rebuilt after damage. The key is omitted if there are none.
+    /// The indexes of the engines that were rebuilt after damage. The key is omitted if there are
+    /// none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     renewed: Vec<u32>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

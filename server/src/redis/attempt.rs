@@ -12,16 +12,16 @@ use std::time::{Duration, Instant};
 use wire::cache::ops::{Failure, Keyed, Op};
 use wire::limits::VALUE_BYTES_MAX;
 
-/// The time after which an attempt starts no further job. The remaining
-/// jobs wait for the next attempt. The limit is short because jobs see each key's TTL as it was at the fetch, so a late
+/// The time after which an attempt starts no further job. The remaining jobs wait for the next
+/// attempt. The limit is short because jobs see each key's TTL as it was at the fetch, so a late
 /// job could see a key that has since expired.
 pub const RUNS_FOR: Duration = Duration::from_millis(50);
 
 /// The reason why an attempt to run a transaction had no effect.
 pub enum Setback {
     Conflict,
-    /// The attempt exceeded a limit, such as the number of keys in a request. If the attempt had several jobs, each is
-    /// retried alone. If it had only one, that job fails with this reply.
+    /// The attempt exceeded a limit, such as the number of keys in a request. If the attempt had
+    /// several jobs, each is retried alone. If it had only one, that job fails with this reply.
     OverLimit(Reply),
     Request(Error),
 }
@@ -36,8 +36,8 @@ struct Runs {
     is_oversized: bool,
 }
 
-/// Fetches the jobs' keys, runs the jobs in order, and commits their changes. Returns the results of those that ran, which
-/// are a prefix of `jobs`.
+/// Fetches the jobs' keys, runs the jobs in order, and commits their changes. Returns the results
+/// of those that ran, which are a prefix of `jobs`.
 pub async fn run(
     store: &Store,
     delegate: &Delegate,
@@ -95,7 +95,8 @@ impl Runs {
         store.scripts.workers.run(owner, rest).await
     }
 
-    /// Runs further jobs, while there is time and room in the commit. If one needs a `worker`, stops and returns it.
+    /// Runs further jobs, while there is time and room in the commit. If one needs a `worker`,
+    /// stops and returns it.
     fn advance(&mut self, mut worker: Option<&mut Worker<'_>>) -> Option<&Job> {
         let (began, overlay) = (Instant::now(), &mut self.overlay);
         for active in &self.jobs[self.results.len()..] {
@@ -139,9 +140,10 @@ async fn fetch(
     Err(Setback::OverLimit(errors::GROUP_TOO_LARGE))
 }
 
-/// True if a watched key that was absent at `WATCH` may have been written between the `WATCH` and `mark`, the point in
-/// the shard's history at which the job's keys were fetched. Comparing versions would miss a key that was created and
-/// deleted again, because an absent key always has version 0.
+/// True if a watched key that was absent at `WATCH` may have been written between the `WATCH` and
+/// `mark`, the point in the shard's history at which the job's keys were fetched. Comparing
+/// versions would miss a key that was created and deleted again, because an absent key always has
+/// version 0.
 pub async fn has_lost_absence(delegate: &Delegate, job: &Job, mark: u64) -> Result<bool, Error> {
     for watched in job.watched.iter().filter(|it| it.version == 0) {
         if delegate.may_have_changed(&watched.key, watched.mark, mark).await? {

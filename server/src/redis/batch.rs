@@ -1,9 +1,9 @@
-//! Combines Redis commands from several connections into one request to a shard. Only connections of the same thread
-//! and principal share a batch.
+//! Combines Redis commands from several connections into one request to a shard. Only connections
+//! of the same thread and principal share a batch.
 //!
-//! A batch is sent by a task of its own, which runs after the tasks that are already queued. Those tasks can still add
-//! to the batch. The commands that arrive in one iteration of the event loop therefore share a request to each shard,
-//! and the writes share a log entry.
+//! A batch is sent by a task of its own, which runs after the tasks that are already queued. Those
+//! tasks can still add to the batch. The commands that arrive in one iteration of the event loop
+//! therefore share a request to each shard, and the writes share a log entry.
 
 use super::deadline;
 use crate::http::spawn;
@@ -18,10 +18,11 @@ use std::time::{Duration, Instant};
 use wire::cache::ops::Outcome;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX};
 
-/// The maximum number of batches in flight to one shard, counted separately for reads and writes. At this limit the
-/// next batch waits, and keeps collecting items.
+/// The maximum number of batches in flight to one shard, counted separately for reads and writes.
+/// At this limit the next batch waits, and keeps collecting items.
 const IN_FLIGHT_MAX: usize = 8;
-/// The time for which a waiting batch collects items. They share its deadline, so a later one would time out too early.
+/// The time for which a waiting batch collects items. They share its deadline, so a later one would
+/// time out too early.
 const COLLECTS_FOR: Duration = Duration::from_millis(200);
 
 /// The size of a list of operations or keys.
@@ -59,7 +60,8 @@ impl BatchResult for Vec<Outcome> {
     const IS_WRITE: bool = true;
 }
 
-/// The batches of one kind of request (reads or writes), indexed by shard. `T` is the result of one batch.
+/// The batches of one kind of request (reads or writes), indexed by shard. `T` is the result of one
+/// batch.
 pub struct Batches<T>(RefCell<Vec<Lane<T>>>);
 
 struct Lane<T> {
@@ -97,7 +99,8 @@ impl<T> Default for Batches<T> {
 }
 
 impl<T: BatchResult> Batches<T> {
-    /// Adds items (keys or operations) to a shard's unsent batch, or to a new batch if they do not fit.
+    /// Adds items (keys or operations) to a shard's unsent batch, or to a new batch if they do not
+    /// fit.
     ///
     /// - `is_first` forces a new batch, so that no other caller's items precede these.
     /// - `encode` appends the items to the batch, given the number of earlier ones.
@@ -173,7 +176,8 @@ impl<T> Ticket<T> {
     pub async fn result(&self) -> &Result<T, Error> {
         let mut is_waiting = false;
         poll_fn(|context| {
-            // Register the waker only once: a ticket never moves to another task, so the first waker remains valid.
+            // Register the waker only once: a ticket never moves to another task, so the first
+            // waker remains valid.
             if self.batch.result.get().is_none() && !std::mem::replace(&mut is_waiting, true) {
                 self.batch.waiting.borrow_mut().push(context.waker().clone());
             }

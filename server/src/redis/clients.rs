@@ -1,5 +1,5 @@
-//! The registry of this node's Redis connections, and the `CLIENT` command. A caller sees only its own principal's
-//! connections, unless it is an administrator.
+//! The registry of this node's Redis connections, and the `CLIENT` command. A caller sees only its
+//! own principal's connections, unless it is an administrator.
 
 use super::login::Permit;
 use crate::security::Caller;
@@ -72,7 +72,8 @@ pub struct Registration {
 pub struct Counter(Arc<Client>);
 
 impl Counter {
-    /// Counts commands. No atomic addition is needed, because one thread serves a connection at a time.
+    /// Counts commands. No atomic addition is needed, because one thread serves a connection at a
+    /// time.
     pub fn add(&self, commands: u64) {
         self.0.commands.store(self.0.commands.load(Relaxed) + commands, Relaxed);
     }
@@ -89,7 +90,8 @@ pub enum Replies {
 }
 
 impl Replies {
-    /// Returns true if the next reply should be sent. In `Skip` mode, the call counts that reply as skipped.
+    /// Returns true if the next reply should be sent. In `Skip` mode, the call counts that reply as
+    /// skipped.
     pub fn admits_next(&mut self) -> bool {
         let before = *self;
         if let Replies::Skip(count) = before {
@@ -150,7 +152,8 @@ impl Registration {
         let _closed = self.killed.recv().await;
     }
 
-    /// Counts a command. No atomic increment is needed, because only the connection's own task calls this.
+    /// Counts a command. No atomic increment is needed, because only the connection's own task
+    /// calls this.
     pub fn count(&self) {
         self.client.commands.store(self.client.commands.load(Relaxed) + 1, Relaxed);
     }
@@ -270,9 +273,11 @@ pub fn command(
         (b"reply", Some(b"off"), [_]) => *replies = Replies::Off,
         (b"reply", Some(b"skip"), [_]) if matches!(replies, Replies::Off) => {}
         (b"reply", Some(b"skip"), [_]) => *replies = Replies::Skip(2),
-        // Both settings are no-ops: no connection is evicted, and by default no database evicts keys.
+        // Both settings are no-ops: no connection is evicted, and by default no database evicts
+        // keys.
         (b"no-evict" | b"no-touch", Some(b"on" | b"off"), [_]) => {}
-        // These replies are constant, because blocking commands and client tracking are not supported.
+        // These replies are constant, because blocking commands and client tracking are not
+        // supported.
         (b"unblock", _, [_] | [_, _]) => return Ok(Reply::Integer(0)),
         (b"getredir", _, []) => return Ok(Reply::Integer(-1)),
         (b"trackinginfo", _, []) => {
@@ -311,7 +316,8 @@ fn kill(own: &Registration, permit: &Permit, filters: &[Bytes]) -> Result<i64, R
     Ok(count)
 }
 
-/// Validates a client-supplied name, so that it cannot forge other fields in the output of `CLIENT LIST`.
+/// Validates a client-supplied name, so that it cannot forge other fields in the output of
+/// `CLIENT LIST`.
 fn printable(what: &str, name: &[u8]) -> Result<String, Reply> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Reply::error(format!(

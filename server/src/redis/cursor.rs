@@ -1,7 +1,9 @@
-//! `SCAN` cursors. They stay below 2^53, because JavaScript clients keep them in floating-point numbers.
+//! `SCAN` cursors. They stay below 2^53, because JavaScript clients keep them in floating-point
+//! numbers.
 //!
-//! A cursor has the shard in its low 12 bits, then 32 bits for the slot, and then the low 9 bits of the leader's term. A shard
-//! restarts a listing whose term is not its own, so from term 512 on the first page of each `SCAN` only reveals the full term.
+//! A cursor has the shard in its low 12 bits, then 32 bits for the slot, and then the low 9 bits of
+//! the leader's term. A shard restarts a listing whose term is not its own, so from term 512 on the
+//! first page of each `SCAN` only reveals the full term.
 
 use client::Cursor;
 use wire::layout::SHARDS_MAX;
@@ -20,8 +22,8 @@ pub fn unpack(cursor: u64) -> Cursor {
     Cursor { shard: (cursor % SHARDS) as u32, place: cursor / SHARDS }
 }
 
-/// Returns `asked` with its full term, if the shard restarted the listing only because that term was cut short. `next` is the
-/// position after the page that the shard returned.
+/// Returns `asked` with its full term, if the shard restarted the listing only because that term
+/// was cut short. `next` is the position after the page that the shard returned.
 pub fn completed(asked: Cursor, next: Cursor) -> Option<Cursor> {
     let (dropped, kept) = (next.place / PLACES * PLACES, next.place % PLACES);
     let is_same_term = asked.shard == next.shard && asked.place >> SLOT_BITS == kept >> SLOT_BITS;

@@ -1,6 +1,8 @@
-//! Time limits. A command is answered within 4 s, because redis-py sends it again after 5 s, and it could then apply twice.
+//! Time limits. A command is answered within 4 s, because redis-py sends it again after 5 s, and it
+//! could then apply twice.
 //!
-//! The limits apply to each batch and each transaction. A command that needs several in turn continues while they succeed.
+//! The limits apply to each batch and each transaction. A command that needs several in turn
+//! continues while they succeed.
 
 use crate::http::sleep;
 use futures_lite::future::or;
@@ -12,7 +14,8 @@ use std::time::{Duration, Instant};
 pub const RETRY_FOR: Duration = Duration::from_millis(3_500);
 /// The time after which a caller stops waiting, even for an attempt that is in progress.
 const WAIT_FOR: Duration = Duration::from_millis(3_800);
-/// A command that fails after this long has timed out. A shard may give up a little before [`RETRY_FOR`].
+/// A command that fails after this long has timed out. A shard may give up a little before
+/// [`RETRY_FOR`].
 const SLOW: Duration = Duration::from_secs(3);
 /// The longest time for which a connection's commands are skipped, if they keep arriving.
 const SKIP_FOR: Duration = Duration::from_secs(1);
@@ -26,7 +29,8 @@ pub async fn within<T>(since: Instant, work: impl Future<Output = T>) -> Option<
     or(async { Some(work.await) }, too_late).await
 }
 
-/// Makes the rest of a pipeline fail at once after a timeout. Otherwise each of its commands would wait as long again.
+/// Makes the rest of a pipeline fail at once after a timeout. Otherwise each of its commands would
+/// wait as long again.
 #[derive(Default)]
 pub struct Breaker(Cell<State>);
 

@@ -1,11 +1,11 @@
-//! The Redis error replies for failed cluster requests. After `TIMEOUT`, a write may have taken effect. After any other
-//! error, the failed request had no effect.
+//! The Redis error replies for failed cluster requests. After `TIMEOUT`, a write may have taken
+//! effect. After any other error, the failed request had no effect.
 
 use crate::gateway::Problem;
 use resp::{Combine, Reply, errors};
 
-/// The Redis error prefixes that mean that the cluster refused or failed a request, as opposed to errors that a key's
-/// value causes.
+/// The Redis error prefixes that mean that the cluster refused or failed a request, as opposed to
+/// errors that a key's value causes.
 const CODES: [&str; 7] = ["TIMEOUT", "TRYAGAIN", "LOADING", "OOM", "NOPERM", "NOAUTH", "CROSSSLOT"];
 const IN_PART: &str = "ERR the command was applied to only some of its keys: ";
 
@@ -15,7 +15,8 @@ pub fn of(problem: impl Into<Problem>) -> Reply {
     errors::of_code(problem.code, problem.detail())
 }
 
-/// Summarizes the replies to a group of writes. Only the errors in `CODES` count as failures. Returns:
+/// Summarizes the replies to a group of writes. Only the errors in `CODES` count as failures.
+/// Returns:
 ///
 /// - `None` if no write failed;
 /// - the `TIMEOUT` error if there is one;
@@ -25,8 +26,8 @@ pub fn of_writes(replies: &[Reply]) -> Option<Reply> {
     of_failures(replies, cluster_error)
 }
 
-/// Like `of_writes`, but for transactions, where every error counts as a failure. A failed transaction has written
-/// nothing, unless its error is `TIMEOUT`.
+/// Like `of_writes`, but for transactions, where every error counts as a failure. A failed
+/// transaction has written nothing, unless its error is `TIMEOUT`.
 pub fn of_transactions(replies: &[Reply]) -> Option<Reply> {
     of_failures(replies, error_text)
 }

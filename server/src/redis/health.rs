@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 /// The time for which an assessment is reused, so that frequent checks put no load on the engines.
 const VALID_FOR: Duration = Duration::from_secs(1);
-/// The number of status queries that all engines must miss before the node fails its check. A busy node can miss one.
+/// The number of status queries that all engines must miss before the node fails its check. A busy
+/// node can miss one.
 const QUERIES_MAX: usize = 3;
 const NO_MAJORITY: &str =
     "MASTERDOWN this node cannot reach a majority of the cluster. Use another node";
@@ -22,7 +23,8 @@ pub struct Health(async_lock::Mutex<Option<(Assessment, Instant)>>);
 
 #[derive(Clone, Copy)]
 struct Assessment {
-    /// True if none of the node's replicas knows a leader or hears a majority. An ordinary election does not count.
+    /// True if none of the node's replicas knows a leader or hears a majority. An ordinary election
+    /// does not count.
     is_cut_off: bool,
     /// The number of replicas besides the leader that are certain to have an acknowledged write.
     copies: usize,

@@ -17,7 +17,8 @@ use wire::limits::VALUE_BYTES_MAX;
 
 const MEMORY: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
-/// The time for which figures are awaited. It is short, because some clients send `INFO` whenever they connect.
+/// The time for which figures are awaited. It is short, because some clients send `INFO` whenever
+/// they connect.
 const FIGURES_WITHIN: Duration = Duration::from_secs(1);
 
 /// Builds the reply to `HELLO`.
@@ -38,7 +39,8 @@ pub fn hello(client: &Registration, protocol: Protocol) -> Reply {
 pub struct Figures {
     /// The usage of each database, summed over the shards.
     databases: Vec<Usage>,
-    /// The selected database's eviction policy, and the memory that all can have if only that one grows.
+    /// The selected database's eviction policy, and the memory that all can have if only that one
+    /// grows.
     policy: &'static str,
     bytes_max: u64,
 }
@@ -132,8 +134,8 @@ fn human(bytes: u64) -> String {
     }
 }
 
-/// Runs `INFO`. It reads `figures` only for the sections that need them. Without them, those sections are left out, or the
-/// command fails if nothing else was asked for.
+/// Runs `INFO`. It reads `figures` only for the sections that need them. Without them, those
+/// sections are left out, or the command fails if nothing else was asked for.
 pub async fn info(
     port: &Port,
     client: &Registration,
@@ -214,7 +216,8 @@ pub async fn config(
         (b"get", []) => Err(errors::arity("config|get")),
         (b"get", patterns) => {
             let (mut rest, mut found) = (Vec::from(settings(port)), Vec::new());
-            // Parse one pattern at a time to bound memory, because a parsed pattern is much larger than its text.
+            // Parse one pattern at a time to bound memory, because a parsed pattern is much larger
+            // than its text.
             for text in patterns {
                 let pattern = Pattern::new(&text.to_ascii_lowercase())?;
                 found.extend(rest.extract_if(.., |(name, _)| pattern.matches(name.as_bytes())));

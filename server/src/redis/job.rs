@@ -12,19 +12,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 
-/// The time limit of a job with scripts. Once it has passed, the job fails instead of running its next part.
+/// The time limit of a job with scripts. Once it has passed, the job fails instead of running its
+/// next part.
 const JOB_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The result of a job: the replies to its parts, `Ok(None)` if a watched key has changed, or an error reply for the
-/// whole job.
+/// The result of a job: the replies to its parts, `Ok(None)` if a watched key has changed, or an
+/// error reply for the whole job.
 pub type Done = Result<Option<Vec<Reply>>, Reply>;
 
 /// A watched key, with its state at the time of `WATCH`.
 pub struct Watched {
     pub key: Bytes,
     pub version: u64,
-    /// The watermark of the read that `WATCH` made: the point in the shard's history at which it read the key. Every
-    /// later change in the shard has a higher watermark.
+    /// The watermark of the read that `WATCH` made: the point in the shard's history at which it
+    /// read the key. Every later change in the shard has a higher watermark.
     pub mark: u64,
 }
 
@@ -33,7 +34,8 @@ pub struct Job {
     pub parts: Vec<Part>,
     /// The script of each [`Part::Script`] in order, or `None` for an unknown digest.
     pub scripts: Vec<Option<Script>>,
-    /// The limit on the total size of the job's replies, in bytes. The job fails if it exceeds this.
+    /// The limit on the total size of the job's replies, in bytes. The job fails if it exceeds
+    /// this.
     pub reply_bytes_max: usize,
     pub watched: Vec<Watched>,
     pub permit: Permit,
@@ -106,14 +108,14 @@ impl Active {
         self.since.elapsed() >= RETRY_FOR
     }
 
-    /// Runs the job, unless it is overdue. Returns `None` if it needs a Lua thread and has no `worker`. Only a job that
-    /// succeeds leaves writes in the overlay.
+    /// Runs the job, unless it is overdue. Returns `None` if it needs a Lua thread and has no
+    /// `worker`. Only a job that succeeds leaves writes in the overlay.
     pub fn run(&self, overlay: &mut Overlay, mut worker: Option<&mut Worker<'_>>) -> Option<Done> {
         if worker.is_none() && self.job.scripts.iter().flatten().any(|it| it.simple().is_none()) {
             return None;
         }
-        // Set the flag before reading the clock. A caller that finds it unset after `RETRY_FOR` then knows that the job will
-        // never run.
+        // Set the flag before reading the clock. A caller that finds it unset after `RETRY_FOR`
+        // then knows that the job will never run.
         self.may_commit.store(!self.job.is_dry, SeqCst);
         if self.is_overdue() {
             return Some(Err(errors::OVERDUE));
@@ -122,7 +124,8 @@ impl Active {
             return Some(Ok(None));
         }
         if let Some(worker) = &mut worker {
-            // Each run of a job gets the same random numbers. Otherwise it could need other keys every time.
+            // Each run of a job gets the same random numbers. Otherwise it could need other keys
+            // every time.
             worker.set_seed(BuildHasherDefault::<DefaultHasher>::new().hash_one(self.since) as u32);
         }
         let (before, done) = (overlay.clone(), self.job.run(overlay, worker));

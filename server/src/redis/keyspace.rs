@@ -78,9 +78,9 @@ pub async fn delete(
     prefix: &[u8],
     selects: impl Fn(&[u8]) -> bool,
 ) -> Result<Reply, Reply> {
-    // Delete the keys page by page. `earlier` keeps one successful reply from the previous pages, and is passed to
-    // `failure::of_writes` with each page's replies. Without it, a page in which every deletion fails would be reported
-    // as if the whole command had had no effect.
+    // Delete the keys page by page. `earlier` keeps one successful reply from the previous pages,
+    // and is passed to `failure::of_writes` with each page's replies. Without it, a page in which
+    // every deletion fails would be reported as if the whole command had had no effect.
     let (mut rest, mut earlier) = (Some(list(store, prefix).await?), None);
     loop {
         let replies = match next_page(&mut rest).await {
@@ -154,7 +154,8 @@ async fn next_page(rest: &mut Option<List>) -> Result<Option<Vec<Vec<u8>>>, Repl
     Ok(Some(page.lines.into_iter().map(|line| line.key).collect()))
 }
 
-/// Returns the key prefix to list for `pattern`: the database's `prefix`, followed by the literal start of the pattern.
+/// Returns the key prefix to list for `pattern`: the database's `prefix`, followed by the literal
+/// start of the pattern.
 fn narrowed(prefix: &[u8], pattern: &Pattern) -> Vec<u8> {
     prefix.iter().copied().chain(pattern.prefix().take(key::KEPT_BYTES)).collect()
 }

@@ -41,7 +41,8 @@ impl From<Problem> for Fault {
     }
 }
 
-/// True if [`run_parts`] accepts these parts: they are all reads or all overwrites, and one hold covers their keys.
+/// True if [`run_parts`] accepts these parts: they are all reads or all overwrites, and one hold
+/// covers their keys.
 pub fn accepts<'a>(store: &Store, parts: impl Iterator<Item = &'a Part> + Clone) -> bool {
     let mut keys = parts.clone().flat_map(Part::keys);
     store.view.is_current

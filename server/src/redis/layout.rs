@@ -1,7 +1,8 @@
 //! The layout that this node's commands use, and the thread that changes it.
 //!
-//! [`resp::convert`] has the steps of a conversion. The node that leads the meta shard runs them, so another node continues
-//! after a crash. `--resp-layout single` asks for a conversion too, but only while the databases have never been used.
+//! [`resp::convert`] has the steps of a conversion. The node that leads the meta shard runs them,
+//! so another node continues after a crash. `--resp-layout single` asks for a conversion too, but
+//! only while the databases have never been used.
 
 use super::large::Cluster;
 use crate::gateway::{self, Problem};
@@ -25,7 +26,8 @@ use wire::cluster::Change;
 
 /// The pause of a node that waits for another, or after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
-/// The interval at which a change of the meta shard is awaited, and the time after which it is made again.
+/// The interval at which a change of the meta shard is awaited, and the time after which it is made
+/// again.
 const POLL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_secs(2));
 /// The longest time for which a command waits for a new cluster's layout. It then gets `LOADING`.
 const START_WITHIN: Duration = Duration::from_secs(1);
@@ -79,7 +81,8 @@ impl Keeper {
         }
     }
 
-    /// Waits while a new cluster takes the layout of `--resp-layout single`, which it does just after it has become ready.
+    /// Waits while a new cluster takes the layout of `--resp-layout single`, which it does just
+    /// after it has become ready.
     pub async fn await_start(&self) {
         if !self.is_starting.load(SeqCst) || self.site.serving.get().is_none() {
             return;
@@ -166,7 +169,8 @@ impl Keeper {
         }
     }
 
-    /// Takes this node's next step, if it has one. Returns how long to wait for the meta shard to change.
+    /// Takes this node's next step, if it has one. Returns how long to wait for the meta shard to
+    /// change.
     async fn step(
         &self,
         serving: &Serving,

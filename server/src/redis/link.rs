@@ -16,13 +16,14 @@ use wire::auth::PrincipalId;
 const READ_BYTES_MIN: usize = 2 << 10;
 /// The number of bytes that a connection, or a read, may use without being charged to the budget.
 pub const FREE_BYTES: usize = 128 << 10;
-/// The maximum number of input bytes that are read ahead while replies wait to be written. Some clients write a whole
-/// pipeline before they read any reply, so without read-ahead both sides would block.
+/// The maximum number of input bytes that are read ahead while replies wait to be written. Some
+/// clients write a whole pipeline before they read any reply, so without read-ahead both sides
+/// would block.
 pub const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// The time after which a client that reads none of its replies is disconnected.
 pub const STALL_MAX: Duration = Duration::from_secs(20);
-/// The maximum time for which a closing connection reads and discards input. Closing a socket with unread bytes sends a
-/// TCP reset, which could make the client lose the last reply.
+/// The maximum time for which a closing connection reads and discards input. Closing a socket with
+/// unread bytes sends a TCP reset, which could make the client lose the last reply.
 const LINGER: Duration = Duration::from_secs(1);
 
 /// A Redis connection's socket, buffers and memory reservation.
@@ -31,11 +32,11 @@ pub struct Link<'a> {
     stream: Option<Stream>,
     pub input: BytesMut,
     pub output: Vec<u8>,
-    /// The bytes that the connection holds outside `input` and `output`: a partly received command, and the commands
-    /// queued since `MULTI`.
+    /// The bytes that the connection holds outside `input` and `output`: a partly received command,
+    /// and the commands queued since `MULTI`.
     pub held_bytes: usize,
-    /// The time at which the connection is closed unless its client authenticates. While it is set, no input is read
-    /// ahead.
+    /// The time at which the connection is closed unless its client authenticates. While it is set,
+    /// no input is read ahead.
     pub login_deadline: Option<Instant>,
     read_bytes: usize,
     has_ended: bool,

@@ -1,8 +1,8 @@
 //! A Redis connection's credential, and the checks of its permissions.
 //!
-//! Each command is checked here, before it is batched with other connections' commands into one request. The engines
-//! check permissions too, but they refuse a request as a whole, so one forbidden command would fail every command in
-//! its batch.
+//! Each command is checked here, before it is batched with other connections' commands into one
+//! request. The engines check permissions too, but they refuse a request as a whole, so one
+//! forbidden command would fail every command in its batch.
 
 use super::clients::Registration;
 use super::failure;
@@ -75,8 +75,9 @@ impl<'a> Login<'a> {
         }
     }
 
-    /// Like `check`, but also records an anonymous client in the node's list of clients without a credential. Call it
-    /// before any command that would need a credential under `--security required`.
+    /// Like `check`, but also records an anonymous client in the node's list of clients without a
+    /// credential. Call it before any command that would need a credential under
+    /// `--security required`.
     pub fn check_command(&self) -> Result<(), Reply> {
         self.visitor.note_if_anonymous(&self.permit.caller.standing, "Redis");
         self.check()
@@ -153,8 +154,8 @@ impl Permit {
         self.guard.audit.action(&self.caller, "redis command", command, Outcome::Received);
     }
 
-    /// Checks that the caller has at least one of the permissions `verbs` on `key`, which includes its database's
-    /// prefix.
+    /// Checks that the caller has at least one of the permissions `verbs` on `key`, which includes
+    /// its database's prefix.
     pub fn key(&self, verbs: Verbs, key: &[u8]) -> Result<(), Reply> {
         self.require(Need { verbs, scope: Scope::Name(key) })
     }

@@ -1,7 +1,8 @@
 //! The Redis port. The `resp` crate defines its commands; this module runs them.
 //!
-//! A connection starts on the *general path*: a task on a gateway thread, which can run every command. While it sends only
-//! hot commands, it visits a data thread, where the `front` crate serves it.
+//! A connection starts on the *general path*: a task on a gateway thread, which can run every
+//! command. While it sends only hot commands, it visits a data thread, where the `front` crate
+//! serves it.
 //!
 //! | module | job |
 //! |---|---|
@@ -71,7 +72,8 @@ use store::Stores;
 use tokio::net::TcpStream;
 use wire::cache::redis::KeyLayout;
 
-/// The time in which a client must finish its TLS handshake and authenticate, where the node requires that.
+/// The time in which a client must finish its TLS handshake and authenticate, where the node
+/// requires that.
 const LOGIN_WITHIN: Duration = Duration::from_secs(10);
 /// The idle time after which TCP keepalive probes start, as in Redis.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(300);
@@ -158,8 +160,8 @@ async fn serve(port: &Arc<Port>, tcp: TcpStream, handshakes: &Handshakes, client
     let _ = rustix::net::sockopt::set_socket_keepalive(&tcp, true);
     let _ = rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER);
     let guard = &port.site.guard;
-    // Unless security is required, start the `LOGIN_WITHIN` timeout only when the first byte arrives. A client's
-    // connection pool may open a connection long before it uses it.
+    // Unless security is required, start the `LOGIN_WITHIN` timeout only when the first byte
+    // arrives. A client's connection pool may open a connection long before it uses it.
     if !guard.is_required() && tcp.peek(&mut [0]).await.is_err() {
         return;
     }

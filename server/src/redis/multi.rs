@@ -29,13 +29,13 @@ pub struct Multi {
     pub is_spoiled: bool,
 }
 
-/// The state of a queued command between the two phases of `EXEC`. The first phase runs all commands that act on
-/// individual keys, and the second runs the rest.
+/// The state of a queued command between the two phases of `EXEC`. The first phase runs all
+/// commands that act on individual keys, and the second runs the rest.
 pub enum Step {
     /// The command has finished with this reply.
     Done(Reply),
-    /// A command that does not act on individual keys, such as `SELECT` or `SCAN`, and has yet to run. Its raw
-    /// arguments are kept, because they can be much smaller than the parsed command.
+    /// A command that does not act on individual keys, such as `SELECT` or `SCAN`, and has yet to
+    /// run. Its raw arguments are kept, because they can be much smaller than the parsed command.
     Due(&'static Spec, Vec<Bytes>),
 }
 
@@ -52,8 +52,9 @@ impl Multi {
         Ok(Reply::status("QUEUED"))
     }
 
-    /// Runs those queued commands that act on individual keys. Returns one `Step` per queued command, in order; the
-    /// caller must run those that are still `Due`. Returns `None` if a watched key has changed.
+    /// Runs those queued commands that act on individual keys. Returns one `Step` per queued
+    /// command, in order; the caller must run those that are still `Due`. Returns `None` if a
+    /// watched key has changed.
     pub async fn exec(
         self,
         store: &Rc<Store>,
@@ -82,9 +83,9 @@ impl Multi {
                     match command {
                         Command::Keyspace(_) => has_keyspace = true,
                         Command::Select(database) => context.database = database,
-                        // Cache the script now, so that an `EVALSHA` later in this transaction finds it. The `SCRIPT
-                        // LOAD` itself comes too late for that: `EXEC` runs it only after all commands on keys,
-                        // including the `EVALSHA`.
+                        // Cache the script now, so that an `EVALSHA` later in this transaction
+                        // finds it. The `SCRIPT LOAD` itself comes too late for that: `EXEC` runs
+                        // it only after all commands on keys, including the `EVALSHA`.
                         Command::Script(ScriptCommand::Load(source)) => {
                             permit.scripts().map_err(discarded)?;
                             store.scripts.remember(&source);
@@ -114,7 +115,8 @@ fn discarded(cause: Reply) -> Reply {
     Reply::error([&b"EXECABORT Transaction discarded because of: "[..], &cause].concat())
 }
 
-/// Runs command parts. Parts with the same hash tag run atomically; if any keys are watched, all parts do.
+/// Runs command parts. Parts with the same hash tag run atomically; if any keys are watched, all
+/// parts do.
 pub async fn run_together(
     store: &Rc<Store>,
     permit: &Permit,
@@ -122,7 +124,8 @@ pub async fn run_together(
     watched: Vec<Watched>,
 ) -> Done {
     let class = Class::of(&parts);
-    // A request has one operation for each part, but a transaction's commit has at most two for each key.
+    // A request has one operation for each part, but a transaction's commit has at most two for
+    // each key.
     let is_long_group = class != Class::Transaction
         && !size_of_parts(&parts).fits()
         && parts.iter().all(|it| it.tag() == parts[0].tag())

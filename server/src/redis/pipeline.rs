@@ -1,9 +1,10 @@
-//! Runs consecutive scripts from one pipelined Redis connection together, so that they share commits. Otherwise each
-//! script would wait for the previous script's commit. That matters because some client libraries send all calls of a
-//! process over one connection.
+//! Runs consecutive scripts from one pipelined Redis connection together, so that they share
+//! commits. Otherwise each script would wait for the previous script's commit. That matters because
+//! some client libraries send all calls of a process over one connection.
 //!
-//! Scripts with the same hash tag run in order, as one transaction (a `Job`). Jobs with different tags have no key in
-//! common, so they run concurrently. If all scripts of a tag have a [`Shortcut`], they are sent as one list of operations instead.
+//! Scripts with the same hash tag run in order, as one transaction (a `Job`). Jobs with different
+//! tags have no key in common, so they run concurrently. If all scripts of a tag have a
+//! [`Shortcut`], they are sent as one list of operations instead.
 
 use super::batch::{Size, Ticket};
 use super::failure;
@@ -24,20 +25,21 @@ use wire::cache::redis::KeyLayout;
 
 /// The maximum number of pipelined scripts that run together.
 pub const SCRIPTS_MAX: usize = 64;
-/// The average reply size allowed for scripts that run together as one `Job`, in bytes. If the replies of `n` scripts
-/// total more than `n * REPLY_BYTES`, the job is aborted without effect. Its scripts are then rerun one at a time, so
-/// that a client that reads slowly can hold back further replies.
+/// The average reply size allowed for scripts that run together as one `Job`, in bytes. If the
+/// replies of `n` scripts total more than `n * REPLY_BYTES`, the job is aborted without effect. Its
+/// scripts are then rerun one at a time, so that a client that reads slowly can hold back further
+/// replies.
 const REPLY_BYTES: usize = 64 << 10;
 
-/// True if a command may share a job with other pipelined commands: it must be a script whose keys all have the same
-/// hash tag.
+/// True if a command may share a job with other pipelined commands: it must be a script whose keys
+/// all have the same hash tag.
 pub fn may_join(parts: &[Part]) -> bool {
     let [script @ Part::Script(_)] = parts else { return false };
     !script.keys().is_empty() && script.has_one_tag()
 }
 
-/// Runs scripts, and returns their replies. A script whose reply is `None` had no effect, and must be run again by
-/// itself.
+/// Runs scripts, and returns their replies. A script whose reply is `None` had no effect, and must
+/// be run again by itself.
 pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Vec<Option<Reply>> {
     let (mut replies, mut by_tag) = (vec![None; parts.len()], BTreeMap::new());
     for (at, part) in parts.iter().enumerate() {
@@ -138,7 +140,8 @@ fn send(store: &Store, delegate: &Delegate, calls: &[Call<'_>]) -> Ticket<Vec<Ou
     )
 }
 
-/// True if the error means that a job exceeded a limit and had no effect, so its scripts may succeed individually.
+/// True if the error means that a job exceeded a limit and had no effect, so its scripts may
+/// succeed individually.
 fn is_over_limit(error: &Reply) -> bool {
     [
         errors::REPLY_TOO_LARGE,

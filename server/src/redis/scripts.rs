@@ -1,6 +1,7 @@
 //! Stores Lua scripts, looks them up by SHA-1 digest, and runs them.
 //!
-//! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches the scripts that it has seen.
+//! `SCRIPT LOAD` stores a script in the cluster, so that every node finds it. A node also caches
+//! the scripts that it has seen.
 
 use super::login::Permit;
 use super::store::Store;
@@ -16,7 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use wire::cache::redis::SCRIPTS;
 
-/// The maximum size of the node's script cache, in bytes. When the cache is full, all scripts are evicted.
+/// The maximum size of the node's script cache, in bytes. When the cache is full, all scripts are
+/// evicted.
 const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The overhead charged for each cached script, in bytes, in addition to the size of its source.
 const ENTRY_BYTES: usize = 256;
@@ -94,8 +96,8 @@ async fn find(store: &Store, digest: &[u8]) -> Result<Option<Script>, Reply> {
     }
     match store.run_one(Part::get(key(&digest))).await {
         error @ Reply::Error(_) => Err(error),
-        // Check that the stored source really has this digest. Any caller who may run scripts can overwrite the stored
-        // source, and could otherwise make other callers run different code.
+        // Check that the stored source really has this digest. Any caller who may run scripts can
+        // overwrite the stored source, and could otherwise make other callers run different code.
         Reply::Bulk(source) => {
             Ok(Some(store.scripts.remember(&source)).filter(|it| it.sha().as_bytes() == digest))
         }
@@ -144,7 +146,8 @@ pub struct Call<'a> {
 }
 
 impl Call<'_> {
-    /// Runs the script in Lua. If it exceeds a sandbox limit, its changes to the overlay are undone.
+    /// Runs the script in Lua. If it exceeds a sandbox limit, its changes to the overlay are
+    /// undone.
     pub fn run(&self, sandbox: &mut Sandbox, overlay: &mut Overlay) -> Reply {
         let (before, Eval { keys, args, .. }) = (overlay.clone(), self.eval);
         match self
@@ -158,7 +161,8 @@ impl Call<'_> {
         }
     }
 
-    /// Runs a simple script on this thread. After `None`, the caller must undo its changes, and use [`Call::run`].
+    /// Runs a simple script on this thread. After `None`, the caller must undo its changes, and use
+    /// [`Call::run`].
     pub fn run_simple(&self, overlay: &mut Overlay) -> Option<Reply> {
         let program = self.script.simple()?;
         self.with_host(overlay, |host| program.run(&self.eval.keys, &self.eval.args, host))

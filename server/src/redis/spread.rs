@@ -1,7 +1,7 @@
 //! Runs commands that read and write keys of several hash tags, as separate transactions.
 //!
-//! If there are several transactions, each has a dry run first. So one that exceeds a limit is divided, or fails the whole
-//! command, before any other has written.
+//! If there are several transactions, each has a dry run first. So one that exceeds a limit is
+//! divided, or fails the whole command, before any other has written.
 
 use super::failure;
 use super::job::Job;
@@ -14,7 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use wire::layout::Layout;
 
-/// The number of hash tags per transaction, when a large `MULTI` is split into several transactions.
+/// The number of hash tags per transaction, when a large `MULTI` is split into several
+/// transactions.
 const TAGS_PER_JOB: usize = 32;
 /// The maximum number of one command's transactions that run concurrently.
 const JOBS_AT_ONCE: usize = 16;
@@ -61,8 +62,8 @@ pub async fn run(store: &Rc<Store>, permit: &Permit, parts: &[Part]) -> Result<V
 }
 
 impl Run<'_> {
-    /// Runs a transaction for each group, and stores its replies. Returns `OK` or an error for each, or fails without
-    /// starting any.
+    /// Runs a transaction for each group, and stores its replies. Returns `OK` or an error for
+    /// each, or fails without starting any.
     async fn concurrently(&mut self, groups: &[Group], is_dry: bool) -> Result<Vec<Reply>, Reply> {
         let (spare, mut jobs, mut outcomes) =
             (self.bytes_left / groups.len(), Vec::new(), Vec::new());
@@ -88,7 +89,8 @@ impl Run<'_> {
     }
 }
 
-/// Makes one group for each shard. If each part uses only one hash tag, a group has at most [`TAGS_PER_JOB`] tags.
+/// Makes one group for each shard. If each part uses only one hash tag, a group has at most
+/// [`TAGS_PER_JOB`] tags.
 fn group_by_shard(parts: &[Part], layout: Layout) -> Result<Vec<Group>, Reply> {
     let may_divide = parts.len() > TAGS_PER_JOB && parts.iter().all(Part::has_one_tag);
     let (mut groups, mut chunks) = (BTreeMap::<_, Group>::new(), BTreeMap::new());
@@ -105,7 +107,8 @@ fn group_by_shard(parts: &[Part], layout: Layout) -> Result<Vec<Group>, Reply> {
     Ok(groups.into_values().collect())
 }
 
-/// Divides a group's hash tags between two groups. Returns `None` if it has only one, or a part that uses several.
+/// Divides a group's hash tags between two groups. Returns `None` if it has only one, or a part
+/// that uses several.
 fn halve(parts: &[Part], group: &[usize]) -> Option<[Group; 2]> {
     let tags = group.iter().map(|at| parts[*at].has_one_tag().then(|| parts[*at].tag()));
     let tags = tags.collect::<Option<BTreeSet<_>>>().filter(|tags| tags.len() > 1)?;

@@ -1,7 +1,7 @@
 //! Runs Redis reads and blind writes (those that need no prior read) for one thread and principal.
 //!
-//! A command arrives split into `Part`s, its atomic pieces. Parts that must take effect together form a group, which is
-//! sent to its shard in one request.
+//! A command arrives split into `Part`s, its atomic pieces. Parts that must take effect together
+//! form a group, which is sent to its shard in one request.
 
 use super::batch::{Batches, Encoded, Size, Ticket};
 use super::layout::View;
@@ -33,7 +33,8 @@ pub const REROUTE_PAUSE: Duration = Duration::from_millis(20);
 pub const SHORT_OF_MEMORY: &str =
     "TRYAGAIN the Redis clients of this principal or node have used up their buffers";
 
-/// The index of a command part, and whether the part is in the same atomic group as the previous one.
+/// The index of a command part, and whether the part is in the same atomic group as the previous
+/// one.
 pub type Member = (usize, bool);
 
 /// A principal's store for the latest state of the databases.
@@ -110,9 +111,9 @@ impl Store {
         self.gateway.delegate().await.map_err(failure::of)
     }
 
-    /// Runs command parts that are all reads or all blind writes, as `class` says. `members` has the indexes into
-    /// `parts`, and marks each part that must be atomic with the previous one. Parts for one shard keep their order if
-    /// they fit into one request.
+    /// Runs command parts that are all reads or all blind writes, as `class` says. `members` has
+    /// the indexes into `parts`, and marks each part that must be atomic with the previous one.
+    /// Parts for one shard keep their order if they fit into one request.
     ///
     /// Returns one reply per part, or `None` if the values read exceed `read_bytes_max` bytes.
     pub async fn run(
@@ -190,7 +191,8 @@ impl Store {
         self.run(Class::of(parts), parts, members, usize::MAX).await.expect("there is no limit")
     }
 
-    /// Sends cache operations whose keys are all in one shard. The operations must fit in one request.
+    /// Sends cache operations whose keys are all in one shard. The operations must fit in one
+    /// request.
     pub fn apply<'a>(
         &self,
         delegate: &Delegate,
@@ -202,8 +204,8 @@ impl Store {
         })
     }
 
-    /// Like [`Store::apply`]. `encode` appends the operations to a list, given the number of earlier ones. They may have
-    /// conditions if the view is current.
+    /// Like [`Store::apply`]. `encode` appends the operations to a list, given the number of
+    /// earlier ones. They may have conditions if the view is current.
     pub fn apply_encoded(
         &self,
         delegate: &Delegate,
@@ -221,10 +223,11 @@ impl Store {
         self.writes.add(delegate.layout().shard(name), size, false, encode, sender)
     }
 
-    /// Adds keys to their shard's next batch of reads. The keys must belong to one shard, and fit into one request.
+    /// Adds keys to their shard's next batch of reads. The keys must belong to one shard, and fit
+    /// into one request.
     ///
-    /// The shard's reply has a size limit, so it may omit the batch's last keys. `is_first` starts a new batch, so that
-    /// other callers' values cannot use up that limit first.
+    /// The shard's reply has a size limit, so it may omit the batch's last keys. `is_first` starts
+    /// a new batch, so that other callers' values cannot use up that limit first.
     pub fn fetch<'a>(
         &self,
         delegate: &Delegate,
@@ -251,7 +254,8 @@ impl Store {
 }
 
 impl Run<'_> {
-    /// Divides the unsent atomic groups into requests by shard, and sets those aside that exceed one.
+    /// Divides the unsent atomic groups into requests by shard, and sets those aside that exceed
+    /// one.
     fn take_chunks(&mut self, delegate: &Delegate) -> Vec<Chunk> {
         let (layout, mut chunks) = (delegate.layout(), Vec::<Chunk>::new());
         let due = std::mem::take(&mut self.due);
@@ -375,7 +379,8 @@ pub fn stored(entry: &Fetched) -> Stored {
     Stored { version: entry.version, left_ms: entry.left_ms, value: entry.value.clone() }
 }
 
-/// The item count and the bytes that `parts` take in a request. A read is sized like a write with an empty value.
+/// The item count and the bytes that `parts` take in a request. A read is sized like a write with
+/// an empty value.
 pub fn size_of_parts<'a>(parts: impl IntoIterator<Item = &'a Part>) -> Size {
     parts.into_iter().fold(Size::default(), |sum, part| {
         let value_bytes = part.op().map_or(0, |(_, op)| op.value().len());

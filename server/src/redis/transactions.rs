@@ -1,15 +1,17 @@
-//! Optimistic transactions, for commands that read and then write: scripts, `EXEC` after `WATCH`, `GETSET` and the
-//! like.
+//! Optimistic transactions, for commands that read and then write: scripts, `EXEC` after `WATCH`,
+//! `GETSET` and the like.
 //!
-//! Each transaction is a `Job`, and waits in the queue for the hash tag of its first Redis key. The queue's task repeats
-//! these steps:
+//! Each transaction is a `Job`, and waits in the queue for the hash tag of its first Redis key. The
+//! queue's task repeats these steps:
 //!
 //! 1. It takes several jobs, and fetches their keys into an overlay, which is a local copy.
-//! 2. It runs the jobs in order on the overlay. If a script has used other keys, it fetches those too, and may repeat this step.
-//! 3. It commits their changes, on condition that no key that they used has changed. After a conflict, the jobs are
-//!    retried.
+//! 2. It runs the jobs in order on the overlay. If a script has used other keys, it fetches those
+//!    too, and may repeat this step.
+//! 3. It commits their changes, on condition that no key that they used has changed. After a
+//!    conflict, the jobs are retried.
 //!
-//! A job that exceeds one request, or that keeps meeting conflicts, runs under a hold instead (`large`).
+//! A job that exceeds one request, or that keeps meeting conflicts, runs under a hold instead
+//! (`large`).
 
 use super::attempt::{self, RUNS_FOR, Setback};
 use super::deadline;
@@ -30,12 +32,13 @@ use wire::cache::redis::{self, KeyLayout};
 const JOBS_MAX: usize = 256;
 /// The maximum number of attempts that a job makes within [`deadline::RETRY_FOR`].
 const ATTEMPTS_MAX: u32 = 1_000;
-/// The number of consecutive commits after which a job queue's task pauses. The pause lets other nodes and threads
-/// commit on the same keys. Without it, this task could change the keys between every fetch and commit of theirs, and
-/// starve them.
+/// The number of consecutive commits after which a job queue's task pauses. The pause lets other
+/// nodes and threads commit on the same keys. Without it, this task could change the keys between
+/// every fetch and commit of theirs, and starve them.
 const COMMITS_IN_A_ROW: u32 = 8;
 
-/// The time of conflicts after which a job in the single layout takes a hold. That delays all other clients of its database.
+/// The time of conflicts after which a job in the single layout takes a hold. That delays all other
+/// clients of its database.
 const CONTENDS_FOR: Duration = Duration::from_secs(1);
 
 /// The caller's handle on a job.
@@ -45,7 +48,8 @@ pub struct Submitted {
     done: Receiver<Done>,
 }
 
-/// The queue of waiting jobs for each hash tag. A queue exists only while the task that drains it is running.
+/// The queue of waiting jobs for each hash tag. A queue exists only while the task that drains it
+/// is running.
 #[derive(Default)]
 pub struct Queues(RefCell<HashMap<Vec<u8>, VecDeque<Waiting>>>);
 
@@ -53,7 +57,8 @@ struct Waiting {
     active: Arc<Active>,
     done: Sender<Done>,
     attempts: u32,
-    /// True if the job must run by itself, because an attempt together with other jobs exceeded a limit.
+    /// True if the job must run by itself, because an attempt together with other jobs exceeded a
+    /// limit.
     is_alone: bool,
 }
 
@@ -107,8 +112,8 @@ pub fn submit(store: &Rc<Store>, job: Job) -> Submitted {
     result
 }
 
-/// Names the queue of a stored key. In the single layout, unrelated keys of a database get different queues too, so that they
-/// do not share conflicts.
+/// Names the queue of a stored key. In the single layout, unrelated keys of a database get
+/// different queues too, so that they do not share conflicts.
 fn queue_of(key: &[u8], layout: KeyLayout) -> Vec<u8> {
     match redis::database_of(key).filter(|_| layout == KeyLayout::Single) {
         Some(database) => {
@@ -155,7 +160,8 @@ impl Queues {
     }
 }
 
-/// Makes one attempt to run the jobs, replies to those that have finished, and returns those that must be retried.
+/// Makes one attempt to run the jobs, replies to those that have finished, and returns those that
+/// must be retried.
 async fn advance(store: &Store, mut jobs: Vec<Waiting>) -> Vec<Waiting> {
     jobs = fail(jobs, &errors::OVERDUE, |it| it.active.is_overdue());
     if jobs.is_empty() {

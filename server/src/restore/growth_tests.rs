@@ -29,7 +29,8 @@ fn request<'a>(machine: &mut Machine, request: impl Into<Request<'a>>) {
     apply(machine, request.facts().kind(), &body);
 }
 
-/// Builds one of a cluster's 2 initial shards. Each of its queues has one message, whose payload is the queue's name.
+/// Builds one of a cluster's 2 initial shards. Each of its queues has one message, whose payload is
+/// the queue's name.
 pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     let mut machine = Machine::new(machine_config(OLD, cache_bytes, random_secret()));
     apply(&mut machine, kind::LEVEL, &Level::NEWEST.encode());
@@ -53,8 +54,9 @@ pub(super) fn filled(shard: u32, cache_bytes: u64) -> Machine {
     machine
 }
 
-/// Applies the `SPLIT` entry, which freezes shard 0 for a split into two shards. If `half` gives the number of one of
-/// the two, this also applies `SPLIT_TAKE`, after which the state machine has only that shard's names.
+/// Applies the `SPLIT` entry, which freezes shard 0 for a split into two shards. If `half` gives
+/// the number of one of the two, this also applies `SPLIT_TAKE`, after which the state machine has
+/// only that shard's names.
 pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
     let mut payload = Vec::new();
     Cut::encode(Range { shard: 0, modulus: 2 }, 1, &[], &mut payload);
@@ -63,7 +65,8 @@ pub(super) fn cut(mut machine: Machine, half: Option<u32>) -> Machine {
     machine
 }
 
-/// Encodes a state machine as it is stored on disk. Returns the files of its sealed pages, and its snapshot.
+/// Encodes a state machine as it is stored on disk. Returns the files of its sealed pages, and its
+/// snapshot.
 pub(super) fn stored(group: GroupId, mut machine: Machine) -> (Vec<(u64, Vec<u8>)>, Vec<u8>) {
     let sealed = machine.page_updates().drain(..).filter_map(|event| match event {
         PageEvent::Sealed(page, bodies) => {
@@ -102,8 +105,8 @@ fn backup_of(dir: &Path, shards: Vec<Machine>) -> PathBuf {
     dir.join("backup")
 }
 
-/// Restores a backup. Checks that each shard has exactly its own queues' messages, and that its page files contain no
-/// other message bodies.
+/// Restores a backup. Checks that each shard has exactly its own queues' messages, and that its
+/// page files contain no other message bodies.
 pub(super) fn check_restore(file: &Path, shards: u32) -> Result<(), RestoreError> {
     let temp = TempDir::new();
     let dir = DataDir::take(temp.path(), CODEC)?;

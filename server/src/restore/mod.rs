@@ -1,24 +1,26 @@
-//! `tercetd restore`: creates the data directory of a new single-node cluster from a backup. [`recover`] makes such a backup
-//! from a surviving node.
+//! `tercetd restore`: creates the data directory of a new single-node cluster from a backup.
+//! [`recover`] makes such a backup from a surviving node.
 //!
 //! # How it works
 //!
 //! 1. [`Backup::open`] reads and validates the whole file before anything is written.
 //! 2. [`DataDir::begin_restore`] marks an empty directory as being restored.
-//! 3. [`Backup::restore`] reads the file again, one group at a time. Each snapshot is converted for the new cluster
-//!    ([`Restoration`]) and saved. Each engine's WAL is then created with its replicas and snapshots. An empty batch
-//!    follows them as proof of their sync, so that a damaged WAL cannot be mistaken for one that was never written.
-//! 4. The manifest is written. This is the commit point: before it the directory is refused, and after it the node starts
-//!    normally.
+//! 3. [`Backup::restore`] reads the file again, one group at a time. Each snapshot is converted for
+//!    the new cluster ([`Restoration`]) and saved. Each engine's WAL is then created with its
+//!    replicas and snapshots. An empty batch follows them as proof of their sync, so that a damaged
+//!    WAL cannot be mistaken for one that was never written.
+//! 4. The manifest is written. This is the commit point: before it the directory is refused, and
+//!    after it the node starts normally.
 //!
-//! One group's snapshot, its decoded state and its converted form are in memory at the same time. Pages of message
-//! bodies are copied one by one. If the new cluster has more shards, an old group's snapshot is decoded once for each
-//! new group that it is divided into. Each new group keeps only the message bodies of its own queues.
+//! One group's snapshot, its decoded state and its converted form are in memory at the same time.
+//! Pages of message bodies are copied one by one. If the new cluster has more shards, an old
+//! group's snapshot is decoded once for each new group that it is divided into. Each new group
+//! keeps only the message bodies of its own queues.
 //!
 //! # Invariants
 //!
-//! - A crash leaves either a complete directory, or one without a manifest, which no node starts from and the next restore
-//!   clears.
+//! - A crash leaves either a complete directory, or one without a manifest, which no node starts
+//!   from and the next restore clears.
 //! - The new cluster's id is random, so no client or node mistakes it for the old cluster.
 
 pub mod recover;
@@ -121,10 +123,12 @@ struct Restored {
 }
 
 impl Backup {
-    /// Reads and validates a whole backup. `identities` are age identity files, for an encrypted backup.
+    /// Reads and validates a whole backup. `identities` are age identity files, for an encrypted
+    /// backup.
     ///
     /// # Errors
-    /// [`RestoreError`] if the file is unreadable, damaged, truncated, or from an incompatible version.
+    /// [`RestoreError`] if the file is unreadable, damaged, truncated, or from an incompatible
+    /// version.
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
         let (mut head, mut bytes, mut group, mut meta) = (None, 0, 0, Vec::new());
         read(file, identities, &mut |part| {
@@ -154,9 +158,10 @@ impl Backup {
         &self.source
     }
 
-    /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and returns the written
-    /// manifest. `blank` is a template for that manifest. It supplies the node's identity, the new cache size, and a
-    /// shard count that [`Source::can_become`] accepts. `address` is the node's advertised address.
+    /// Restores the backup into a directory that [`DataDir::begin_restore`] has prepared, and
+    /// returns the written manifest. `blank` is a template for that manifest. It supplies the
+    /// node's identity, the new cache size, and a shard count that [`Source::can_become`] accepts.
+    /// `address` is the node's advertised address.
     ///
     /// # Errors
     /// [`RestoreError`] if the restore fails. No node will then start from the directory.
@@ -336,8 +341,8 @@ pub(super) fn read(
     parser.finish().map_err(refused)
 }
 
-/// Creates an engine's WAL, with a replica and a snapshot recorded for each restored group. Returns the WAL's
-/// high-water mark, the position that recovery must reach when the node starts.
+/// Creates an engine's WAL, with a replica and a snapshot recorded for each restored group. Returns
+/// the WAL's high-water mark, the position that recovery must reach when the node starts.
 fn create_wal(
     engine_dir: &Path,
     manifest: &Manifest,

@@ -1,4 +1,5 @@
-//! Saves the snapshots and pages of the new cluster's groups. One group of the backup may become several.
+//! Saves the snapshots and pages of the new cluster's groups. One group of the backup may become
+//! several.
 
 use engine::ids::{GroupId, Index, Term};
 use engine::machine::BodyPage;
@@ -18,11 +19,12 @@ impl EngineDirs {
         &self.0[engine_of_group(group.0, engines) as usize]
     }
 
-    /// Writes the page files of the restored `group`. It copies the pages listed in `saved` from the backup's group
-    /// `source`, keeping only the message bodies that belong to `group`.
+    /// Writes the page files of the restored `group`. It copies the pages listed in `saved` from
+    /// the backup's group `source`, keeping only the message bodies that belong to `group`.
     ///
-    /// If `group` is `source`, the original pages are overwritten or removed. When `source` is divided into several
-    /// groups, make that call last, because the other calls need the original pages.
+    /// If `group` is `source`, the original pages are overwritten or removed. When `source` is
+    /// divided into several groups, make that call last, because the other calls need the original
+    /// pages.
     pub(super) fn divide_pages(
         &self,
         source: GroupId,

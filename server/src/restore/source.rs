@@ -1,6 +1,7 @@
 //! The input file of a restore: a backup, either unencrypted or encrypted to an `age` key.
 //!
-//! An encrypted backup is decrypted as it is read, so its plain text is never stored outside the data directory.
+//! An encrypted backup is decrypted as it is read, so its plain text is never stored outside the
+//! data directory.
 
 use super::RestoreError;
 use age::{DecryptError, Decryptor, Identity, IdentityFile};
@@ -51,8 +52,8 @@ pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>,
     }
 }
 
-/// Converts a read error into a `RestoreError`. `InvalidData` and `UnexpectedEof` become `Damaged`, because decryption
-/// reports an altered or truncated file with those error kinds.
+/// Converts a read error into a `RestoreError`. `InvalidData` and `UnexpectedEof` become `Damaged`,
+/// because decryption reports an altered or truncated file with those error kinds.
 pub(super) fn failed(path: &Path, why: io::Error) -> RestoreError {
     let file = path.to_owned();
     match why.kind() {

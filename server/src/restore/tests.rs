@@ -181,8 +181,8 @@ fn a_restore_that_a_crash_cut_off_is_refused_by_a_node_and_done_again_by_the_nex
     assert!(!temp.path().join("engine-07").exists() && !temp.path().join("MANIFEST.new").exists());
     assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made.clone()));
 
-    // Simulate a crash after the manifest was written, but before `RESTORING` was removed. The directory is complete,
-    // so a node can use it, and another restore must not clear it.
+    // Simulate a crash after the manifest was written, but before `RESTORING` was removed. The
+    // directory is complete, so a node can use it, and another restore must not clear it.
     fs::write(temp.path().join("RESTORING"), "").unwrap();
     assert_eq!(DataDir::take(temp.path(), CODEC).unwrap().read(ME).unwrap(), Some(made));
     let again = restore(&file, temp.path(), 2).unwrap_err();
@@ -220,8 +220,8 @@ fn each_refusal_of_a_file_has_its_number() {
     newer[8..12].copy_from_slice(&sum.to_le_bytes());
     fs::write(&file, &newer).unwrap();
     assert_eq!(number(&file), "E126");
-    // A backup whose header and snapshots name different clusters is reported as damaged (E125), although its checksums
-    // are valid.
+    // A backup whose header and snapshots name different clusters is reported as damaged (E125),
+    // although its checksums are valid.
     let other = machine_config(ClusterId([8; 16]), CACHE, Secret::new([1; 16]));
     assert_eq!(number(&backup_in(from.path(), other, 1)), "E125");
     assert!(matches!(
@@ -254,7 +254,8 @@ fn damage_to_a_wal_that_was_just_begun_is_noticed() {
     assert!(matches!(opened, Err(WalError::Lost { .. })), "the restore wrote a high-water mark");
 }
 
-/// Writes a backup that is encrypted to a new key. Returns the paths of the backup and of the key's age identity file.
+/// Writes a backup that is encrypted to a new key. Returns the paths of the backup and of the key's
+/// age identity file.
 fn encrypted_backup(dir: &Path) -> (PathBuf, PathBuf) {
     use age::secrecy::ExposeSecret;
     let (file, key) = (whole_backup(dir), age::x25519::Identity::generate());

@@ -1,4 +1,5 @@
-//! The dispatch of HTTP requests to the console or the API, and the cross-origin rules that apply to both.
+//! The dispatch of HTTP requests to the console or the API, and the cross-origin rules that apply
+//! to both.
 //!
 //! A page of another origin cannot write, unless `--cors-origins` lists that origin.
 
@@ -23,7 +24,8 @@ struct Router {
     apis: Apis,
 }
 
-/// The handlers for every path that the transport does not answer itself. `origins` is the value of `--cors-origins`.
+/// The handlers for every path that the transport does not answer itself. `origins` is the value of
+/// `--cors-origins`.
 pub fn handlers(origins: String, settings: Configured) -> Handlers {
     let (shared, limits) = (Arc::<gateway::Shared>::default(), Arc::<api::Limits>::default());
     let for_console = Arc::clone(&shared);

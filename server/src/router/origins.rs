@@ -1,8 +1,8 @@
 //! The origins whose web pages may call the API from a browser (CORS).
 //!
-//! The browser's own checks do not prevent writes: it sends a simple POST to any address without a preflight request,
-//! and only hides the response from the page. The node therefore refuses a write whose `Origin` is neither the node's
-//! own nor listed in `--cors-origins`.
+//! The browser's own checks do not prevent writes: it sends a simple POST to any address without a
+//! preflight request, and only hides the response from the page. The node therefore refuses a write
+//! whose `Origin` is neither the node's own nor listed in `--cors-origins`.
 
 use crate::gateway::Problem;
 use crate::http::Answer;
@@ -28,7 +28,8 @@ impl Origins {
         self.0.iter().any(|named| named == origin).then(|| origin.clone())
     }
 
-    /// Fails for a write from a web page whose origin is neither this node's nor listed in `--cors-origins`.
+    /// Fails for a write from a web page whose origin is neither this node's nor listed in
+    /// `--cors-origins`.
     pub fn validate(&self, head: &Parts) -> Result<(), Problem> {
         let text = |name: &str| head.headers.get(name).map(|it| it.to_str().unwrap_or("?"));
         let Some(origin) = text("origin").filter(|_| !head.method.is_safe()) else { return Ok(()) };

@@ -11,9 +11,11 @@ use wire::auth::{Denial, Need, PrincipalId, Scope, Verb};
 pub enum Access {
     /// No credential is required.
     Public,
-    /// A valid credential is required, but no permission, because the response contains no cluster data.
+    /// A valid credential is required, but no permission, because the response contains no cluster
+    /// data.
     Authenticated,
-    /// A valid credential is required. The route only calls engines, which check the caller's rights on each name.
+    /// A valid credential is required. The route only calls engines, which check the caller's
+    /// rights on each name.
     Engine,
     /// The permission `cluster:read`.
     ClusterRead,
@@ -36,7 +38,8 @@ impl Access {
         }
     }
 
-    /// The permission that the HTTP server checks before it runs the route, or `None` if it checks none.
+    /// The permission that the HTTP server checks before it runs the route, or `None` if it checks
+    /// none.
     pub fn verb(self) -> Option<Verb> {
         match self {
             Access::Public | Access::Authenticated | Access::Engine => None,
@@ -48,9 +51,9 @@ impl Access {
 }
 
 impl Guard {
-    /// Checks that a principal has the permission `need`. A route must call this if it builds its response from a list
-    /// request. Engines do not refuse such a request, but silently omit the forbidden names, so the HTTP caller would
-    /// see missing data instead of a permission error.
+    /// Checks that a principal has the permission `need`. A route must call this if it builds its
+    /// response from a list request. Engines do not refuse such a request, but silently omit the
+    /// forbidden names, so the HTTP caller would see missing data instead of a permission error.
     pub fn require(&self, principal: PrincipalId, need: Need<'_>) -> Result<(), Refusal> {
         let policy = self.policy.load();
         if principal == PrincipalId::ANONYMOUS
@@ -73,11 +76,11 @@ impl Guard {
         self.audit.denied(caller, "redis command", target, code);
     }
 
-    /// Checks a caller against a path's access rule. Every refusal is counted, and a sample of refusals goes to the
-    /// audit log.
+    /// Checks a caller against a path's access rule. Every refusal is counted, and a sample of
+    /// refusals goes to the audit log.
     ///
-    /// `path` is logged, so pass the route's pattern. The request's actual path can contain a session id, which is
-    /// secret.
+    /// `path` is logged, so pass the route's pattern. The request's actual path can contain a
+    /// session id, which is secret.
     pub fn permit(
         &self,
         caller: &Caller,

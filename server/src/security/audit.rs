@@ -1,7 +1,9 @@
-//! The audit log: one record for each administrative action, forced release, backup and login, and for a sample of denials.
+//! The audit log: one record for each administrative action, forced release, backup and login, and
+//! for a sample of denials.
 //!
-//! Records go to the file that `--audit-log` names, as JSON lines, or else to the node's log under the target `audit`. A
-//! thread of its own writes the file, so a slow disk delays no request. Records that cannot be queued or written are counted.
+//! Records go to the file that `--audit-log` names, as JSON lines, or else to the node's log under
+//! the target `audit`. A thread of its own writes the file, so a slow disk delays no request.
+//! Records that cannot be queued or written are counted.
 
 use super::{Caller, lock, unix_ms};
 use crate::config::{Config, ConfigError, SecurityMode};
@@ -95,8 +97,8 @@ impl Audit {
         self.action(caller, action, "console", Outcome::Done);
     }
 
-    /// Records an action at the HTTP or Redis port. Engines cannot record it fully, because they know neither the
-    /// caller's token nor its address.
+    /// Records an action at the HTTP or Redis port. Engines cannot record it fully, because they
+    /// know neither the caller's token nor its address.
     pub fn action(&self, caller: &Caller, action: &'static str, target: &str, outcome: Outcome) {
         self.write(&event_of(caller, action, target, outcome), caller.address);
     }
@@ -106,7 +108,8 @@ impl Audit {
         self.denied(caller, "http request", route, code);
     }
 
-    /// Records a refused action, unless `DENIALS_PER_SECOND` refusals were already recorded in this second.
+    /// Records a refused action, unless `DENIALS_PER_SECOND` refusals were already recorded in this
+    /// second.
     pub(super) fn denied(&self, caller: &Caller, action: &'static str, target: &str, code: Code) {
         let Some(skipped) = lock(&self.denials).take(Instant::now()) else { return };
         let event = Event { skipped, ..event_of(caller, action, target, Outcome::Denied(code)) };
@@ -135,8 +138,9 @@ impl Audit {
         let token = event.token.map(|hash| hash.to_string());
         match &self.sink {
             Sink::Off => {}
-            // The fields may contain names that a client chose. A line break in one cannot forge a log line, because
-            // both the text and the JSON log format quote and escape `str` fields.
+            // The fields may contain names that a client chose. A line break in one cannot forge a
+            // log line, because both the text and the JSON log format quote and escape `str`
+            // fields.
             Sink::Log => {
                 let address = address.map(tracing::field::display);
                 info!(target: AUDIT_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");
@@ -171,7 +175,8 @@ fn timestamp(unix_ms: u64) -> String {
     format!("{:.3}", time.unwrap_or_default())
 }
 
-/// A rate limiter that admits the first `DENIALS_PER_SECOND` denials of each second, and counts those that it skips.
+/// A rate limiter that admits the first `DENIALS_PER_SECOND` denials of each second, and counts
+/// those that it skips.
 struct Sampler {
     since: Instant,
     taken: u32,
@@ -179,8 +184,8 @@ struct Sampler {
 }
 
 impl Sampler {
-    /// Decides whether to record an event. Returns the number of events skipped since the last recorded one, or `None`
-    /// to skip this event too.
+    /// Decides whether to record an event. Returns the number of events skipped since the last
+    /// recorded one, or `None` to skip this event too.
     fn take(&mut self, now: Instant) -> Option<u64> {
         if now.saturating_duration_since(self.since) >= Duration::from_secs(1) {
             (self.since, self.taken) = (now, 0);
@@ -199,7 +204,8 @@ struct Writer {
     path: PathBuf,
     file: File,
     lost: Arc<AtomicU64>,
-    /// True if the last write failed. It may have left a partial line, so the next record starts with a newline.
+    /// True if the last write failed. It may have left a partial line, so the next record starts
+    /// with a newline.
     has_failed: bool,
 }
 
@@ -224,7 +230,8 @@ impl Writer {
     fn write(&mut self, line: &str) {
         let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
         let named = std::fs::metadata(&self.path).map(identity).ok();
-        // Reopen the path if log rotation has moved the file. If that fails, keep writing to the rotated file.
+        // Reopen the path if log rotation has moved the file. If that fails, keep writing to the
+        // rotated file.
         if named != self.file.metadata().map(identity).ok()
             && let Ok(file) = append_to(&self.path)
         {

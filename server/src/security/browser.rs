@@ -1,14 +1,15 @@
 //! The console's cookie, and its protection against cross-site request forgery.
 //!
-//! A browser sends a cookie to every port of a host, so other services on that host can see it. The cookie therefore
-//! contains a signed `tls::Login` instead of the token, and is accepted only for the kinds of request that the console
-//! makes. Revoking the token ends the login.
+//! A browser sends a cookie to every port of a host, so other services on that host can see it. The
+//! cookie therefore contains a signed `tls::Login` instead of the token, and is accepted only for
+//! the kinds of request that the console makes. Revoking the token ends the login.
 
 use hyper::header::{COOKIE, HOST, HeaderValue, ORIGIN};
 use hyper::{HeaderMap, Method};
 use std::time::Duration;
 
-/// The cookie's name. Because of the `__Host-` prefix, browsers let only this exact host set it, and only over TLS.
+/// The cookie's name. Because of the `__Host-` prefix, browsers let only this exact host set it,
+/// and only over TLS.
 pub const COOKIE_NAME: &str = "__Host-tercet";
 const ATTRIBUTES: &str = "Path=/; Secure; HttpOnly; SameSite=Strict";
 /// The time after which a login expires.
@@ -21,8 +22,8 @@ pub fn login(headers: &HeaderMap) -> Option<&[u8]> {
     named.find_map(|rest| rest.strip_prefix(b"=")).filter(|login| !login.is_empty())
 }
 
-/// True if the login cookie may authenticate this request: a console page, the API's documentation, or an API call that
-/// a console button makes.
+/// True if the login cookie may authenticate this request: a console page, the API's documentation,
+/// or an API call that a console button makes.
 pub fn is_console(method: &Method, path: &str) -> bool {
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     match segments[..] {
@@ -52,7 +53,8 @@ pub fn delete() -> HeaderValue {
 
 /// Whether a browser states that a page of this origin made the request.
 ///
-/// `SameSite` alone is not enough, because all ports of a host, and all hosts of a domain, are one site.
+/// `SameSite` alone is not enough, because all ports of a host, and all hosts of a domain, are one
+/// site.
 pub fn is_same_origin(headers: &HeaderMap) -> bool {
     // Prefer `Sec-Fetch-Site`, because it is correct even behind a proxy that rewrites `Host`.
     if let Some(site) = headers.get("sec-fetch-site") {
@@ -62,8 +64,8 @@ pub fn is_same_origin(headers: &HeaderMap) -> bool {
     origin.zip(headers.get(HOST)).is_some_and(|((_, origin), host)| host == origin)
 }
 
-/// True if the request's headers show that a page of another origin made it. Non-browser clients send no such headers,
-/// and get false.
+/// True if the request's headers show that a page of another origin made it. Non-browser clients
+/// send no such headers, and get false.
 pub fn is_cross_origin(headers: &HeaderMap) -> bool {
     (headers.contains_key(ORIGIN) || headers.contains_key("sec-fetch-site"))
         && !is_same_origin(headers)

@@ -40,7 +40,8 @@ pub struct Refusal {
     pub detail: String,
 }
 
-/// The way in which a request carries its credential. A value of one scheme is never valid in the other.
+/// The way in which a request carries its credential. A value of one scheme is never valid in the
+/// other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scheme {
     /// A token or a JWT. An empty value means that the client certificate is the credential.
@@ -59,8 +60,8 @@ pub struct Identity {
     pub(super) token: Option<TokenHash>,
     /// The principal's rights.
     pub rights: Rights,
-    /// The value of `Guard::generation` at authentication. Identities with the same principal and generation have the
-    /// same rights.
+    /// The value of `Guard::generation` at authentication. Identities with the same principal and
+    /// generation have the same rights.
     pub generation: u64,
     /// The principal's connection quota; 0 means unlimited.
     pub(super) connections_max: u32,
@@ -68,7 +69,8 @@ pub struct Identity {
     pub expires_unix_ms: u64,
     handshake: Handshake,
     pub(super) scheme: Scheme,
-    /// The token, JWT or cookie that the caller presented. It is kept so that it can be verified again.
+    /// The token, JWT or cookie that the caller presented. It is kept so that it can be verified
+    /// again.
     pub(super) presented: Box<[u8]>,
 }
 
@@ -121,9 +123,10 @@ impl Guard {
                 false => Standing::Anonymous,
             };
         }
-        // Read the generation (the counter of policy and key changes) before the policy. If the policy changes in
-        // between, `is_current` fails and the credential is just verified again. In the opposite order, rights from the
-        // old policy could get the new generation, and pass as current.
+        // Read the generation (the counter of policy and key changes) before the policy. If the
+        // policy changes in between, `is_current` fails and the credential is just verified again.
+        // In the opposite order, rights from the old policy could get the new generation, and pass
+        // as current.
         let (generation, now) = (self.generation(), unix_ms());
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
@@ -159,22 +162,23 @@ impl Guard {
         }
     }
 
-    /// Signs a console login for a token or a JWT. Returns `None` if the credential fails verification with the node's
-    /// keys.
+    /// Signs a console login for a token or a JWT. Returns `None` if the credential fails
+    /// verification with the node's keys.
     pub fn sign_login(&self, token: &[u8], lifetime: Duration) -> Option<String> {
         let (tls, now) = (self.tls.as_ref()?, unix_ms());
         let verified = tls.verify(&Handshake::ANONYMOUS, token, now).ok()?;
         tls.sign_login(&Login { verified, expires_unix_ms: now + lifetime.as_secs() * 1000 })
     }
 
-    /// True if the identity has not expired, and neither the policy nor a key file has changed since it was
-    /// authenticated.
+    /// True if the identity has not expired, and neither the policy nor a key file has changed
+    /// since it was authenticated.
     pub(super) fn is_current(&self, identity: &Identity) -> bool {
         let expires = identity.expires_unix_ms;
         identity.generation == self.generation() && (expires == u64::MAX || unix_ms() < expires)
     }
 
-    /// Revalidates the identity of a request or a stream in progress, and returns it with its current rights.
+    /// Revalidates the identity of a request or a stream in progress, and returns it with its
+    /// current rights.
     pub fn refresh(&self, identity: &Arc<Identity>) -> Result<Arc<Identity>, Refusal> {
         if self.is_current(identity) {
             return Ok(Arc::clone(identity));
@@ -182,8 +186,8 @@ impl Guard {
         match self.authenticate(&identity.handshake, identity.scheme, &identity.presented) {
             Standing::Known(now) if now.principal == identity.principal => Ok(now),
             Standing::Refused(refusal) => Err(refusal),
-            // The credential now resolves to a different principal, because the original was removed and its name
-            // reused. Treat it as revoked.
+            // The credential now resolves to a different principal, because the original was
+            // removed and its name reused. Treat it as revoked.
             _ => Err(Refusal::new(Code::CredentialRevoked, Code::CredentialRevoked.advice())),
         }
     }

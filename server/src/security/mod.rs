@@ -1,15 +1,16 @@
 //! The node's access control for HTTP, and its audit log.
 //!
-//! One [`Guard`] serves all threads. It has the node's TLS state and a copy of the cluster's policy, which the control
-//! thread keeps current. Each connection has a [`Visitor`], which turns the credential of a request into a [`Caller`].
-//! Each path has an [`Access`] rule, which [`Guard::permit`] applies.
+//! One [`Guard`] serves all threads. It has the node's TLS state and a copy of the cluster's
+//! policy, which the control thread keeps current. Each connection has a [`Visitor`], which turns
+//! the credential of a request into a [`Caller`]. Each path has an [`Access`] rule, which
+//! [`Guard::permit`] applies.
 //!
 //! # Invariants
 //!
-//! - The guard has the final say only on requests that the node answers itself, such as `/status`. Every request for a
-//!   lock, queue or key is checked by an engine, with the caller's rights.
-//! - A credential is verified once per connection. It is verified again when it expires, and after the policy or a key
-//!   file has changed.
+//! - The guard has the final say only on requests that the node answers itself, such as `/status`.
+//!   Every request for a lock, queue or key is checked by an engine, with the caller's rights.
+//! - A credential is verified once per connection. It is verified again when it expires, and after
+//!   the policy or a key file has changed.
 //! - No token is logged, and no type that contains one implements `Debug`.
 
 mod access;
@@ -48,13 +49,16 @@ pub struct Guard {
     tls: Option<Arc<tls::Security>>,
     mode: SecurityMode,
     warning: Option<String>,
-    /// A copy of the cluster's access policy; `None` until the node has started and has tried to fetch the current one.
+    /// A copy of the cluster's access policy; `None` until the node has started and has tried to
+    /// fetch the current one.
     policy: ArcSwapOption<Policy>,
-    /// A counter that increases with each policy or key file change that can invalidate a credential.
+    /// A counter that increases with each policy or key file change that can invalidate a
+    /// credential.
     generation: AtomicU64,
     /// The number of HTTP connections of each principal that has any.
     connections: Mutex<HashMap<PrincipalId, u32>>,
-    /// The HTTP and Redis clients that recently connected without a credential while the security mode is optional.
+    /// The HTTP and Redis clients that recently connected without a credential while the security
+    /// mode is optional.
     anonymous: Mutex<AnonymousClients>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
@@ -119,12 +123,14 @@ impl Guard {
         }
     }
 
-    /// True if the node is not in open mode and has no access policy yet, so it cannot check credentials.
+    /// True if the node is not in open mode and has no access policy yet, so it cannot check
+    /// credentials.
     pub fn awaits_policy(&self) -> bool {
         self.tls.is_some() && self.policy.load().is_none()
     }
 
-    /// True if a principal is limited to a share of the node's resources. Administrators and anonymous callers are not.
+    /// True if a principal is limited to a share of the node's resources. Administrators and
+    /// anonymous callers are not.
     pub fn is_tenant(&self, principal: PrincipalId) -> bool {
         self.policy
             .load()
@@ -137,12 +143,13 @@ impl Guard {
         self.policy.load().as_ref().is_some_and(|policy| policy.name_of(principal).is_some())
     }
 
-    /// Reloads the files that have changed. A failure is logged once, and the last valid content stays in use.
+    /// Reloads the files that have changed. A failure is logged once, and the last valid content
+    /// stays in use.
     pub fn reload(&self) {
         let Some(tls) = &self.tls else { return };
         let reloaded = tls.reload().map_err(|why| why.to_string());
-        // Advance `generation`, which makes connections verify their credentials again. Do so after an error too,
-        // because the files other than the failed one may have been reloaded.
+        // Advance `generation`, which makes connections verify their credentials again. Do so after
+        // an error too, because the files other than the failed one may have been reloaded.
         if reloaded != Ok(false) {
             self.generation.fetch_add(1, Release);
         }

@@ -18,7 +18,8 @@ fn visitor(guard: &Guard) -> Visitor<'_> {
     Visitor::new(guard, None, Some(Handshake::ANONYMOUS))
 }
 
-/// Authenticates a request. Returns the principal's name, or the error code if the request is refused.
+/// Authenticates a request. Returns the principal's name, or the error code if the request is
+/// refused.
 fn who(visitor: &Visitor<'_>, method: Method, headers: &HeaderMap) -> Result<String, Code> {
     let caller = visitor
         .identify(&method, "/console/cluster", headers, || Fill::UNLIMITED)

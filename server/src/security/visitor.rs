@@ -1,7 +1,8 @@
-//! The authentication state of one HTTP or Redis connection, and its accounting against a principal's connection quota.
+//! The authentication state of one HTTP or Redis connection, and its accounting against a
+//! principal's connection quota.
 //!
-//! A proxy may send the requests of several principals over one connection. The connection then counts against the
-//! principal of the latest authenticated request.
+//! A proxy may send the requests of several principals over one connection. The connection then
+//! counts against the principal of the latest authenticated request.
 
 use super::{Caller, Guard, Identity, Refusal, Scheme, Standing, browser, lock};
 use crate::config::SecurityMode;
@@ -31,16 +32,17 @@ pub struct Visitor<'a> {
     last: RefCell<Option<Arc<Identity>>>,
     /// The principal whose connection quota this connection counts against.
     counted: Cell<Option<PrincipalId>>,
-    /// True if the connection was admitted although its principal was at its quota. Such a connection may only make the
-    /// requests that `renews_or_releases` lists.
+    /// True if the connection was admitted although its principal was at its quota. Such a
+    /// connection may only make the requests that `renews_or_releases` lists.
     exceeds_quota: Cell<bool>,
-    /// The connection's label in the list of anonymous clients, or `None` if the list was full. Set by the first
-    /// request without a credential.
+    /// The connection's label in the list of anonymous clients, or `None` if the list was full. Set
+    /// by the first request without a credential.
     listed: OnceCell<Option<Label>>,
 }
 
 impl<'a> Visitor<'a> {
-    /// Creates the state for a connection from `address`. `handshake` is `None` unless the connection uses TLS.
+    /// Creates the state for a connection from `address`. `handshake` is `None` unless the
+    /// connection uses TLS.
     pub fn new(
         guard: &'a Guard,
         address: Option<SocketAddr>,
@@ -60,12 +62,13 @@ impl<'a> Visitor<'a> {
         self.handshake.as_ref().is_some_and(|it| it.remote != Remote::Unknown)
     }
 
-    /// Authenticates a request. `slots` reports how many of the port's connection slots other requests occupy.
+    /// Authenticates a request. `slots` reports how many of the port's connection slots other
+    /// requests occupy.
     ///
     /// # Errors
-    /// [`Code::Busy`] if the principal has reached its configured connection quota, or its fair share of the slots. A
-    /// request that renews or releases a session, a lock or a delivery is exempt from the quota, and is allowed a
-    /// larger share.
+    /// [`Code::Busy`] if the principal has reached its configured connection quota, or its fair
+    /// share of the slots. A request that renews or releases a session, a lock or a delivery is
+    /// exempt from the quota, and is allowed a larger share.
     pub fn identify(
         &self,
         method: &Method,
@@ -93,7 +96,8 @@ impl<'a> Visitor<'a> {
         Ok(Caller { address: self.address, standing })
     }
 
-    /// Authenticates a Redis connection. `token` is the last token that the client sent, or empty if it has sent none.
+    /// Authenticates a Redis connection. `token` is the last token that the client sent, or empty
+    /// if it has sent none.
     pub fn present(&self, token: &[u8], slots: impl FnOnce() -> Fill) -> Caller {
         let standing = match self.authenticate(Scheme::Bearer, token) {
             Standing::Known(identity) if self.counted.get() != Some(identity.principal) => self
@@ -104,8 +108,8 @@ impl<'a> Visitor<'a> {
         Caller { address: self.address, standing }
     }
 
-    /// In optional mode, adds a client without a credential to the list of anonymous clients in `/status`. That list
-    /// shows which clients `--security required` would refuse.
+    /// In optional mode, adds a client without a credential to the list of anonymous clients in
+    /// `/status`. That list shows which clients `--security required` would refuse.
     pub fn note_if_anonymous(&self, standing: &Standing, protocol: &str) {
         if self.guard.mode == SecurityMode::Optional && matches!(standing, Standing::Anonymous) {
             self.listed.get_or_init(|| {
@@ -118,12 +122,12 @@ impl<'a> Visitor<'a> {
 
     /// Counts the connection for a principal, or fails with `Busy` at either of two limits:
     ///
-    /// - The principal's fair share of the port's connection `slots`. The principal's HTTP and Redis connections both
-    ///   count. Administrators are exempt.
+    /// - The principal's fair share of the port's connection `slots`. The principal's HTTP and
+    ///   Redis connections both count. Administrators are exempt.
     /// - The principal's configured connection quota.
     ///
-    /// `renews` returns true if the request renews or releases a session, a lock or a delivery. Such a request is
-    /// exempt from the quota, and is allowed a larger share.
+    /// `renews` returns true if the request renews or releases a session, a lock or a delivery.
+    /// Such a request is exempt from the quota, and is allowed a larger share.
     fn admit(
         &self,
         identity: &Identity,
@@ -206,8 +210,8 @@ impl Drop for Visitor<'_> {
     }
 }
 
-/// True if an HTTP request renews or releases a session, a lock or a delivery. These requests may exceed the connection
-/// quota. They never block, so they occupy a connection only briefly.
+/// True if an HTTP request renews or releases a session, a lock or a delivery. These requests may
+/// exceed the connection quota. They never block, so they occupy a connection only briefly.
 fn renews_or_releases(method: &Method, path: &str) -> bool {
     let mut parts = path.strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
     matches!(
@@ -226,16 +230,17 @@ fn renews_or_releases(method: &Method, path: &str) -> bool {
     )
 }
 
-/// Returns the token from an `Authorization: Bearer` header. Other schemes are meant for a proxy, and are ignored.
+/// Returns the token from an `Authorization: Bearer` header. Other schemes are meant for a proxy,
+/// and are ignored.
 fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     let (scheme, token) =
         headers.get(AUTHORIZATION)?.as_bytes().split_at_checked("Bearer ".len())?;
     scheme.eq_ignore_ascii_case(b"Bearer ").then(|| token.trim_ascii())
 }
 
-/// Compares two tokens in constant time. `authenticate` compares each request's token with the previous token on the
-/// same connection. Behind a proxy, the previous token may belong to another caller, so the comparison's timing must
-/// not reveal it.
+/// Compares two tokens in constant time. `authenticate` compares each request's token with the
+/// previous token on the same connection. Behind a proxy, the previous token may belong to another
+/// caller, so the comparison's timing must not reveal it.
 fn is_equal(a: &[u8], b: &[u8]) -> bool {
     let differences = a.iter().zip(b).fold(0, |sum, (a, b)| sum | (a ^ b));
     a.len() == b.len() && std::hint::black_box(differences) == 0

@@ -1,4 +1,5 @@
-//! What a node reports about itself: logs, Prometheus metrics, OpenTelemetry spans and the status document.
+//! What a node reports about itself: logs, Prometheus metrics, OpenTelemetry spans and the status
+//! document.
 
 pub mod logs;
 pub mod metrics;

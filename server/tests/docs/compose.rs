@@ -1,12 +1,13 @@
-//! Checks that every server setting is listed in `docker/.env.example`, and that Compose passes it to the nodes.
+//! Checks that every server setting is listed in `docker/.env.example`, and that Compose passes it
+//! to the nodes.
 
 use super::pages::check_generated;
 use super::server::help;
 use clap::{Arg, CommandFactory};
 use server::config::Arguments;
 
-/// The settings that are hard-coded in the Compose file or the image, because ports, volumes and the other nodes depend
-/// on them.
+/// The settings that are hard-coded in the Compose file or the image, because ports, volumes and
+/// the other nodes depend on them.
 const DECIDED: &[&str] =
     &["config", "defaults", "node", "peers", "data-dir", "listen", "advertise", "http", "resp"];
 

@@ -1,4 +1,5 @@
-//! Checks that every test and file that the manual cites exists, so that a page cannot keep citing a deleted test.
+//! Checks that every test and file that the manual cites exists, so that a page cannot keep citing
+//! a deleted test.
 
 use super::pages::{Page, files, lines, pages, read, workspace};
 use std::collections::BTreeSet;
@@ -30,8 +31,8 @@ fn spans(page: &Page) -> Vec<String> {
     spans.map(String::from).collect()
 }
 
-/// True if a code span looks like a path in the source tree. A partial path that ends in `.rs` counts too, because
-/// ARCHITECTURE.md names modules relative to their crate.
+/// True if a code span looks like a path in the source tree. A partial path that ends in `.rs`
+/// counts too, because ARCHITECTURE.md names modules relative to their crate.
 fn is_path(span: &str) -> bool {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '_' | '-');
     let whole = ROOTS.iter().any(|root| span.starts_with(root));

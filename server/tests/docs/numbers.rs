@@ -1,4 +1,5 @@
-//! Tests that the error reference has exactly one row for each of the server's numbered errors, and no other rows.
+//! Tests that the error reference has exactly one row for each of the server's numbered errors, and
+//! no other rows.
 
 use super::pages::{cells, files, lines, pages, read};
 use std::collections::{BTreeMap, BTreeSet};

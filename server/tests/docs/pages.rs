@@ -9,7 +9,8 @@ pub struct Page {
     pub text: String,
 }
 
-/// The pages outside `docs/` that are also checked. Benchmark reports are excluded because they are generated.
+/// The pages outside `docs/` that are also checked. Benchmark reports are excluded because they are
+/// generated.
 const ALSO: &[&str] = &[
     "ARCHITECTURE.md",
     "CHANGELOG.md",
@@ -64,8 +65,8 @@ pub fn lines(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Splits a Markdown table row into cells. Returns `None` for the separator below the header, and for a line that is
-/// not a table row.
+/// Splits a Markdown table row into cells. Returns `None` for the separator below the header, and
+/// for a line that is not a table row.
 pub fn cells(line: &str) -> Option<Vec<String>> {
     let inside = line.trim().strip_prefix('|')?.strip_suffix('|')?;
     let row: Vec<String> = inside.split('|').map(|cell| cell.trim().to_string()).collect();
@@ -73,8 +74,8 @@ pub fn cells(line: &str) -> Option<Vec<String>> {
     (!rule).then_some(row)
 }
 
-/// The byte range between `<!-- make docs: NAME -->` and `<!-- end -->`. Other files than Markdown use `# make docs:
-/// NAME` and `# end`.
+/// The byte range between `<!-- make docs: NAME -->` and `<!-- end -->`. Other files than Markdown
+/// use `# make docs: NAME` and `# end`.
 fn part(page: &Page, name: &str) -> std::ops::Range<usize> {
     let (open, close) = if page.path.ends_with(".md") { ("<!-- ", " -->") } else { ("# ", "") };
     let mark = format!("{open}make docs: {name}{close}\n");

@@ -120,7 +120,8 @@ fn every_exit_code_of_a_number_is_one_that_the_server_explains() {
     }
 }
 
-/// Returns the rows of the manual's "Server errors" table. Each row includes the error's exit codes.
+/// Returns the rows of the manual's "Server errors" table. Each row includes the error's exit
+/// codes.
 fn numbered(page: &str) -> Vec<Vec<String>> {
     let (_, rows) = page.split_once("\n## Server errors\n").expect("the page has the numbers");
     let rows = rows.split("\n## ").next().expect("a split has a first part");
@@ -134,7 +135,8 @@ fn exits(row: &[String]) -> impl Iterator<Item = &str> {
 #[test]
 fn the_server_ends_with_the_exit_code_that_its_number_has_in_the_page() {
     let dir = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("docs-exits");
-    // Remove what an earlier, failed run left behind. The error is ignored, because usually there is no such directory.
+    // Remove what an earlier, failed run left behind. The error is ignored, because usually there
+    // is no such directory.
     let _ = std::fs::remove_dir_all(&dir);
     std::fs::create_dir_all(&dir).expect("a directory");
     std::fs::write(dir.join("wrong.toml"), "no-such-key = 1\n").expect("a file");

@@ -1,4 +1,5 @@
-//! A certificate authority with its private key, and the parameters of the certificates that Tercet issues.
+//! A certificate authority with its private key, and the parameters of the certificates that Tercet
+//! issues.
 
 use crate::digest::{Fingerprint, hex, random};
 use crate::error::Error;
@@ -11,7 +12,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
 
-/// The time by which the start of a certificate's validity is backdated, so that hosts whose clock is behind accept it.
+/// The time by which the start of a certificate's validity is backdated, so that hosts whose clock
+/// is behind accept it.
 pub const BACKDATED_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 86_400_000;
 const CA_LIFETIME_MS: u64 = 3653 * DAY_MS;
@@ -29,8 +31,8 @@ impl Clone for Authority {
 }
 
 impl Authority {
-    /// Generates a CA. Its name is unique, so that a certificate's issuer field identifies it among several trusted
-    /// CAs.
+    /// Generates a CA. Its name is unique, so that a certificate's issuer field identifies it among
+    /// several trusted CAs.
     pub fn generate() -> Authority {
         let (name, now) = (format!("Tercet CA {}", hex(&random::<8>())), unix_ms());
         let mut params = parameters(&name, now, now + CA_LIFETIME_MS);
@@ -57,8 +59,8 @@ impl Authority {
         Fingerprint::of(&self.certificate)
     }
 
-    /// Issues a certificate with a new key. It is valid for both server and client authentication. `names` are DNS
-    /// names and IP addresses.
+    /// Issues a certificate with a new key. It is valid for both server and client authentication.
+    /// `names` are DNS names and IP addresses.
     #[cfg(feature = "node")]
     pub fn issue(
         &self,
@@ -79,7 +81,8 @@ impl Authority {
     }
 }
 
-/// Builds the parameters of a certificate that is issued at `issued_ms` and expires at `expires_ms`.
+/// Builds the parameters of a certificate that is issued at `issued_ms` and expires at
+/// `expires_ms`.
 pub fn parameters(common_name: &str, issued_ms: u64, expires_ms: u64) -> CertificateParams {
     let date = |unix_ms: u64| {
         let date = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed());

@@ -1,7 +1,8 @@
-//! The node secret: the file, shared by all nodes of a cluster, from which each node issues its own certificate.
+//! The node secret: the file, shared by all nodes of a cluster, from which each node issues its own
+//! certificate.
 //!
-//! It is PEM: each CA's certificate followed by its key, and then the hashes of the initial admin tokens. The hashes
-//! form one required section at the very end, so a truncated file never parses.
+//! It is PEM: each CA's certificate followed by its key, and then the hashes of the initial admin
+//! tokens. The hashes form one required section at the very end, so a truncated file never parses.
 
 use super::authority::Authority;
 use crate::digest::{Fingerprint, new_token, sha256};
@@ -13,11 +14,11 @@ const ADMIN_HASHES: &str = "TERCET ADMIN TOKEN HASHES";
 const PREAMBLE: &str = "Tercet node secret. Anyone who reads this file can act as a node of the cluster.\n\
     Keep it out of data directories and backups. The first CA issues certificates; all are trusted.\n";
 
-/// The cluster's CAs with their keys, and the hashes of its initial admin tokens. The first CA issues the nodes'
-/// certificates. A certificate from any of the CAs is trusted.
+/// The cluster's CAs with their keys, and the hashes of its initial admin tokens. The first CA
+/// issues the nodes' certificates. A certificate from any of the CAs is trusted.
 ///
-/// A CA is rotated in three steps, each of which must reach every node before the next: [`NodeSecret::add_ca`],
-/// [`NodeSecret::promote_ca`] and [`NodeSecret::retire_ca`].
+/// A CA is rotated in three steps, each of which must reach every node before the next:
+/// [`NodeSecret::add_ca`], [`NodeSecret::promote_ca`] and [`NodeSecret::retire_ca`].
 #[derive(Clone)]
 pub struct NodeSecret {
     /// The CAs, starting with the one that issues certificates. There is at least one.
@@ -88,7 +89,8 @@ impl NodeSecret {
         self.cas.iter().map(Authority::fingerprint).collect()
     }
 
-    /// Returns the CAs' certificates as PEM, without their keys. The result is suitable for `curl --cacert`.
+    /// Returns the CAs' certificates as PEM, without their keys. The result is suitable for
+    /// `curl --cacert`.
     pub fn ca_pem(&self) -> String {
         let mut text = String::new();
         self.cas.iter().for_each(|ca| pem::write(&mut text, pem::CERTIFICATE, &ca.certificate));
@@ -100,7 +102,8 @@ impl NodeSecret {
         &self.admin_hashes
     }
 
-    /// Adds a new CA, which is trusted but does not issue certificates yet. Returns its fingerprint.
+    /// Adds a new CA, which is trusted but does not issue certificates yet. Returns its
+    /// fingerprint.
     pub fn add_ca(&mut self) -> Fingerprint {
         let ca = Authority::generate();
         let fingerprint = ca.fingerprint();
@@ -108,7 +111,8 @@ impl NodeSecret {
         fingerprint
     }
 
-    /// Makes the last CA issue certificates, and returns its fingerprint. With two CAs, a second call undoes the first.
+    /// Makes the last CA issue certificates, and returns its fingerprint. With two CAs, a second
+    /// call undoes the first.
     ///
     /// # Errors
     /// When there is only one CA.
@@ -118,7 +122,8 @@ impl NodeSecret {
         Ok(self.cas[0].fingerprint())
     }
 
-    /// Removes every CA except the one that issues certificates. Returns the fingerprints of the removed CAs.
+    /// Removes every CA except the one that issues certificates. Returns the fingerprints of the
+    /// removed CAs.
     ///
     /// # Errors
     /// When there is only one CA.

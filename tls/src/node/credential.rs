@@ -1,5 +1,5 @@
-//! Converts the token or certificate that a client presents into a [`Credential`]. The engine then checks the
-//! credential against the access policy.
+//! Converts the token or certificate that a client presents into a [`Credential`]. The engine then
+//! checks the credential against the access policy.
 
 use super::anchor::{Anchor, Handshake, Verified};
 use super::state::State;
@@ -8,10 +8,12 @@ use crate::session::Remote;
 use wire::Code;
 use wire::auth::{Credential, PrincipalId, TokenHash};
 
-/// The prefix of the credential that a gateway presents when it acts for a principal. The principal follows the prefix.
+/// The prefix of the credential that a gateway presents when it acts for a principal. The principal
+/// follows the prefix.
 const DELEGATION: &[u8] = b"principal:";
-/// The prefixes by which a JWT is recognised. A JWT starts with a JSON object in base64. `ey` results from `{` followed
-/// by a quote or a space, `ewo` from `{` and LF, and `ew0K` from `{` and CRLF.
+/// The prefixes by which a JWT is recognised. A JWT starts with a JSON object in base64. `ey`
+/// results from `{` followed by a quote or a space, `ewo` from `{` and LF, and `ew0K` from `{` and
+/// CRLF.
 const JWT_STARTS: [&[u8]; 3] = [b"ey", b"ewo", b"ew0K"];
 const CA_REMOVED: &str = "the CA of the client certificate is no longer in the node's --client-ca. Get a new certificate";
 const MISSING: &str = "this node requires a credential. Use a connection string with a token, or a client certificate";
@@ -24,7 +26,8 @@ pub fn identify(
     unix_ms: u64,
 ) -> Result<Verified, (Code, String)> {
     let (remote, anchor) = (&handshake.remote, handshake.anchor);
-    // Strip a byte order mark and surrounding whitespace, which a token may have if it was read from a file.
+    // Strip a byte order mark and surrounding whitespace, which a token may have if it was read
+    // from a file.
     let presented = presented.strip_prefix("\u{feff}".as_bytes()).unwrap_or(presented).trim_ascii();
     if presented.is_empty() {
         return match remote {

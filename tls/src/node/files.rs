@@ -14,7 +14,8 @@ use std::io::Read;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The maximum size of a file to read, in bytes. It is large enough for a bundle of all public CA certificates.
+/// The maximum size of a file to read, in bytes. It is large enough for a bundle of all public CA
+/// certificates.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A value that was parsed from files, and the hashes of those files.
@@ -24,8 +25,8 @@ pub struct Parsed<T> {
 }
 
 impl<T> Parsed<T> {
-    /// Reads and parses `files`, given as (flag name, path) pairs. Returns `None` if their contents have not changed
-    /// since `old`.
+    /// Reads and parses `files`, given as (flag name, path) pairs. Returns `None` if their contents
+    /// have not changed since `old`.
     fn read<const N: usize>(
         files: [(&str, &Path); N],
         old: Option<&Parsed<T>>,
@@ -74,7 +75,8 @@ impl Files {
         Ok(files)
     }
 
-    /// Reloads each file that has changed and is usable. Returns the error of the first unusable file.
+    /// Reloads each file that has changed and is usable. Returns the error of the first unusable
+    /// file.
     pub fn refresh(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
         let client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
         let secret = read_secret(settings, Some(&self.secret), client_cas).map(|new| {
@@ -88,9 +90,10 @@ impl Files {
             Parsed::read(files, self.certificate.as_ref(), |it| {
                 let pair = pem::pair(&it[0], &it[1])?;
                 pair.cert.iter().try_for_each(|certificate| parse(certificate).map(drop))?;
-                // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid one. At startup,
-                // accept it, because the node can still serve its peers and the clients that pin the node CA with
-                // `ca=`. Both get the node's own certificate instead of `--tls-cert`.
+                // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid
+                // one. At startup, accept it, because the node can still serve its peers and the
+                // clients that pin the node CA with `ca=`. Both get the node's own certificate
+                // instead of `--tls-cert`.
                 match (why_invalid(&pair, unix_ms), &self.certificate) {
                     (Some(why), Some(old)) if why_invalid(&old.value, unix_ms).is_none() => {
                         Err(Error::config(why))
@@ -119,8 +122,8 @@ impl Files {
         results.into_iter().collect()
     }
 
-    /// Warnings about loaded files that will prevent some clients from connecting: an invalid certificate, or unusable
-    /// JWT keys.
+    /// Warnings about loaded files that will prevent some clients from connecting: an invalid
+    /// certificate, or unusable JWT keys.
     pub fn warnings(&self, unix_ms: u64) -> Vec<String> {
         let invalid = self.certificate.iter().filter_map(|it| why_invalid(&it.value, unix_ms));
         let keys = self.jwt.iter().flat_map(|jwt| jwt.value.warnings.clone());
@@ -128,8 +131,8 @@ impl Files {
     }
 }
 
-/// Returns the reason why a certificate is outside its validity period at `unix_ms`, or `None` if there is no such
-/// reason.
+/// Returns the reason why a certificate is outside its validity period at `unix_ms`, or `None` if
+/// there is no such reason.
 fn why_invalid(pair: &CertifiedKey, unix_ms: u64) -> Option<String> {
     let certificate = parse(pair.cert.first()?).ok()?;
     let (from, until) = (certificate.validity().not_before, certificate.validity().not_after);

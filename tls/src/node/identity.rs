@@ -24,12 +24,12 @@ pub fn expires_unix_ms(certificate: &X509Certificate<'_>) -> u64 {
     u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0).saturating_mul(1000)
 }
 
-/// Returns the node id in a peer's certificate, and the name of the certificate's issuer. When a CA is retired, the
-/// node closes the connections whose issuer has that CA's name.
+/// Returns the node id in a peer's certificate, and the name of the certificate's issuer. When a CA
+/// is retired, the node closes the connections whose issuer has that CA's name.
 ///
-/// A chain with intermediate certificates is refused, because it could fake the issuer's name. During a CA rotation, an
-/// attacker with the old CA's key could sign an intermediate that has the new CA's name, and stay connected after the
-/// old CA is retired.
+/// A chain with intermediate certificates is refused, because it could fake the issuer's name.
+/// During a CA rotation, an attacker with the old CA's key could sign an intermediate that has the
+/// new CA's name, and stay connected after the old CA is retired.
 pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let refused = || untrusted("is not a node's. Let each node issue its own from --node-secret");
     let [certificate] = chain else { return Err(refused()) };
@@ -42,8 +42,9 @@ pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
 pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let Some(certificate) = chain.first() else { return Ok((Remote::Unknown, Vec::new())) };
     let certificate = parse(certificate).map_err(|_| untrusted("is malformed"))?;
-    // Reject a node's certificate that is presented as a client's. Chain verification does not rule this out: if a
-    // client CA has signed the node CA, node certificates chain up to that client CA too.
+    // Reject a node's certificate that is presented as a client's. Chain verification does not rule
+    // this out: if a client CA has signed the node CA, node certificates chain up to that client CA
+    // too.
     if node_id(&certificate).is_some() {
         return Err(untrusted("is a node's, which never identifies a client"));
     }

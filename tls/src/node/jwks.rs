@@ -1,8 +1,8 @@
 //! Parses a JWKS file, which has the public keys that verify clients' JWTs.
 //!
-//! Any well-formed key set is accepted, even an empty one. If a reload refused the file, the node would keep its
-//! previous keys, including one that the operator has just removed. Keys that cannot be used are skipped, as RFC 7517
-//! asks.
+//! Any well-formed key set is accepted, even an empty one. If a reload refused the file, the node
+//! would keep its previous keys, including one that the operator has just removed. Keys that cannot
+//! be used are skipped, as RFC 7517 asks.
 
 use super::anchor::Anchor;
 use crate::error::Error;
@@ -20,8 +20,8 @@ const REMEDY: &str = "Save the document at the issuer's jwks_uri";
 pub struct Key {
     pub id: Option<String>,
     pub key: DecodingKey,
-    /// The algorithms allowed with this key: the one in its `alg` field, or else all that fit its key type. A JWT
-    /// cannot choose another.
+    /// The algorithms allowed with this key: the one in its `alg` field, or else all that fit its
+    /// key type. A JWT cannot choose another.
     pub algorithms: Vec<Algorithm>,
     pub anchor: Anchor,
 }
@@ -37,8 +37,8 @@ pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
     };
     let (mut keys, mut warnings) = (Vec::new(), Vec::new());
     for (number, jwk) in (1..).zip(listed) {
-        // Skip keys that are not for signing, without a warning. Providers publish their encryption keys in the same
-        // set.
+        // Skip keys that are not for signing, without a warning. Providers publish their encryption
+        // keys in the same set.
         if jwk["use"].as_str().is_some_and(|purpose| purpose != "sig") {
             continue;
         }
@@ -65,7 +65,8 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
             (key, modulus, vec![RS256, RS384, RS512, PS256, PS384, PS512])
         }
         (Some("EC"), Some(curve @ ("P-256" | "P-384"))) => {
-            // Encode the public key as an uncompressed SEC 1 curve point: the byte 4, followed by `x` and `y`.
+            // Encode the public key as an uncompressed SEC 1 curve point: the byte 4, followed by
+            // `x` and `y`.
             let point = [vec![4], field(jwk, "x")?, field(jwk, "y")?].concat();
             let algorithm = if curve == "P-256" { ES256 } else { ES384 };
             (DecodingKey::from_ec_der(&point), point, vec![algorithm])
@@ -86,14 +87,16 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
     Ok(Key { id, key, algorithms, anchor: Anchor::of(&[b"jwk", &bytes]) })
 }
 
-/// Decodes a base64url field. Padding and the standard base64 alphabet are accepted too, because some issuers use them.
+/// Decodes a base64url field. Padding and the standard base64 alphabet are accepted too, because
+/// some issuers use them.
 fn field(jwk: &Value, name: &str) -> Result<Vec<u8>, String> {
     let text = jwk[name].as_str().ok_or_else(|| format!("it has no field `{name}`"))?;
     let text = text.trim_end_matches('=').replace('+', "-").replace('/', "_");
     URL_SAFE_NO_PAD.decode(text).map_err(|_| format!("its field `{name}` is not base64url"))
 }
 
-/// Decodes a big-endian unsigned integer. Leading zeros are removed, because some issuers prepend a sign byte.
+/// Decodes a big-endian unsigned integer. Leading zeros are removed, because some issuers prepend a
+/// sign byte.
 fn integer(jwk: &Value, name: &str) -> Result<Vec<u8>, String> {
     Ok(field(jwk, name)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }

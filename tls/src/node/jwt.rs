@@ -12,7 +12,8 @@ use wire::auth::Credential;
 
 /// The tolerance for an issuer's clock that runs ahead, applied to the `nbf` claim.
 const SKEW_MS: u64 = 60_000;
-/// The maximum number of keys that are tried for one JWT. It bounds the work for a JWT without a `kid`.
+/// The maximum number of keys that are tried for one JWT. It bounds the work for a JWT without a
+/// `kid`.
 const TRIED_MAX: usize = 4;
 
 pub struct Verifier {
@@ -30,8 +31,8 @@ impl Verifier {
         validation.set_issuer(&[&settings.issuer]);
         validation.set_audience(&[&settings.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-        // Disable the library's expiry check, because it reads the system clock. The function `named` checks `exp`
-        // instead, against the time that is passed to `verify`.
+        // Disable the library's expiry check, because it reads the system clock. The function
+        // `named` checks `exp` instead, against the time that is passed to `verify`.
         validation.validate_exp = false;
         Ok(Verifier { keys, validation, warnings })
     }
@@ -67,7 +68,8 @@ impl Verifier {
     }
 }
 
-/// Checks `exp` and `nbf` of a JWT whose signature is verified, and returns the credential for its subject.
+/// Checks `exp` and `nbf` of a JWT whose signature is verified, and returns the credential for its
+/// subject.
 fn named(claims: &Value, unix_ms: u64) -> Result<Credential, (Code, String)> {
     let time = |claim: &Value| match claim.as_f64() {
         Some(seconds) => Ok((seconds * 1000.0) as u64),

@@ -1,8 +1,9 @@
 //! A console login: a signed, expiring statement that a credential was verified.
 //!
-//! The login is stored in a browser cookie. It contains a token's hash or a principal's name, but never the token, so
-//! it cannot serve as a credential on the node's other ports. Its HMAC key is derived from a node CA's key, so every
-//! node can check the login until that CA is retired. Its text is five fields with dots between them:
+//! The login is stored in a browser cookie. It contains a token's hash or a principal's name, but
+//! never the token, so it cannot serve as a credential on the node's other ports. Its HMAC key is
+//! derived from a node CA's key, so every node can check the login until that CA is retired. Its
+//! text is five fields with dots between them:
 //!
 //! ```text
 //! EXPIRY_UNIX_MS . initial|token|named . HASH_OR_NAME . ANCHOR . HMAC      the last three in base64url

@@ -1,10 +1,12 @@
-//! A node's side of security: its files, its certificates, and the credentials that its clients present.
+//! A node's side of security: its files, its certificates, and the credentials that its clients
+//! present.
 //!
-//! [`Security`] keeps the last good content of each security file, and builds an immutable [`State`] from them. A
-//! reload replaces that state for new connections. An open connection keeps the TLS configuration that it started with.
+//! [`Security`] keeps the last good content of each security file, and builds an immutable
+//! [`State`] from them. A reload replaces that state for new connections. An open connection keeps
+//! the TLS configuration that it started with.
 //!
-//! A connection also stores its [`Anchor`]: the initial admin token, JWT key or client CA that validated its
-//! credential. The connection must be closed if a reload removes that anchor.
+//! A connection also stores its [`Anchor`]: the initial admin token, JWT key or client CA that
+//! validated its credential. The connection must be closed if a reload removes that anchor.
 
 mod anchor;
 mod credential;
@@ -42,11 +44,11 @@ pub struct Settings {
     pub required: bool,
     /// The file that `tercet init` wrote.
     pub node_secret: PathBuf,
-    /// Additional DNS names and IP addresses for the node's certificate. The certificate always includes `localhost`,
-    /// `127.0.0.1` and `::1`.
+    /// Additional DNS names and IP addresses for the node's certificate. The certificate always
+    /// includes `localhost`, `127.0.0.1` and `::1`.
     pub names: Vec<String>,
-    /// The paths of the operator's certificate chain and its key. Clients are shown this chain instead of the node's
-    /// certificate.
+    /// The paths of the operator's certificate chain and its key. Clients are shown this chain
+    /// instead of the node's certificate.
     pub certificate: Option<(PathBuf, PathBuf)>,
     /// The file with the CA certificates that verify client certificates.
     pub client_ca: Option<PathBuf>,
@@ -70,14 +72,15 @@ pub struct JwtSettings {
 pub struct Expiry {
     /// The certificate's role: `node`, `node-ca`, `server` (the operator's chain) or `client-ca`.
     pub kind: &'static str,
-    /// A name that is unique among certificates of the same kind: the node's DNS name, or the certificate's
-    /// fingerprint.
+    /// A name that is unique among certificates of the same kind: the node's DNS name, or the
+    /// certificate's fingerprint.
     pub name: String,
     /// The expiry time, in milliseconds since the Unix epoch.
     pub unix_ms: u64,
 }
 
-/// The certificates and keys of a node, shared by all its threads. Only `reload` and `warnings` take a lock.
+/// The certificates and keys of a node, shared by all its threads. Only `reload` and `warnings`
+/// take a lock.
 pub struct Security {
     settings: Settings,
     node: u32,
@@ -100,12 +103,13 @@ impl Security {
         Ok(Security { settings, node, files: Mutex::new(files), state })
     }
 
-    /// Reads the security files again, and renews the node's certificate once half of its lifetime has passed. Returns
-    /// true if anything changed.
+    /// Reads the security files again, and renews the node's certificate once half of its lifetime
+    /// has passed. Returns true if anything changed.
     ///
     /// # Errors
-    /// The error of the first unusable file. Every call fails until that file is repaired, and its last good content
-    /// stays in use. The other files are still reloaded, and the certificate is still renewed.
+    /// The error of the first unusable file. Every call fails until that file is repaired, and its
+    /// last good content stays in use. The other files are still reloaded, and the certificate is
+    /// still renewed.
     pub fn reload(&self) -> Result<bool, Error> {
         self.reload_at(unix_ms())
     }
@@ -130,22 +134,23 @@ impl Security {
         Session::server(self.state.load_full())
     }
 
-    /// Starts the server side of a connection to the HTTP port. On this port, the remote side is never authenticated as
-    /// a node.
+    /// Starts the server side of a connection to the HTTP port. On this port, the remote side is
+    /// never authenticated as a node.
     pub fn accept_http(&self) -> Session {
         Session::server(Arc::new(Http(self.state.load_full())))
     }
 
-    /// Returns a connector for dialing other nodes. It presents this node's certificate, and picks up the new one after
-    /// a reload. It accepts any node of the cluster, so the caller must check that [`Session::remote`] is the node that
-    /// it expects.
+    /// Returns a connector for dialing other nodes. It presents this node's certificate, and picks
+    /// up the new one after a reload. It accepts any node of the cluster, so the caller must check
+    /// that [`Session::remote`] is the node that it expects.
     pub fn peer_connector(&self) -> Connector {
         let state = Arc::clone(&self.state);
         let config = Arc::new(move || Arc::clone(&state.load().dialing));
         Connector { config, checks_host: false, identify: Some(identity::node) }
     }
 
-    /// Returns the remote identity from a completed handshake and, for a client certificate, the CA that it chains to.
+    /// Returns the remote identity from a completed handshake and, for a client certificate, the CA
+    /// that it chains to.
     pub fn handshake(&self, session: &Session) -> Handshake {
         let is_client = matches!(session.remote(), Remote::Client { .. });
         let anchor = is_client.then(|| self.state.load().anchor_of(session.chain()));
@@ -154,9 +159,9 @@ impl Security {
 
     /// Verifies a client's credential.
     ///
-    /// `presented` comes from the client's `Hello` or its HTTP bearer header. It is a token, a JWT, or
-    /// `principal:NUMBER` from a node that acts for that principal. The client's certificate is used only if
-    /// `presented` is empty.
+    /// `presented` comes from the client's `Hello` or its HTTP bearer header. It is a token, a JWT,
+    /// or `principal:NUMBER` from a node that acts for that principal. The client's certificate is
+    /// used only if `presented` is empty.
     ///
     /// # Errors
     /// The code and the text with which to refuse the client. The text never quotes `presented`.
@@ -169,8 +174,8 @@ impl Security {
         credential::identify(&self.state.load(), self.is_required(), handshake, presented, unix_ms)
     }
 
-    /// Like [`Security::verify`], but does not check whether the client's CA has been removed since the handshake. Use
-    /// it for a connection that makes one request right after its handshake.
+    /// Like [`Security::verify`], but does not check whether the client's CA has been removed since
+    /// the handshake. Use it for a connection that makes one request right after its handshake.
     ///
     /// # Errors
     /// As [`Security::verify`].
@@ -205,14 +210,15 @@ impl Security {
         }
     }
 
-    /// True if the session's other side is a node whose CA has been retired since the handshake. The session must then
-    /// be closed.
+    /// True if the session's other side is a node whose CA has been retired since the handshake.
+    /// The session must then be closed.
     pub fn is_retired(&self, session: &Session) -> bool {
         matches!(session.remote(), Remote::Node(_))
             && !self.state.load().ca_names.iter().any(|name| name == session.issuer())
     }
 
-    /// True if the node's security files still contain this initial admin token, JWT key or client CA.
+    /// True if the node's security files still contain this initial admin token, JWT key or client
+    /// CA.
     pub fn trusts(&self, anchor: &Anchor) -> bool {
         self.state.load().anchors.contains(anchor)
     }

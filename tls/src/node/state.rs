@@ -1,4 +1,5 @@
-//! An immutable set of rustls configurations, built from a node's security files and a newly issued node certificate.
+//! An immutable set of rustls configurations, built from a node's security files and a newly issued
+//! node certificate.
 
 use super::anchor::Anchor;
 use super::files::Files;
@@ -27,8 +28,8 @@ pub struct State {
     peers: Arc<ServerConfig>,
     /// The configuration for clients that pin a node CA. It presents the node's certificate.
     pinning_clients: Arc<ServerConfig>,
-    /// The configuration for clients that do not pin a node CA. It presents the operator's certificate, if there is
-    /// one.
+    /// The configuration for clients that do not pin a node CA. It presents the operator's
+    /// certificate, if there is one.
     clients: Arc<ServerConfig>,
     /// The configuration for outgoing connections to other nodes.
     pub dialing: Arc<ClientConfig>,
@@ -43,8 +44,8 @@ pub struct State {
     /// The subjects of the node CAs, in DER.
     pub ca_names: Vec<Vec<u8>>,
     pub expiries: Vec<Expiry>,
-    /// The ALPN name that a client sends if it pins the CA that issued this node's certificate. That client gets the
-    /// `pinning_clients` configuration.
+    /// The ALPN name that a client sends if it pins the CA that issued this node's certificate.
+    /// That client gets the `pinning_clients` configuration.
     pinned_protocol: Vec<u8>,
     files_version: u64,
     issued_ms: u64,
@@ -60,8 +61,9 @@ impl State {
         let secret = &files.secret.value;
         let cas: Vec<_> = secret.cas.iter().map(|ca| ca.certificate.clone()).collect();
         let roots = pem::roots(&cas)?;
-        // Build two chains. Peers have the CA certificates, so they get the node's certificate alone (`own`). A client
-        // may know only the CA's fingerprint, so it also gets the CA certificate (`with_ca`).
+        // Build two chains. Peers have the CA certificates, so they get the node's certificate
+        // alone (`own`). A client may know only the CA's fingerprint, so it also gets the CA
+        // certificate (`with_ca`).
         let own = issue(&secret.cas[0], node, &settings.names, unix_ms)?;
         let with_ca = CertifiedKey::new(vec![own.cert[0].clone(), cas[0].clone()], own.key.clone());
 
@@ -115,19 +117,19 @@ impl State {
         })
     }
 
-    /// True if this state must be rebuilt: the files have changed, the node's certificate has reached half its
-    /// lifetime, or the clock was set back.
+    /// True if this state must be rebuilt: the files have changed, the node's certificate has
+    /// reached half its lifetime, or the clock was set back.
     pub fn is_outdated(&self, files: &Files, unix_ms: u64) -> bool {
         let from = self.issued_ms.saturating_sub(BACKDATED_MS / 2);
         let until = self.issued_ms + CERTIFICATE_LIFETIME_MS / 2;
         files.version != self.files_version || !(from..until).contains(&unix_ms)
     }
 
-    /// Returns the anchor of the client CA that signed `chain`, or `Anchor::WITHDRAWN` if no current client CA verifies
-    /// it.
+    /// Returns the anchor of the client CA that signed `chain`, or `Anchor::WITHDRAWN` if no
+    /// current client CA verifies it.
     ///
-    /// The chain is verified again, against each CA in turn. rustls does not report which CA it used in the handshake,
-    /// and the issuer names in a chain do not prove who signed it.
+    /// The chain is verified again, against each CA in turn. rustls does not report which CA it
+    /// used in the handshake, and the issuer names in a chain do not prove who signed it.
     pub fn anchor_of(&self, chain: &[CertificateDer<'_>]) -> Anchor {
         let Some((leaf, rest)) = chain.split_first() else { return Anchor::WITHDRAWN };
         let now = UnixTime::now();
@@ -150,7 +152,8 @@ struct ClientCa {
 impl ClientCa {
     fn new(ca: &CertificateDer<'static>) -> Result<ClientCa, Error> {
         let (parsed, roots) = (parse(ca)?, pem::roots(std::slice::from_ref(ca))?);
-        // Hash only the CA's name and public key, so that renewing its certificate does not change the anchor.
+        // Hash only the CA's name and public key, so that renewing its certificate does not change
+        // the anchor.
         let anchor = Anchor::of(&[parsed.subject().as_raw(), parsed.public_key().raw]);
         let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
         Ok(ClientCa { anchor, verifier: verifier.build().expect("there is one CA") })
@@ -166,7 +169,8 @@ impl Choose for State {
     }
 }
 
-/// Chooses the TLS configuration for the HTTP port. That port does not accept connections from peer nodes.
+/// Chooses the TLS configuration for the HTTP port. That port does not accept connections from peer
+/// nodes.
 pub struct Http(pub Arc<State>);
 
 impl Choose for Http {
@@ -179,8 +183,8 @@ fn offers(hello: &ClientHello<'_>, protocol: &[u8]) -> bool {
     hello.alpn().is_some_and(|mut offered| offered.any(|it| it == protocol))
 }
 
-/// Issues a node's certificate. The DNS name that encodes the node id comes first, because peers take the id from the
-/// first name of that form.
+/// Issues a node's certificate. The DNS name that encodes the node id comes first, because peers
+/// take the id from the first name of that form.
 fn issue(ca: &Authority, node: u32, more: &[String], unix_ms: u64) -> Result<CertifiedKey, Error> {
     let mut names = vec![identity::node_name(node)];
     for name in more.iter().map(String::as_str).chain(["localhost", "127.0.0.1", "::1"]) {
@@ -215,8 +219,8 @@ fn add_expiries(
     Ok(())
 }
 
-/// Builds a TLS 1.3 server configuration without session resumption. `protocol` is the ALPN name to negotiate. With
-/// `None`, ALPN is ignored, so an HTTP client falls back to HTTP/1.1.
+/// Builds a TLS 1.3 server configuration without session resumption. `protocol` is the ALPN name to
+/// negotiate. With `None`, ALPN is ignored, so an HTTP client falls back to HTTP/1.1.
 fn server_config(
     pair: Arc<CertifiedKey>,
     verifier: Arc<dyn ClientCertVerifier>,

@@ -228,9 +228,9 @@ fn removing_a_client_ca_withdraws_only_its_own_certificates() {
     let client_ca = Some(cluster.write("clients.pem", [kept.pem(), removed.pem()].concat()));
     let node = Security::load(Settings { client_ca, ..cluster.settings(true) }, 1).unwrap();
     let sessions = [&kept, &removed].map(|ca| {
-        // Both clients append the certificate of the CA `kept` to their chains, to try to mislead the node. The node
-        // must go by who signed the client's certificate, so the client of the CA `removed` must lose access when that
-        // CA is removed.
+        // Both clients append the certificate of the CA `kept` to their chains, to try to mislead
+        // the node. The node must go by who signed the client's certificate, so the client of the
+        // CA `removed` must lose access when that CA is removed.
         let (certificate, key) = ca.issue("billing", &[], 600);
         let identity = Some(([certificate, kept.pem()].concat(), key));
         let connector = Connector::new(Trust::Fingerprints(node.fingerprints()), identity);

@@ -153,8 +153,8 @@ fn plain_text_and_an_oversized_handshake_are_named() {
         assert_eq!(error.kind(), ErrorKind::PlainText);
         assert_eq!(session.receive(&[HANDSHAKE_RECORD], &mut Vec::new()), Err(error));
     }
-    // A TLS handshake record of 16,000 bytes (0x3e80). It begins a ClientHello that claims 60,000 bytes (0xea60), which
-    // exceeds `HANDSHAKE_BYTES_MAX`.
+    // A TLS handshake record of 16,000 bytes (0x3e80). It begins a ClientHello that claims 60,000
+    // bytes (0xea60), which exceeds `HANDSHAKE_BYTES_MAX`.
     let record = [&[0x16, 3, 1, 0x3e, 0x80, 1, 0, 0xea, 0x60][..], &[0; 15_996]].concat();
     let error = node.accept().receive(&record.repeat(3), &mut Vec::new()).unwrap_err();
     assert_says(&error, "larger than 32 KiB");

@@ -9,7 +9,8 @@ use crate::issue::authority::unix_ms;
 use crate::testing::{Ca, Cluster, converse};
 use crate::*;
 
-/// Runs a handshake and one exchange. Returns both sessions, or the errors of the client and the server.
+/// Runs a handshake and one exchange. Returns both sessions, or the errors of the client and the
+/// server.
 fn connect(
     connector: &Connector,
     host: &str,

@@ -114,8 +114,8 @@ fn principal(from: &mut Reader<'_>) -> Option<Principal> {
     })
 }
 
-/// Decodes a length-prefixed list. Every item consumes at least one byte, so the input's size bounds the allocation
-/// even if the length is false.
+/// Decodes a length-prefixed list. Every item consumes at least one byte, so the input's size
+/// bounds the allocation even if the length is false.
 fn list<T>(from: &mut Reader<'_>, item: impl Fn(&mut Reader<'_>) -> Option<T>) -> Option<Vec<T>> {
     (0..from.u32().ok()?).map(|_| item(from)).collect()
 }

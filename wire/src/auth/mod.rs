@@ -1,12 +1,13 @@
 //! Identities and permissions.
 //!
-//! A [`Policy`] lists the cluster's principals and roles. It is one versioned document in the meta shard. A request is
-//! authorized in these steps:
+//! A [`Policy`] lists the cluster's principals and roles. It is one versioned document in the meta
+//! shard. A request is authorized in these steps:
 //!
 //! 1. The node turns the client's token or certificate into a [`Credential`].
 //! 2. [`Policy::authenticate`] finds the credential's principal.
 //! 3. [`Policy::rights`] flattens that principal's roles into [`Rights`].
-//! 4. [`Rights::check`] tests that they include the permissions that the request needs, as listed in [`rules`].
+//! 4. [`Rights::check`] tests that they include the permissions that the request needs, as listed
+//!    in [`rules`].
 //!
 //! Nothing here does cryptography or reads a clock.
 

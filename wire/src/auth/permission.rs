@@ -1,4 +1,5 @@
-//! Verbs (kinds of action) and permissions. A permission allows one verb on all names with a given prefix.
+//! Verbs (kinds of action) and permissions. A permission allows one verb on all names with a given
+//! prefix.
 
 use crate::text::Readable;
 use alloc::format;
@@ -56,7 +57,8 @@ verbs! {
     12 QueueInspect "queue:inspect",
     /// Load and run Lua scripts at the Redis port. A script has its caller's other permissions.
     13 ScriptRun "script:run",
-    /// Create subscriptions of a topic, without the right to take the messages of its other subscriptions.
+    /// Create subscriptions of a topic, without the right to take the messages of its other
+    /// subscriptions.
     14 QueueSubscribe "queue:subscribe",
 }
 
@@ -137,7 +139,8 @@ impl fmt::Display for Verbs {
     }
 }
 
-/// The right to use one verb on all names that start with a prefix. It is written `VERB` or `VERB=PREFIX`.
+/// The right to use one verb on all names that start with a prefix. It is written `VERB` or
+/// `VERB=PREFIX`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Permission {
     /// The allowed action.
@@ -188,8 +191,8 @@ impl FromStr for Permission {
     fn from_str(text: &str) -> Result<Permission, String> {
         let (verb, prefix) = text.split_once('=').unwrap_or((text, ""));
         let verb: Verb = verb.parse()?;
-        // Reject `VERB=`. It can result from an unset shell variable, and its empty prefix would grant the verb on all
-        // names.
+        // Reject `VERB=`. It can result from an unset shell variable, and its empty prefix would
+        // grant the verb on all names.
         if prefix.is_empty() && text.contains('=') {
             return Err(format!("the prefix is empty. To allow all names, write {verb} alone"));
         }

@@ -12,25 +12,29 @@ use core::fmt;
 
 /// The maximum length of a principal's or a role's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
-/// The maximum total number of permissions across one principal's roles. This bounds the cost of authorizing a request.
+/// The maximum total number of permissions across one principal's roles. This bounds the cost of
+/// authorizing a request.
 pub const PERMISSIONS_MAX: usize = 256;
 /// The name of the built-in principal that the initial admin token authenticates as.
 pub const ADMIN: &str = "admin";
 /// The name of the built-in principal of clients without a credential.
 pub const ANONYMOUS: &str = "anonymous";
 
-/// A principal's number. It is never reused, so a new principal cannot inherit the sessions of a removed one.
+/// A principal's number. It is never reused, so a new principal cannot inherit the sessions of a
+/// removed one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct PrincipalId(pub u32);
 
 impl PrincipalId {
-    /// The principal of a client without a credential. Anybody may use a session that belongs to this principal.
+    /// The principal of a client without a credential. Anybody may use a session that belongs to
+    /// this principal.
     pub const ANONYMOUS: PrincipalId = PrincipalId(0);
     /// The holder of the initial admin token.
     pub const ADMIN: PrincipalId = PrincipalId(1);
 }
 
-/// The SHA-256 hash of a token. It is displayed as the token's id: its first 6 bytes, in hexadecimal.
+/// The SHA-256 hash of a token. It is displayed as the token's id: its first 6 bytes, in
+/// hexadecimal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenHash(pub [u8; 32]);
 
@@ -58,7 +62,8 @@ pub struct Token {
 /// The resource limits of one principal. A limit of 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Quota {
-    /// The maximum number of open connections to each engine, and to each node's HTTP and Redis ports combined.
+    /// The maximum number of open connections to each engine, and to each node's HTTP and Redis
+    /// ports combined.
     pub connections: u32,
     /// The maximum number of requests per second at each engine.
     pub requests_per_second: u32,
@@ -110,7 +115,8 @@ pub enum Credential {
         /// The expiry time of the certificate or JWT, in milliseconds since the Unix epoch.
         expires_unix_ms: u64,
     },
-    /// The principal on whose behalf a node's gateway connects. The gateway has already authenticated that principal.
+    /// The principal on whose behalf a node's gateway connects. The gateway has already
+    /// authenticated that principal.
     Delegated(PrincipalId),
 }
 
@@ -137,7 +143,8 @@ impl Credential {
 /// The principals and roles of a cluster. The default is the empty policy of a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The policy's version, which grows with each change. A write must state the version that it replaces.
+    /// The policy's version, which grows with each change. A write must state the version that it
+    /// replaces.
     pub version: u64,
     /// The highest principal number that was ever used.
     pub last_id: PrincipalId,
@@ -215,10 +222,12 @@ impl Policy {
         }
     }
 
-    /// Returns a credential's principal, and the time at which the credential expires ([`u64::MAX`] = never).
+    /// Returns a credential's principal, and the time at which the credential expires ([`u64::MAX`]
+    /// = never).
     ///
     /// # Errors
-    /// [`Code::CredentialRevoked`] if the policy does not know the credential, or [`Code::CredentialExpired`].
+    /// [`Code::CredentialRevoked`] if the policy does not know the credential, or
+    /// [`Code::CredentialExpired`].
     pub fn authenticate(
         &self,
         credential: &Credential,
@@ -236,8 +245,9 @@ impl Policy {
             Credential::Named { name, expires_unix_ms } => {
                 self.named(name).map(|it| (it.id, *expires_unix_ms))
             }
-            // Refuse a gateway that claims to act for the anonymous principal. For an anonymous caller, a gateway must
-            // connect without a credential, so that a node with `--security required` can refuse the connection.
+            // Refuse a gateway that claims to act for the anonymous principal. For an anonymous
+            // caller, a gateway must connect without a credential, so that a node with
+            // `--security required` can refuse the connection.
             Credential::Delegated(PrincipalId::ANONYMOUS) => None,
             Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, u64::MAX)),
         };
@@ -273,7 +283,8 @@ impl Policy {
         roles.flat_map(|role| role.permissions.iter().map(move |permission| (role, permission)))
     }
 
-    /// Returns the part of the policy that a principal may see: its own record without tokens, and its roles.
+    /// Returns the part of the policy that a principal may see: its own record without tokens, and
+    /// its roles.
     pub fn excerpt(&self, id: PrincipalId) -> Policy {
         let own = self.principal(id).map(|it| Principal { tokens: Vec::new(), ..it.clone() });
         let has = |role: &&Role| own.as_ref().is_some_and(|it| it.roles.contains(&role.name));
@@ -328,7 +339,8 @@ impl Policy {
         Ok(())
     }
 
-    /// True if this policy may replace `old`: it reuses no principal number, and renames no principal.
+    /// True if this policy may replace `old`: it reuses no principal number, and renames no
+    /// principal.
     pub fn may_follow(&self, old: &Policy) -> bool {
         let is_kept = |new: &Principal| old.principal(new.id).is_some_and(|it| it.name == new.name);
         self.last_id >= old.last_id

@@ -18,8 +18,9 @@ pub enum Scope<'a> {
     Name(&'a [u8]),
     /// All names of a namespace.
     Namespace(&'a [u8]),
-    /// A request to list the names with this prefix. It is allowed if the caller has permission for at least one name
-    /// with the prefix. The reply must therefore be filtered to the names that the caller may see.
+    /// A request to list the names with this prefix. It is allowed if the caller has permission for
+    /// at least one name with the prefix. The reply must therefore be filtered to the names that
+    /// the caller may see.
     Listing(&'a [u8]),
 }
 
@@ -37,7 +38,8 @@ pub struct Need<'a> {
 pub enum Denial<'a> {
     /// The principal lacks a permission.
     Lacks(Need<'a>),
-    /// The caller has no credential. This request needs one even if the node otherwise accepts anonymous clients.
+    /// The caller has no credential. This request needs one even if the node otherwise accepts
+    /// anonymous clients.
     Anonymous,
     /// The request is reserved for nodes, or it encloses a write that cannot be decoded.
     Invalid,
@@ -83,7 +85,8 @@ pub struct Rights {
 struct Prefix {
     verbs: Verbs,
     bytes: Box<[u8]>,
-    /// The prefix's first 8 bytes as one word, so that most prefixes are compared without a call to `memcmp`.
+    /// The prefix's first 8 bytes as one word, so that most prefixes are compared without a call to
+    /// `memcmp`.
     head: u64,
     /// The bits of `head` that belong to the prefix.
     mask: u64,
@@ -139,7 +142,8 @@ impl Rights {
         rights
     }
 
-    /// True if one of the verbs is allowed on all names, or on the cluster. A listing then needs no filtering.
+    /// True if one of the verbs is allowed on all names, or on the cluster. A listing then needs no
+    /// filtering.
     #[inline]
     pub fn allows_all(&self, verbs: impl Into<Verbs>) -> bool {
         self.everywhere.intersects(verbs.into())

@@ -1,11 +1,13 @@
 //! The permissions that each kind of request needs.
 //!
-//! The `match` expressions here have no wildcard arm, so a new request kind does not compile until it has a rule.
+//! The `match` expressions here have no wildcard arm, so a new request kind does not compile until
+//! it has a rule.
 //!
-//! The public constants are for filtering replies. Each is the set of verbs that lets a caller see a lock, queue or
-//! cache entry.
+//! The public constants are for filtering replies. Each is the set of verbs that lets a caller see
+//! a lock, queue or cache entry.
 //!
-//! Session ownership, quotas and the widening of a filter are not checked here. They depend on state, so the engine checks them.
+//! Session ownership, quotas and the widening of a filter are not checked here. They depend on
+//! state, so the engine checks them.
 
 use super::{Denial, Need, Rights, Scope, Verb, Verbs};
 use crate::cache::ops::{IfValue, Keyed, Op};
@@ -18,7 +20,8 @@ use crate::{Kind, batch, cache};
 const LOCK_USE: Verbs = Verbs::of(&[Verb::LockUse]);
 /// The verbs that each let a caller see a lock in listings and in the history.
 pub const LOCK_LISTED: Verbs = Verbs::of(&[Verb::LockInspect, Verb::LockForce]);
-/// The verbs that each let a caller read a lock's state by name, and see its name in a deadlock error.
+/// The verbs that each let a caller read a lock's state by name, and see its name in a deadlock
+/// error.
 pub const LOCK_VISIBLE: Verbs = LOCK_LISTED.union(LOCK_USE);
 const QUEUE_PUSH: Verbs = Verbs::of(&[Verb::QueuePush]);
 const QUEUE_POP: Verbs = Verbs::of(&[Verb::QueuePop]);
@@ -27,13 +30,15 @@ const QUEUE_USED: Verbs = QUEUE_PUSH.union(QUEUE_POP).union(QUEUE_MANAGE);
 /// The verbs that each let a caller see a queue in listings and metrics, and read its state.
 pub const QUEUE_VISIBLE: Verbs =
     QUEUE_USED.union(Verbs::of(&[Verb::QueueInspect, Verb::QueueSubscribe]));
-/// The verbs that each let a caller create a subscription of a topic, or widen its filter, if granted on the topic.
+/// The verbs that each let a caller create a subscription of a topic, or widen its filter, if
+/// granted on the topic.
 pub const TOPIC_SUBSCRIBED: Verbs = QUEUE_POP.union(Verbs::of(&[Verb::QueueSubscribe]));
 /// The verb that lets a caller see a cache entry in listings and watches.
 pub const CACHE_READ: Verbs = Verbs::of(&[Verb::CacheRead]);
 const CACHE_WRITE: Verbs = Verbs::of(&[Verb::CacheWrite]);
 const CACHE_MANAGE: Verbs = Verbs::of(&[Verb::CacheManage]);
-/// The verbs that each let a caller see a cache namespace's policy, if granted on any name in the namespace.
+/// The verbs that each let a caller see a cache namespace's policy, if granted on any name in the
+/// namespace.
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
 
 /// The verbs that permit an operation of a [`CacheApply`]. Any one of them is sufficient.
@@ -45,7 +50,8 @@ pub fn verbs_of<V: AsRef<[u8]>>(op: &Op<V>) -> Verbs {
     }
 }
 
-/// The maximum depth of nested requests. The deepest valid case is a batch of guarded writes with an idempotency key.
+/// The maximum depth of nested requests. The deepest valid case is a batch of guarded writes with
+/// an idempotency key.
 const DEPTH_MAX: u8 = 3;
 
 type Checked<'a> = Result<(), Denial<'a>>;
@@ -196,9 +202,9 @@ impl Checker<'_> {
         }
     }
 
-    /// A new subscription gets the topic's messages, so it needs a permission on the topic. So does a wider filter, which the
-    /// shard's leader checks, because that depends on state. A consumer may manage its own session's subscriptions, provided
-    /// that they cannot block a producer.
+    /// A new subscription gets the topic's messages, so it needs a permission on the topic. So does
+    /// a wider filter, which the shard's leader checks, because that depends on state. A consumer
+    /// may manage its own session's subscriptions, provided that they cannot block a producer.
     #[inline(never)]
     fn subscribe(self, request: QueueSubscribe<'_>) -> Checked<'_> {
         let queue = queue_of(request.name);
@@ -251,7 +257,8 @@ impl Checker<'_> {
             C::CacheList(CacheList { prefix, .. }) | C::CacheWatch(CacheWatch { prefix, .. }) => {
                 self.need(CACHE_READ, Listing(prefix))
             }
-            // Check each enclosed write. The batch's own name needs no permission, because it only selects the shard.
+            // Check each enclosed write. The batch's own name needs no permission, because it only
+            // selects the shard.
             C::CacheBatch(CacheBatch { writes, .. }) => {
                 batch::split(writes).try_for_each(|write| {
                     let (kind, body) = write.map_err(|_| Denial::Invalid)?;
@@ -285,7 +292,8 @@ impl Checker<'_> {
 
     #[inline(never)]
     fn operations(self, ops: &[u8]) -> Checked<'_> {
-        // Reject an empty list, which would otherwise let a caller without any permission append to the Raft log.
+        // Reject an empty list, which would otherwise let a caller without any permission append to
+        // the Raft log.
         if ops.is_empty() {
             return Err(Denial::Invalid);
         }
@@ -330,7 +338,8 @@ impl Checker<'_> {
     }
 }
 
-/// The name whose permissions apply to a subscription's partition. The default subscription has its topic's.
+/// The name whose permissions apply to a subscription's partition. The default subscription has its
+/// topic's.
 fn queue_of(name: &[u8]) -> &[u8] {
     let default = Address::parse(name).filter(|it| it.subscription == subscription::DEFAULT);
     default.map_or(name, |it| it.topic)

@@ -102,8 +102,9 @@ fn a_mistyped_permission_is_refused() {
 
 #[test]
 fn a_prefix_allows_exactly_the_names_that_start_with_it() {
-    // `Rights` compares the first 8 bytes of a permission's prefix as one zero-padded word. So test names both shorter
-    // and longer than 8 bytes, and names with zero bytes, which could be mistaken for the padding.
+    // `Rights` compares the first 8 bytes of a permission's prefix as one zero-padded word. So test
+    // names both shorter and longer than 8 bytes, and names with zero bytes, which could be
+    // mistaken for the padding.
     let mut names = Vec::new();
     for (length, fill) in (0..=11).flat_map(|length| [(length, 0), (length, u8::MAX)]) {
         names.push(vec![fill; length]);

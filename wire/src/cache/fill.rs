@@ -1,8 +1,10 @@
-//! The convention by which a write to a cache key cancels a running *fill*: the computation of the key's missing value.
+//! The convention by which a write to a cache key cancels a running *fill*: the computation of the
+//! key's missing value.
 //!
-//! A filler holds the key's fill lock exclusively, with a note that ends in [`NOTE`], and writes its value under that lock.
-//! From feature level 24 on, any other write to the key ends that grant, so the filler's write is refused.
-//! That refusal is the filler's only notice: a pending lock watch is not woken.
+//! A filler holds the key's fill lock exclusively, with a note that ends in [`NOTE`], and writes
+//! its value under that lock. From feature level 24 on, any other write to the key ends that grant,
+//! so the filler's write is refused. That refusal is the filler's only notice: a pending lock watch
+//! is not woken.
 //!
 //! ```text
 //! fill/KEY                  the key has a hash tag
@@ -19,7 +21,8 @@ pub const NOTE: &str = "cache fill";
 const SHARED: &[u8] = b"fill/";
 const PRIVATE: &[u8] = b".tercet/fill/";
 
-/// Returns the name of a key's fill lock, which is in the key's shard. Returns `None` if there is no such name.
+/// Returns the name of a key's fill lock, which is in the key's shard. Returns `None` if there is
+/// no such name.
 pub fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
     let has_tag = name::tag(key).len() < key.len();
     let lock = match has_tag {
@@ -29,7 +32,8 @@ pub fn lock_of(key: &[u8]) -> Option<Vec<u8>> {
     (name::tag(&lock) == name::tag(key) && name::is_valid(&lock)).then_some(lock)
 }
 
-/// Returns a key without enclosing braces. Keys with the same stem, such as `a` and `{a}`, share a fill lock.
+/// Returns a key without enclosing braces. Keys with the same stem, such as `a` and `{a}`, share a
+/// fill lock.
 pub fn stem(key: &[u8]) -> &[u8] {
     key.strip_prefix(b"{").and_then(|rest| rest.strip_suffix(b"}")).unwrap_or(key)
 }

@@ -10,8 +10,8 @@
 //! key:     length u16 | key
 //! ```
 //!
-//! `what` is the number of a [`ChangeKind`] value. A change includes the written value only if that is still the entry's value.
-//! [`namespaces`] has the policies of cache namespaces.
+//! `what` is the number of a [`ChangeKind`] value. A change includes the written value only if that
+//! is still the entry's value. [`namespaces`] has the policies of cache namespaces.
 
 pub mod fill;
 pub mod namespaces;
@@ -22,8 +22,9 @@ use crate::bytes::{Put, Reader};
 use crate::error::WireError;
 use alloc::vec::Vec;
 
-/// The sentinel that a near cache sends in the `epoch` field of a [`CacheFollow`](crate::message::CacheFollow) to
-/// announce that it is closing: it has dropped its entries, and will cache no more.
+/// The sentinel that a near cache sends in the `epoch` field of a
+/// [`CacheFollow`](crate::message::CacheFollow) to announce that it is closing: it has dropped its
+/// entries, and will cache no more.
 pub const EPOCH_CLOSED: u64 = u64::MAX;
 
 /// The kind of a change to a cache entry.
@@ -32,7 +33,8 @@ pub const EPOCH_CLOSED: u64 = u64::MAX;
 pub enum ChangeKind {
     /// The entry was written, and the written value is still its current value.
     Written = 1,
-    /// The entry was written, and has changed again since. That later change is reported after this one.
+    /// The entry was written, and has changed again since. That later change is reported after this
+    /// one.
     Passed = 2,
     /// A client deleted the entry.
     Deleted = 3,
@@ -40,8 +42,9 @@ pub enum ChangeKind {
     Expired = 4,
     /// The entry was evicted.
     Evicted = 5,
-    /// The entry was removed because a near cache owned it for write-back, and did not give up ownership in time. That
-    /// near cache may have had a newer value that it never wrote to the shard.
+    /// The entry was removed because a near cache owned it for write-back, and did not give up
+    /// ownership in time. That near cache may have had a newer value that it never wrote to the
+    /// shard.
     Lost = 6,
     /// A kind of change that only a later release knows.
     Other = 255,
@@ -94,7 +97,8 @@ pub struct Row<'a> {
 /// A change to a cache entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Change<'a> {
-    /// The change's position in the shard's sequence of changes. For a write, it is the entry's version.
+    /// The change's position in the shard's sequence of changes. For a write, it is the entry's
+    /// version.
     pub number: u64,
     /// The kind of change.
     pub became: ChangeKind,
@@ -203,8 +207,8 @@ impl<'a> Fetched<'a> {
     }
 }
 
-/// Returns the public number of a near cache, which is a hash of its id. Replies show this number in place of the id,
-/// because anyone who knows the id can act as that near cache.
+/// Returns the public number of a near cache, which is a hash of its id. Replies show this number
+/// in place of the id, because anyone who knows the id can act as that near cache.
 pub fn near_cache_number(id: [u8; 16]) -> u64 {
     xxhash_rust::xxh64::xxh64(&id, 0).max(1)
 }
@@ -214,7 +218,8 @@ pub fn key_digest(key: &[u8]) -> [u8; 8] {
     crate::bytes::u64_bytes(xxhash_rust::xxh64::xxh64(key, 0))
 }
 
-/// The answer to a [`CacheAskOwner`](crate::message::CacheAskOwner). Its number is the reply's token.
+/// The answer to a [`CacheAskOwner`](crate::message::CacheAskOwner). Its number is the reply's
+/// token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OwnerAnswer {
     /// The entry has no owner, or its owner did not answer.

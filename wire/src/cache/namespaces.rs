@@ -1,4 +1,5 @@
-//! The policy of a cache namespace, and the rows of [`CachePolicies`](crate::message::CachePolicies).
+//! The policy of a cache namespace, and the rows of
+//! [`CachePolicies`](crate::message::CachePolicies).
 //!
 //! ```text
 //! policy:  bytes_max u64 | ttl_ms u32 | jitter_ms u32 | sharing u8 | eviction u8
@@ -14,8 +15,8 @@ use alloc::vec::Vec;
 /// The policy for the cache entries of a namespace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The bytes of each shard's cache budget that are reserved for this namespace. With 0, the namespace shares the
-    /// space that no namespace has reserved.
+    /// The bytes of each shard's cache budget that are reserved for this namespace. With 0, the
+    /// namespace shares the space that no namespace has reserved.
     pub bytes_max: u64,
     /// The default TTL of entries written without one, in milliseconds; 0 = no expiry.
     pub ttl_ms: u32,
@@ -52,8 +53,9 @@ impl Policy {
         eviction: Eviction::S3Fifo,
     };
 
-    /// Returns the default TTL plus jitter for `key`, in milliseconds; 0 = no expiry. `clock` is the shard's time at
-    /// the write. The jitter is a hash of `key` and `clock`, so all replicas compute the same result.
+    /// Returns the default TTL plus jitter for `key`, in milliseconds; 0 = no expiry. `clock` is
+    /// the shard's time at the write. The jitter is a hash of `key` and `clock`, so all replicas
+    /// compute the same result.
     pub fn default_ttl_ms(&self, key: &[u8], clock: u64) -> u32 {
         if self.ttl_ms == 0 {
             return 0;

@@ -5,10 +5,12 @@
 //! result:     number u64 | failure u32
 //! ```
 //!
-//! An *atomic group* is a sequence of operations that take effect together or not at all. If bit 7 of `kind` is set,
-//! the operation is in the same group as the previous one. Fields that a kind does not use must be 0 or empty.
+//! An *atomic group* is a sequence of operations that take effect together or not at all. If bit 7
+//! of `kind` is set, the operation is in the same group as the previous one. Fields that a kind
+//! does not use must be 0 or empty.
 //!
-//! A shard and a Redis script both use [`Entry::apply`], so an operation has the same effect in either place.
+//! A shard and a Redis script both use [`Entry::apply`], so an operation has the same effect in
+//! either place.
 
 use super::put_key;
 use crate::bytes::{Put, Reader};
@@ -34,29 +36,33 @@ const INTEGER_BYTES_MAX: usize = 20;
 /// An operation on one entry. `V` is the type of its value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Op<V> {
-    /// Fails its atomic group unless the entry had this version before the group began; 0 = the entry was absent. The
-    /// result is 0.
+    /// Fails its atomic group unless the entry had this version before the group began; 0 = the
+    /// entry was absent. The result is 0.
     Check(u64),
-    /// Fails its atomic group unless the entry has been absent ever since an earlier read. The argument is the `mark`
-    /// in that read's reply, which identifies a point in the shard's history. The result is 0.
+    /// Fails its atomic group unless the entry has been absent ever since an earlier read. The
+    /// argument is the `mark` in that read's reply, which identifies a point in the shard's
+    /// history. The result is 0.
     ///
-    /// The check can fail although the entry stayed absent. A shard tracks removals per hash bucket, so removing
-    /// another key can fail it. The shard's first `AbsentSince` can fail too, because tracking only starts then.
+    /// The check can fail although the entry stayed absent. A shard tracks removals per hash
+    /// bucket, so removing another key can fail it. The shard's first `AbsentSince` can fail too,
+    /// because tracking only starts then.
     AbsentSince(u64),
     /// Writes a value. The result is 1 if it was written, or 0 if the `When` condition was not met.
     Put(V, Ttl, When),
     /// Deletes the entry. The result is 1, or 0 if it was absent.
     Delete,
-    /// Adds to a decimal integer, and keeps the TTL. An absent entry counts as 0. The result is the sum in two's complement.
+    /// Adds to a decimal integer, and keeps the TTL. An absent entry counts as 0. The result is the
+    /// sum in two's complement.
     Add(i64),
     /// Appends to the value, and keeps the TTL. The result is the new length.
     Append(V),
-    /// Sets the TTL in milliseconds; 0 deletes the entry. The result is 1 on success, or 0 if the entry is absent or
-    /// the condition is not met.
+    /// Sets the TTL in milliseconds; 0 deletes the entry. The result is 1 on success, or 0 if the
+    /// entry is absent or the condition is not met.
     Expire(u64, TtlWhen),
     /// Removes the TTL. The result is 1, or 0 if there was none.
     Persist,
-    /// The result is the remaining TTL in milliseconds: 0 if the entry is absent, [`NO_EXPIRY`] if it has no TTL.
+    /// The result is the remaining TTL in milliseconds: 0 if the entry is absent, [`NO_EXPIRY`] if
+    /// it has no TTL.
     Ttl,
     /// The result is the length of the value, or 0 if the entry is absent.
     Length,
@@ -116,7 +122,8 @@ impl TtlWhen {
 pub enum Failure {
     /// A check in the operation's atomic group failed. No operation of the group had an effect.
     Conflict = 1,
-    /// The operation's atomic group does not fit into the namespace's budget. No operation of the group had an effect.
+    /// The operation's atomic group does not fit into the namespace's budget. No operation of the
+    /// group had an effect.
     Full = 2,
     /// The value is not a 64-bit integer in its shortest decimal form.
     NotInteger = 3,
@@ -134,7 +141,8 @@ pub fn to_receipt(outcome: Outcome) -> Receipt {
     Receipt { id: outcome.unwrap_or(0), number: outcome.err().map_or(0, |it| it as u32) }
 }
 
-/// Decodes an operation's result from its row in the reply. Returns `None` if the failure code is unknown.
+/// Decodes an operation's result from its row in the reply. Returns `None` if the failure code is
+/// unknown.
 pub fn from_receipt(Receipt { id, number }: Receipt) -> Option<Outcome> {
     use Failure::{Conflict, Full, NotInteger, Overflow, TooLarge};
     let failures = [Conflict, Full, NotInteger, Overflow, TooLarge];
@@ -214,8 +222,8 @@ impl<'a> Keyed<'a> {
         out.put(self.op.value());
     }
 
-    /// Decodes the operations in `ops` one by one. A malformed or out-of-range operation yields an error and ends the
-    /// iteration.
+    /// Decodes the operations in `ops` one by one. A malformed or out-of-range operation yields an
+    /// error and ends the iteration.
     #[inline]
     pub fn each(ops: &'a [u8]) -> impl Iterator<Item = Result<Keyed<'a>, WireError>> {
         let mut rest = Reader::new(ops);
@@ -255,9 +263,10 @@ impl<'a> Keyed<'a> {
     }
 }
 
-/// A condition of [`CacheExecute`](crate::message::CacheExecute). It lets one operation run only if the previous one in its
-/// atomic group has not failed, and if its entry then has a given value. Otherwise the result is 0 if the entry is absent, and
-/// [`Failure::Conflict`] if it exists. The rest of the group is not affected.
+/// A condition of [`CacheExecute`](crate::message::CacheExecute). It lets one operation run only if
+/// the previous one in its atomic group has not failed, and if its entry then has a given value.
+/// Otherwise the result is 0 if the entry is absent, and [`Failure::Conflict`] if it exists. The
+/// rest of the group is not affected.
 ///
 /// ```text
 /// condition:  index u16 | value_bytes u32, or all ones for any value | value
@@ -285,7 +294,8 @@ impl<'a> IfValue<'a> {
         out.put(self.value.unwrap_or_default());
     }
 
-    /// Decodes the conditions of a list of `ops` operations. Returns `None` unless their indexes rise and are in the list.
+    /// Decodes the conditions of a list of `ops` operations. Returns `None` unless their indexes
+    /// rise and are in the list.
     #[inline]
     pub fn read_all(conditions: &'a [u8], ops: usize) -> Option<Vec<IfValue<'a>>> {
         let (mut from, mut all) = (Reader::new(conditions), Vec::<IfValue<'a>>::new());
@@ -302,14 +312,14 @@ impl<'a> IfValue<'a> {
     }
 }
 
-/// The working state of an entry while operations are applied to it. Its value is the first `kept` bytes of the stored
-/// value, followed by `tail`, so an append copies only the appended bytes.
+/// The working state of an entry while operations are applied to it. Its value is the first `kept`
+/// bytes of the stored value, followed by `tail`, so an append copies only the appended bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry<'a> {
     /// The remaining TTL in milliseconds: 0 if the entry is absent, [`NO_EXPIRY`] if it has no TTL.
     pub left_ms: u64,
-    /// The number of bytes of the stored value that are still part of the entry. It is the stored value's full length,
-    /// or 0 once that value has been replaced or deleted.
+    /// The number of bytes of the stored value that are still part of the entry. It is the stored
+    /// value's full length, or 0 once that value has been replaced or deleted.
     pub kept: usize,
     /// The part of the value that follows the `kept` bytes.
     pub tail: Cow<'a, [u8]>,
@@ -320,7 +330,8 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Describes a stored entry before any operation changes it. `value_bytes` is the length of its value.
+    /// Describes a stored entry before any operation changes it. `value_bytes` is the length of its
+    /// value.
     #[inline]
     pub const fn stored(value_bytes: usize, left_ms: u64) -> Entry<'a> {
         let tail = Cow::Borrowed([].as_slice());
@@ -339,11 +350,13 @@ impl<'a> Entry<'a> {
         self.kept + self.tail.len()
     }
 
-    /// Applies an operation to this working state. `stored` is the entry's value before the first operation. `Check`
-    /// and `AbsentSince` always succeed here, so the caller must evaluate them itself.
+    /// Applies an operation to this working state. `stored` is the entry's value before the first
+    /// operation. `Check` and `AbsentSince` always succeed here, so the caller must evaluate them
+    /// itself.
     ///
     /// # Errors
-    /// `NotInteger` or `Overflow` for an `Add`, and `TooLarge` for an `Append`. The entry is then unchanged.
+    /// `NotInteger` or `Overflow` for an `Add`, and `TooLarge` for an `Append`. The entry is then
+    /// unchanged.
     #[inline]
     pub fn apply(&mut self, stored: &[u8], op: Op<&'a [u8]>) -> Outcome {
         match op {
@@ -373,7 +386,8 @@ impl<'a> Entry<'a> {
         Ok(1)
     }
 
-    /// Like [`Entry::apply`], under a condition. `previous` is the result of the previous operation in the atomic group.
+    /// Like [`Entry::apply`], under a condition. `previous` is the result of the previous operation
+    /// in the atomic group.
     ///
     /// # Errors
     /// Also `Conflict`, if the entry exists and the condition is not met.

@@ -1,4 +1,5 @@
-//! The cache keys in which the Redis port stores its data, and the state of a change between their layouts.
+//! The cache keys in which the Redis port stores its data, and the state of a change between their
+//! layouts.
 
 use crate::bytes::Put;
 use crate::name;
@@ -8,7 +9,8 @@ use core::fmt;
 /// The number of Redis databases.
 pub const DATABASES: u8 = 16;
 
-/// The prefix of the keys that hold loaded scripts. The permission `script:run` includes reading and writing them.
+/// The prefix of the keys that hold loaded scripts. The permission `script:run` includes reading
+/// and writing them.
 pub const SCRIPTS: &[u8] = b"redis-scripts/";
 
 macro_rules! prefixes {
@@ -111,9 +113,11 @@ pub enum Phase {
     Moving = 2,
 }
 
-/// A period in which the Redis databases have one layout and phase. Later epochs have higher numbers.
+/// A period in which the Redis databases have one layout and phase. Later epochs have higher
+/// numbers.
 ///
-/// Bit 0 is the layout, which during a conversion is its target. Bits 1 and 2 are the phase, and the rest is a counter.
+/// Bit 0 is the layout, which during a conversion is its target. Bits 1 and 2 are the phase, and
+/// the rest is a counter.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 pub struct Epoch(pub u64);
 
@@ -148,7 +152,8 @@ impl Epoch {
         Epoch((self.0 | 7).wrapping_add(1) | (phase as u64) << 1 | layout as u64)
     }
 
-    /// True if `next` may follow this epoch: a conversion begins, advances, is given up, or turns back.
+    /// True if `next` may follow this epoch: a conversion begins, advances, is given up, or turns
+    /// back.
     pub fn leads_to(self, next: Epoch) -> bool {
         let (same, other) = (self.layout(), self.layout().other());
         let steps: &[_] = match self.phase() {
@@ -163,8 +168,8 @@ impl Epoch {
 /// Declares `Usage`, whose encoding is its fields in order.
 macro_rules! usage {
     ($($(#[$doc:meta])* $field:ident,)*) => {
-        /// The size and the counters of a database in one shard, or their sum. Each field is encoded as a u64. The
-        /// counters are those of the shard's leader, since it started.
+        /// The size and the counters of a database in one shard, or their sum. Each field is
+        /// encoded as a u64. The counters are those of the shard's leader, since it started.
         #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
         #[non_exhaustive]
         pub struct Usage {

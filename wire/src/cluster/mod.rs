@@ -1,4 +1,5 @@
-//! The shape of a cluster: its settings, the profiles of its nodes, and the placement of its replicas.
+//! The shape of a cluster: its settings, the profiles of its nodes, and the placement of its
+//! replicas.
 //!
 //! ```text
 //! text     length u16 | UTF-8
@@ -66,11 +67,13 @@ pub struct Wanted {
     pub observers: Vec<u32>,
 }
 
-/// The content of a [`ClusterState`](crate::message::ClusterState): the meta shard's state, as one node knows it.
+/// The content of a [`ClusterState`](crate::message::ClusterState): the meta shard's state, as one
+/// node knows it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct State {
-    /// The version of this state: the number of changes so far. A request that changes the state is answered with a
-    /// `Done` whose `token` is the new epoch. This state includes that change if `epoch >= token`.
+    /// The version of this state: the number of changes so far. A request that changes the state is
+    /// answered with a `Done` whose `token` is the new epoch. This state includes that change if
+    /// `epoch >= token`.
     pub epoch: u64,
     /// The cluster's feature level.
     pub level: u32,
@@ -78,13 +81,15 @@ pub struct State {
     pub birth_shards: u32,
     /// The shard layout, counting only completed splits.
     pub layout: Layout,
-    /// The number of shards after all pending splits. It equals the layout's count when no split is in progress.
+    /// The number of shards after all pending splits. It equals the layout's count when no split is
+    /// in progress.
     pub target_shards: u32,
     /// The effective settings.
     pub settings: Settings,
     /// The nodes, by id.
     pub nodes: Vec<Member>,
-    /// The desired replica placement of each Raft group: the meta shard first, then `target_shards` shards.
+    /// The desired replica placement of each Raft group: the meta shard first, then `target_shards`
+    /// shards.
     pub groups: Vec<Wanted>,
 }
 
@@ -101,7 +106,8 @@ pub fn check_zone(zone: &str) -> Result<(), String> {
 }
 
 impl Profile {
-    /// Creates the profile of a voting node with `engines` engines, no zone, and unknown memory and disk sizes.
+    /// Creates the profile of a voting node with `engines` engines, no zone, and unknown memory and
+    /// disk sizes.
     pub fn plain(engines: u32) -> Profile {
         Profile { engines, is_voting: true, memory_bytes: 0, disk_bytes: 0, zone: String::new() }
     }
@@ -192,8 +198,8 @@ fn take_wanted(from: &mut Reader<'_>) -> Result<Wanted, WireError> {
     Ok(Wanted { leader, voters: ids()?, observers: ids()? })
 }
 
-/// Appends a string with a `u16` length prefix. A longer string is truncated to `u16::MAX` bytes. That cannot make it
-/// valid, because validation rejects even the truncated string as too long.
+/// Appends a string with a `u16` length prefix. A longer string is truncated to `u16::MAX` bytes.
+/// That cannot make it valid, because validation rejects even the truncated string as too long.
 fn put_text(text: &str, out: &mut Vec<u8>) {
     let length = u16::try_from(text.len()).unwrap_or(u16::MAX);
     out.put_u16(length);

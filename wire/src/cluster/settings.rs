@@ -15,17 +15,18 @@ use core::fmt;
 
 /// The replication factors that a cluster can be set to.
 pub const REPLICAS: [u32; 3] = [1, 3, 5];
-/// The maximum percentage of a node's memory that a settings change may give to the cache. It leaves room for queues,
-/// which take a quarter by default.
+/// The maximum percentage of a node's memory that a settings change may give to the cache. It
+/// leaves room for queues, which take a quarter by default.
 pub const CACHE_MEMORY_PERCENT_MAX: u64 = 70;
 
 /// The values of all cluster settings.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct Settings {
-    /// A number that grows with each change; 0 = no setting has changed since the cluster's bootstrap.
+    /// A number that grows with each change; 0 = no setting has changed since the cluster's
+    /// bootstrap.
     pub version: u64,
-    /// The cache budget of all shards together, in bytes. Each shard's share is proportional to its part of the hash
-    /// space.
+    /// The cache budget of all shards together, in bytes. Each shard's share is proportional to its
+    /// part of the hash space.
     pub cache_total_bytes: u64,
     /// The maximum number of locks in one shard.
     pub locks_max: u32,
@@ -33,7 +34,8 @@ pub struct Settings {
     pub queues_max: u32,
     /// The maximum number of waiters on one lock or queue.
     pub waiters_max: u32,
-    /// The number of voting replicas per shard. A cluster with fewer voting nodes has one replica on each.
+    /// The number of voting replicas per shard. A cluster with fewer voting nodes has one replica
+    /// on each.
     pub replicas: u32,
     /// The preferred zone for leaders; empty = none.
     pub leader_zone: String,

@@ -1,4 +1,5 @@
-//! The rows of a [`LockPast`](crate::message::LockPast): the recent history of a shard's locks, newest first.
+//! The rows of a [`LockPast`](crate::message::LockPast): the recent history of a shard's locks,
+//! newest first.
 //!
 //! ```text
 //! grant or wait:  ended_ms u64 | lasted_ms u64 | owner u64 | transaction u64 | number u64 | weight u32 | mode u8 | end u8 |

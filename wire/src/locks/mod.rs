@@ -1,4 +1,5 @@
-//! The rows of a [`LockState`](crate::message::LockState) and of [`LockRows`](crate::message::LockRows).
+//! The rows of a [`LockState`](crate::message::LockState) and of
+//! [`LockRows`](crate::message::LockRows).
 //!
 //! ```text
 //! party:  owner u64 | transaction u64 | number u64 | since_ms u64 | left_ms u64 | acquires u32 | weight u32 | mode u8 |
@@ -6,10 +7,11 @@
 //! row:    holders u32 | waiters u32 | length u16 | name | party
 //! ```
 //!
-//! A *party* is a holder or a waiter. `owner` is a hash of its session's id. Rows never contain the id itself, because
-//! anyone who knows it can act as that session. An `owner` of 0 means that the lock has no holder, but cannot be
-//! granted until the last grant's minimum hold time ends. `number` is then that grant's fencing token, and `left_ms` is
-//! the remaining time. [`history`] has the rows of the lock history.
+//! A *party* is a holder or a waiter. `owner` is a hash of its session's id. Rows never contain the
+//! id itself, because anyone who knows it can act as that session. An `owner` of 0 means that the
+//! lock has no holder, but cannot be granted until the last grant's minimum hold time ends.
+//! `number` is then that grant's fencing token, and `left_ms` is the remaining time. [`history`]
+//! has the rows of the lock history.
 
 pub mod history;
 
@@ -25,9 +27,11 @@ pub struct Party<'a> {
     pub owner: u64,
     /// The transaction's number within the session; 0 = the session itself.
     pub transaction: u64,
-    /// The fencing token of a grant, or the ticket number of a wait. Later waiters have higher numbers.
+    /// The fencing token of a grant, or the ticket number of a wait. Later waiters have higher
+    /// numbers.
     pub number: u64,
-    /// The time for which the party has held the lock or waited for it, in milliseconds; 0 = unknown.
+    /// The time for which the party has held the lock or waited for it, in milliseconds; 0 =
+    /// unknown.
     pub since_ms: u64,
     /// The remaining lease or wait, in milliseconds; 0 = the grant lasts as long as the session.
     pub left_ms: u64,
@@ -37,7 +41,8 @@ pub struct Party<'a> {
     pub weight: u32,
     /// The mode held or requested.
     pub mode: LockMode,
-    /// The client's descriptive note, of at most [`NOTE_BYTES_MAX`](crate::limits::NOTE_BYTES_MAX) bytes.
+    /// The client's descriptive note, of at most [`NOTE_BYTES_MAX`](crate::limits::NOTE_BYTES_MAX)
+    /// bytes.
     pub note: &'a [u8],
 }
 

@@ -1,13 +1,13 @@
 //! The messages exchanged between a client and a node.
 //!
-//! A *call* is a request with a `call` field, which ensures that a retried request is applied only once
-//! (Ongaro, Consensus: Bridging Theory and Practice, section 6.3):
-//! `session` identifies the client, and `sequence` numbers the client's calls to one shard, starting at 1. Every
-//! call below `answered_below` has been answered, so the shard may discard its reply.
-//! At most [`crate::limits::WINDOW_REPLIES_MAX`] calls per session and shard may be open at a time.
+//! A *call* is a request with a `call` field, which ensures that a retried request is applied only
+//! once (Ongaro, Consensus: Bridging Theory and Practice, section 6.3): `session` identifies the
+//! client, and `sequence` numbers the client's calls to one shard, starting at 1. Every call below
+//! `answered_below` has been answered, so the shard may discard its reply. At most
+//! [`crate::limits::WINDOW_REPLIES_MAX`] calls per session and shard may be open at a time.
 //!
-//! Kinds below 0x80 are requests, kinds from 0x80 are replies and notifications, and kinds from 0x100 are peer messages
-//! ([`crate::peer`]).
+//! Kinds below 0x80 are requests, kinds from 0x80 are replies and notifications, and kinds from
+//! 0x100 are peer messages ([`crate::peer`]).
 
 mod admin;
 mod cache;
@@ -61,7 +61,8 @@ impl<'a> CacheRequest<'a> {
 }
 
 impl ShardLayout {
-    /// Builds the message that describes `layout`, for a cluster that began with `initial_shards` shards.
+    /// Builds the message that describes `layout`, for a cluster that began with `initial_shards`
+    /// shards.
     pub fn of(initial_shards: u32, layout: Layout) -> ShardLayout {
         ShardLayout { birth: initial_shards, base: layout.base(), split: layout.split() }
     }

@@ -1,14 +1,15 @@
 //! Translates new error codes for older clients.
 //!
-//! A client reports any code that it does not know as `unknown-kind`. A program that handles `queue-full` would then
-//! miss a newer, more specific code such as `queue-disk`. A node therefore sends the closest code that the client
-//! knows. The error's text still describes the exact cause.
+//! A client reports any code that it does not know as `unknown-kind`. A program that handles
+//! `queue-full` would then miss a newer, more specific code such as `queue-disk`. A node therefore
+//! sends the closest code that the client knows. The error's text still describes the exact cause.
 
 use crate::code::Code;
 use crate::{Kind, Request};
 
 impl Code {
-    /// The first protocol version whose clients know this code. A release that adds codes adds a version.
+    /// The first protocol version whose clients know this code. A release that adds codes adds a
+    /// version.
     fn since(self) -> u8 {
         match self.number() {
             1..=15 | 20..=24 | 30..=33 | 40..=42 | 50 | 51 | 60..=64 | 70 => 1,
@@ -17,7 +18,8 @@ impl Code {
         }
     }
 
-    /// Returns the closest code of an earlier protocol version. It is never a code that clients retry automatically.
+    /// Returns the closest code of an earlier protocol version. It is never a code that clients
+    /// retry automatically.
     fn predecessor(self) -> Code {
         match self {
             Code::LevelTooLow => Code::UnknownKind,
@@ -36,13 +38,14 @@ impl Code {
         }
     }
 
-    /// Translates this error code for a client that speaks protocol `version` and sent a request of kind `request`.
+    /// Translates this error code for a client that speaks protocol `version` and sent a request of
+    /// kind `request`.
     pub fn for_client(self, version: u8, request: Kind) -> Code {
         if self.since() <= version {
             return self;
         }
-        // A client that sends a request kind from a later release also knows that release's codes, whichever protocol
-        // version it negotiated.
+        // A client that sends a request kind from a later release also knows that release's codes,
+        // whichever protocol version it negotiated.
         let known = match Request::facts_of(request).map(|facts| facts.level) {
             None | Some(..=2) => version.max(1),
             Some(3..=13) => version.max(2),

@@ -24,8 +24,8 @@ messages! { REPLIES:
         engine: u32 = 3,
         /// The node's number of engines.
         engines: u32 = 4,
-        /// The cluster's number of shards. While the shards are being doubled, it is still the number before the
-        /// doubling.
+        /// The cluster's number of shards. While the shards are being doubled, it is still the
+        /// number before the doubling.
         shards: u32 = 12,
         /// The placement epoch.
         epoch: u64 = 9,
@@ -39,20 +39,21 @@ messages! { REPLIES:
 
     /// The reply to [`Heartbeat`].
     0x82 Alive<'a> {
-        /// The shards in which the session is confirmed, each a little-endian u32. A shard is listed if this engine
-        /// leads it, and its replicated state guarantees the session a full TTL from now. The client may extend the
-        /// validity of its locks only in these shards.
+        /// The shards in which the session is confirmed, each a little-endian u32. A shard is
+        /// listed if this engine leads it, and its replicated state guarantees the session a full
+        /// TTL from now. The client may extend the validity of its locks only in these shards.
         shards: bytes = &[0, 0, 0, 0, 11, 0, 0, 0],
     }
 
-    /// The cluster's nodes, and each shard's replicas and leader. For the row format, see [`crate::topology`].
+    /// The cluster's nodes, and each shard's replicas and leader. For the row format, see
+    /// [`crate::topology`].
     0x83 TopologyReply<'a> {
         /// The placement epoch.
         epoch: u64 = 9,
         /// The cluster's id.
         cluster: id = id(0x10),
-        /// The cluster's number of shards. While the shards are being doubled, it is still the number before the
-        /// doubling.
+        /// The cluster's number of shards. While the shards are being doubled, it is still the
+        /// number before the doubling.
         shards: u32 = 1,
         /// The nodes, one row each.
         nodes: bytes = b"\x02\0\0\0\x04\0\0\0\x0e\x00127.0.0.1:7001",
@@ -68,25 +69,26 @@ messages! { REPLIES:
 
     /// The confirmation that a subscription is active.
     0x85 Watching {
-        /// The cursor of the last notification sent, or the cursor from which the subscription resumes; 0 = the
-        /// subscription starts with the full state.
+        /// The cursor of the last notification sent, or the cursor from which the subscription
+        /// resumes; 0 = the subscription starts with the full state.
         cursor: u64 = 0x0a0b_0c0d_0000_0007,
     }
 
-    /// The cluster's shard layout. A name's shard is its hash modulo `base`, or modulo twice `base` if that result is below `split`.
+    /// The cluster's shard layout. A name's shard is its hash modulo `base`, or modulo twice `base`
+    /// if that result is below `split`.
     0x87 ShardLayout {
         /// The number of shards at the cluster's bootstrap or restore.
         birth: u32 = 3,
-        /// The number of shards before the doubling in progress began. If no doubling is in progress, the total number
-        /// of shards.
+        /// The number of shards before the doubling in progress began. If no doubling is in
+        /// progress, the total number of shards.
         base: u32 = 6,
-        /// The number of shards split so far while the count doubles from `base`. The cluster has `base + split`
-        /// shards.
+        /// The number of shards split so far while the count doubles from `base`. The cluster has
+        /// `base + split` shards.
         split: u32 = 2,
     }
 
-    /// An error. With a request's id, it is the reply to that request. With request id 0, it concerns the connection, which is
-    /// then closed.
+    /// An error. With a request's id, it is the reply to that request. With request id 0, it
+    /// concerns the connection, which is then closed.
     0x8f Error<'a> {
         /// The error number: see [`crate::Code`].
         code: u16 = 7,
@@ -100,8 +102,8 @@ messages! { REPLIES:
         text: bytes = b"node 3 leads shard 4",
     }
 
-    /// An [`Error`] with a machine-readable detail about the state that caused it. It is sent only on connections with protocol
-    /// version 2 or higher, and only if there is a detail.
+    /// An [`Error`] with a machine-readable detail about the state that caused it. It is sent only
+    /// on connections with protocol version 2 or higher, and only if there is a detail.
     0x8e DetailedError<'a> {
         /// The error number: see [`crate::Code`].
         code: u16 = 41,
@@ -119,7 +121,8 @@ messages! { REPLIES:
 
     /// The reply to a successful call that changes state.
     0x90 Done {
-        /// The call's result, such as a fencing token, a message id or an entry's version; 0 = none.
+        /// The call's result, such as a fencing token, a message id or an entry's version; 0 =
+        /// none.
         token: u64 = 0x1122_3344_5566_7788,
         /// The shard's applied log index at the time of the reply.
         index: u64 = 0xffff_ffff_ffff_fffe,
@@ -135,8 +138,8 @@ messages! { REPLIES:
         permits: u32 = 0,
         /// The number of permits in use.
         taken: u32 = 0,
-        /// The remaining minimum hold time of a lock that has no holder, in milliseconds. It cannot be acquired until
-        /// then.
+        /// The remaining minimum hold time of a lock that has no holder, in milliseconds. It cannot
+        /// be acquired until then.
         closed_ms: u64 = 0,
         /// The value stored with the lock.
         value: bytes = b"",
@@ -150,8 +153,8 @@ messages! { REPLIES:
     0xa9 LockRows<'a> {
         /// The cursor of the next page; 0 = this is the last page.
         cursor: u64 = 0x0000_0005_0000_0800,
-        /// The restart flag: 1 = the leader has changed since the previous page, so the listing restarts with this page and
-        /// repeats earlier rows.
+        /// The restart flag: 1 = the leader has changed since the previous page, so the listing
+        /// restarts with this page and repeats earlier rows.
         anew: u8 = 0,
         /// The locks, one row each.
         rows: bytes = &locks::example_row(),
@@ -159,7 +162,8 @@ messages! { REPLIES:
 
     /// A notification to a lock's holder about its waiters.
     0xab LockNotice {
-        /// The number of waiters, excluding the holder itself; 0 = the wait ended with nothing to report.
+        /// The number of waiters, excluding the holder itself; 0 = the wait ended with nothing to
+        /// report.
         waiters: u32 = 2,
         /// The time for which the next waiter has waited, in milliseconds; 0 = unknown.
         since_ms: u64 = 1_500,
@@ -189,8 +193,8 @@ messages! { REPLIES:
         payload: bytes = b"hello",
     }
 
-    /// The rows of a reply to a queue request. The request determines their type, and `docs/reference/protocol-queues.md` gives
-    /// their formats.
+    /// The rows of a reply to a queue request. The request determines their type, and
+    /// `docs/reference/protocol-queues.md` gives their formats.
     0xb4 QueueRows<'a> {
         /// The cursor of the next page, if the result has pages.
         cursor: u64 = 0,
@@ -210,8 +214,8 @@ messages! { REPLIES:
     0xc5 CacheRows<'a> {
         /// The cursor of the next page; 0 = this is the last page.
         cursor: u64 = 0x0000_0005_0000_0800,
-        /// The restart flag: 1 = the leader has changed since the previous page, so the listing restarts with this page and
-        /// repeats earlier rows.
+        /// The restart flag: 1 = the leader has changed since the previous page, so the listing
+        /// restarts with this page and repeats earlier rows.
         anew: u8 = 0,
         /// The entries, one row each.
         rows: bytes = &cache::example_row(),
@@ -229,40 +233,43 @@ messages! { REPLIES:
     0xc8 CacheCopy<'a> {
         /// The entry's version.
         version: u64 = 79,
-        /// The maximum time for which the entry may be cached, in milliseconds from when the request was sent; 0 = do
-        /// not cache it. An invalidation of this entry, or of all the near cache's entries from this shard, ends that
-        /// time early.
+        /// The maximum time for which the entry may be cached, in milliseconds from when the
+        /// request was sent; 0 = do not cache it. An invalidation of this entry, or of all the near
+        /// cache's entries from this shard, ends that time early.
         keep_ms: u64 = 60_000,
         /// The value.
         value: bytes = b"Ada",
     }
 
-    /// Invalidations for a near cache, and a renewal of its lease. The near cache acknowledges them with its next
-    /// [`CacheFollow`], and writes to these keys wait for that.
+    /// Invalidations for a near cache, and a renewal of its lease. The near cache acknowledges them
+    /// with its next [`CacheFollow`], and writes to these keys wait for that.
     0xc9 CacheNews<'a> {
-        /// An identifier of the sender's leadership. When it changes, all cached entries from this shard are invalid.
+        /// An identifier of the sender's leadership. When it changes, all cached entries from this
+        /// shard are invalid.
         tenure: u64 = 5,
-        /// The lease, in milliseconds from when the request was sent. When it expires, all cached entries from this shard are
-        /// invalid.
+        /// The lease, in milliseconds from when the request was sent. When it expires, all cached
+        /// entries from this shard are invalid.
         lease_ms: u32 = 500,
-        /// The sequence number of the last invalidation in this reply. If the reply has none, the previous sequence
-        /// number is repeated.
+        /// The sequence number of the last invalidation in this reply. If the reply has none, the
+        /// previous sequence number is repeated.
         last: u64 = 18,
-        /// The invalidated keys, each preceded by its length as a u16. The near cache's own id among them asks it for a
-        /// `CacheReport`, which it need not send.
+        /// The invalidated keys, each preceded by its length as a u16. The near cache's own id
+        /// among them asks it for a `CacheReport`, which it need not send.
         keys: bytes = b"\x06\0user/1",
     }
 
     /// Cache entries read at a single point in time. For the row format, see [`crate::cache`].
     0xcc CacheLines<'a> {
-        /// The watermark of the read. A replica that has reached this watermark has applied all writes that preceded
-        /// the read.
+        /// The watermark of the read. A replica that has reached this watermark has applied all
+        /// writes that preceded the read.
         mark: u64 = 83,
-        /// The entries, one row per key in request order: u64 version (0 = no entry), u32 value length, value.
+        /// The entries, one row per key in request order: u64 version (0 = no entry), u32 value
+        /// length, value.
         rows: bytes = b"\x4f\0\0\0\0\0\0\0\x03\0\0\0Ada",
     }
 
-    /// The confirmation that a shard's snapshot is ready. The node keeps the snapshot while it is being read.
+    /// The confirmation that a shard's snapshot is ready. The node keeps the snapshot while it is
+    /// being read.
     0xe0 BackupReady {
         /// The last log index that the snapshot includes.
         index: u64 = 120_034,
@@ -284,8 +291,8 @@ messages! { REPLIES:
 
     /// The namespaces that have a policy in a shard.
     0xf1 CachePolicies<'a> {
-        /// The namespaces, one row each: u64 budget, u32 TTL, u32 jitter, u8 sharing, u8 eviction, u64 bytes used of the budget,
-        /// u64 hits, u64 misses, u16 name length, name.
+        /// The namespaces, one row each: u64 budget, u32 TTL, u32 jitter, u8 sharing, u8 eviction,
+        /// u64 bytes used of the budget, u64 hits, u64 misses, u16 name length, name.
         rows: bytes = &namespaces::example_row(),
     }
 
@@ -299,13 +306,16 @@ messages! { REPLIES:
         owned_ms: u64 = 0,
         /// The public number of the owner, or of one near cache that holds the entry; 0 = none.
         agent: u64 = 0x0123_4567_89ab_cdef,
-        /// The time for which a write has waited for invalidations to be acknowledged, in milliseconds; 0 = no write is waiting.
+        /// The time for which a write has waited for invalidations to be acknowledged, in
+        /// milliseconds; 0 = no write is waiting.
         waited_ms: u64 = 2,
-        /// The maximum remaining time for which writes wait for the previous leader's lease holders, in milliseconds.
+        /// The maximum remaining time for which writes wait for the previous leader's lease
+        /// holders, in milliseconds.
         closed_ms: u64 = 0,
         /// The number of near caches that hold the entry.
         copies: u32 = 3,
-        /// The write-hot flag: 1 = the entry is not cacheable, because it has recently been written more often than fetched.
+        /// The write-hot flag: 1 = the entry is not cacheable, because it has recently been written
+        /// more often than fetched.
         restless: u8 = 0,
         /// The near cache mode of the entry's namespace.
         sharing: NearCacheMode = NearCacheMode::WriteThrough,
@@ -325,8 +335,9 @@ messages! { REPLIES:
 
     /// The cost of a change to the cluster.
     0xdb ClusterCost<'a> {
-        /// The reason for a refusal, a u32 count of warnings, and the warnings, each text as a u16 length and UTF-8. Then a
-        /// u32 count of nodes, each with a u32 id and u64 needed memory, free memory, needed disk and free disk.
+        /// The reason for a refusal, a u32 count of warnings, and the warnings, each text as a u16
+        /// length and UTF-8. Then a u32 count of nodes, each with a u32 id and u64 needed memory,
+        /// free memory, needed disk and free disk.
         cost: bytes = &[0; 10],
     }
 
@@ -340,7 +351,8 @@ messages! { REPLIES:
     0xd6 AuthIdentity<'a> {
         /// The principal's number: 0 = anonymous, 1 = the initial admin.
         principal: u32 = 1,
-        /// The time at which the credential expires, in milliseconds since the Unix epoch; 0 = never.
+        /// The time at which the credential expires, in milliseconds since the Unix epoch; 0 =
+        /// never.
         expires_unix_ms: u64 = 0,
         /// The principal's name, in UTF-8.
         name: bytes = b"admin",

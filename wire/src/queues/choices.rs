@@ -66,7 +66,8 @@ choice! {
         0 Open level 12,
         /// Sets a new policy on partition 0. That partition assigns the policy a version.
         1 Set level 12,
-        /// Copies partition 0's policy to another partition, unless the target partition already has a newer policy.
+        /// Copies partition 0's policy to another partition, unless the target partition already
+        /// has a newer policy.
         2 Adopt level 12,
         /// Removes the policy of an empty queue.
         3 Delete level 12,
@@ -140,8 +141,8 @@ choice! {
         1 Duplicate level 12,
         /// The message was coalesced with a queued one. The receipt has the queued message's id.
         2 Coalesced level 12,
-        /// The message was rejected because its group already has an undelivered message. The receipt has the existing
-        /// message's id.
+        /// The message was rejected because its group already has an undelivered message. The
+        /// receipt has the existing message's id.
         3 Refused level 12,
         /// The message's key has moved to a later partition. Send the message there.
         4 Moved level 12,
@@ -155,7 +156,8 @@ choice! {
         0 Block level 12,
         /// The rest of the group overtakes the message while it is delayed.
         1 Skip level 12,
-        /// The rest of the group waits. If the failed message is dead-lettered, the rest is dead-lettered too.
+        /// The rest of the group waits. If the failed message is dead-lettered, the rest is
+        /// dead-lettered too.
         2 Bury level 12,
     }
 }
@@ -234,7 +236,8 @@ choice! {
     }
 }
 
-/// The enumerations that appear in rows, with their numbers. The protocol reference is generated from this list.
+/// The enumerations that appear in rows, with their numbers. The protocol reference is generated
+/// from this list.
 pub static CHOICES: &[(&str, &[(u8, &str)])] = &[
     ("Unique", Unique::ROWS),
     ("SendStatus", SendStatus::ROWS),

@@ -28,7 +28,8 @@ row::rows! {
     Draft<'a> {
         /// The priority: 0 is delivered first and 255 last.
         priority: u8,
-        /// The group's new scheduling weight: the number of deliveries that it gets per round; at least 1.
+        /// The group's new scheduling weight: the number of deliveries that it gets per round; at
+        /// least 1.
         weight: u8,
         /// Selects what happens to this message if its group already has an undelivered message.
         unique: Unique,
@@ -66,8 +67,8 @@ row::rows! {
 
     /// The immutable part of a message.
     Body<'a> {
-        /// The message's original id, assigned when it was pushed. A message gets a new id whenever it moves to another
-        /// sub-queue.
+        /// The message's original id, assigned when it was pushed. A message gets a new id whenever
+        /// it moves to another sub-queue.
         first: u64,
         /// The message group; empty = none.
         group: &'a [u8],
@@ -121,18 +122,21 @@ row::rows! {
     Policy {
         /// The number of partitions, which can only increase.
         partitions: u32,
-        /// The number of partitions at the last completed repartitioning, when every key had moved to its new
-        /// partition. Producers use this count to choose the first partition to try for a key.
+        /// The number of partitions at the last completed repartitioning, when every key had moved
+        /// to its new partition. Producers use this count to choose the first partition to try for
+        /// a key.
         settled: u32,
         /// The pause flag: if set, nothing is delivered.
         paused: bool,
         /// The number of failures after which a message is dead-lettered; 0 = unlimited.
         deliveries_max: u32,
-        /// The backoff after the first failure, in milliseconds. It doubles with each further failure.
+        /// The backoff after the first failure, in milliseconds. It doubles with each further
+        /// failure.
         backoff_ms: u32,
         /// The maximum backoff, in milliseconds.
         backoff_ms_max: u32,
-        /// The ageing interval in milliseconds: a waiting message gains 1 priority level per interval; 0 = no ageing.
+        /// The ageing interval in milliseconds: a waiting message gains 1 priority level per
+        /// interval; 0 = no ageing.
         ageing_ms: u32,
         /// The deduplication window, in milliseconds from the push.
         dedup_ms: u32,
@@ -150,12 +154,14 @@ row::rows! {
         when_full: WhenFull,
         /// The maximum number of live messages: ready, in flight or delayed.
         messages_max: u64,
-        /// The maximum total size of message bodies, including dead letters and retained messages, in bytes.
+        /// The maximum total size of message bodies, including dead letters and retained messages,
+        /// in bytes.
         bytes_max: u64,
-        /// A partition stops delivering once it holds this many messages dead-lettered for failure. Separately, it
-        /// keeps at most this many expired messages. At least 1.
+        /// A partition stops delivering once it holds this many messages dead-lettered for failure.
+        /// Separately, it keeps at most this many expired messages. At least 1.
         dead_max: u64,
-        /// The failure percentage above which the circuit breaker pauses delivery; 0 = no circuit breaker.
+        /// The failure percentage above which the circuit breaker pauses delivery; 0 = no circuit
+        /// breaker.
         breaker_percent: u8,
         /// The minimum number of delivery outcomes in a window before the circuit breaker can open.
         breaker_min: u32,
@@ -163,17 +169,18 @@ row::rows! {
         breaker_window_ms: u32,
         /// The time for which an open circuit breaker pauses delivery, in milliseconds.
         breaker_pause_ms: u32,
-        /// The minimum number of ready messages at which overflow consumers are served. Such consumers get only the
-        /// messages that other consumers leave.
+        /// The minimum number of ready messages at which overflow consumers are served. Such
+        /// consumers get only the messages that other consumers leave.
         overflow_min: u32,
-        /// The trace sampling interval: transitions are recorded for 1 in this many messages; 0 = no tracing.
+        /// The trace sampling interval: transitions are recorded for 1 in this many messages; 0 =
+        /// no tracing.
         trace_one_in: u32,
     }
 
     /// The limits and defaults for a namespace's queues in one shard.
     Quota {
-        /// The maximum number of messages in all of the namespace's queues, including dead letters and retained
-        /// messages.
+        /// The maximum number of messages in all of the namespace's queues, including dead letters
+        /// and retained messages.
         messages_max: u64,
         /// The maximum total size of the message bodies in the namespace's queues, in bytes.
         bytes_max: u64,
@@ -213,7 +220,8 @@ row::rows! {
         policy: Policy,
         /// The reason why delivery has stopped, if it has.
         halt: Halt,
-        /// True if the partition may still hold messages whose key now belongs to a higher-numbered partition.
+        /// True if the partition may still hold messages whose key now belongs to a higher-numbered
+        /// partition.
         has_strays: bool,
         /// An upper bound on the ids of the partition's messages.
         mark: u64,
@@ -243,7 +251,8 @@ row::rows! {
 
     /// A test of one header, as part of a subscription's filter.
     Condition<'a> {
-        /// The prefix flag: if set, the header's value must start with `value`. Otherwise it must equal `value`.
+        /// The prefix flag: if set, the header's value must start with `value`. Otherwise it must
+        /// equal `value`.
         is_prefix: bool,
         /// The header's name, which must not be empty.
         header: &'a [u8],
@@ -253,18 +262,21 @@ row::rows! {
 
     /// The settings of a subscription.
     Subscription<'a> {
-        /// The policy. Its `partitions`, `settled` and `dedup_ms` are ignored, because the topic's apply.
+        /// The policy. Its `partitions`, `settled` and `dedup_ms` are ignored, because the topic's
+        /// apply.
         policy: Policy,
-        /// The start: if set, the subscription begins with the messages that the topic retains, and those that the
-        /// default subscription has yet to acknowledge. It has an effect only at creation.
+        /// The start: if set, the subscription begins with the messages that the topic retains, and
+        /// those that the default subscription has yet to acknowledge. It has an effect only at
+        /// creation.
         from_retained: bool,
-        /// The handling of a full partition: if set, the oldest waiting messages are dropped. Otherwise the policy's
-        /// `when_full` applies to the whole send.
+        /// The handling of a full partition: if set, the oldest waiting messages are dropped.
+        /// Otherwise the policy's `when_full` applies to the whole send.
         drops_oldest: bool,
-        /// The session flag: if set, the subscription belongs to the session that created it, and ends with it.
+        /// The session flag: if set, the subscription belongs to the session that created it, and
+        /// ends with it.
         is_temporary: bool,
-        /// The filter, as up to 16 `Condition` rows; empty = all messages. A message matches if, for each header that
-        /// the filter names, one of that header's conditions holds.
+        /// The filter, as up to 16 `Condition` rows; empty = all messages. A message matches if,
+        /// for each header that the filter names, one of that header's conditions holds.
         filter: &'a [u8],
     }
 
@@ -272,24 +284,29 @@ row::rows! {
     SubscriptionState<'a> {
         /// The subscription's settings.
         subscription: Subscription<'a>,
-        /// True while the partition copies the retained messages. It delivers nothing until it has finished.
+        /// True while the partition copies the retained messages. It delivers nothing until it has
+        /// finished.
         is_loading: bool,
-        /// The number of messages dropped because the partition was full, as counted by the replica that answered.
+        /// The number of messages dropped because the partition was full, as counted by the replica
+        /// that answered.
         dropped: u64,
-        /// The number of sends refused because the partition was full, as counted by the replica that answered.
+        /// The number of sends refused because the partition was full, as counted by the replica
+        /// that answered.
         refused: u64,
-        /// The partition's state. For the default subscription, this is the state of the topic's own partition.
+        /// The partition's state. For the default subscription, this is the state of the topic's
+        /// own partition.
         state: QueueState<'a>,
     }
 
     /// The message statistics of one priority, consumer or group.
     Tally<'a> {
-        /// For a priority, its value. For a consumer, the owner number of its session. For a group, 0.
+        /// For a priority, its value. For a consumer, the owner number of its session. For a
+        /// group, 0.
         number: u64,
         /// The number of messages.
         messages: u64,
-        /// The age of one message, in milliseconds: a consumer's oldest, a priority's next deliverable, or a group's
-        /// first waiting message.
+        /// The age of one message, in milliseconds: a consumer's oldest, a priority's next
+        /// deliverable, or a group's first waiting message.
         oldest_ms: u64,
         /// The recent dwell time (from push to delivery) of a group's messages, in microseconds.
         dwell_us: u64,
@@ -313,8 +330,8 @@ row::rows! {
 
     /// A lock that a session holds, or a queue that it consumes.
     Holding<'a> {
-        /// True for a lock. Otherwise the session owns this queue as a temporary subscription, waits in it, or has one of
-        /// its messages.
+        /// True for a lock. Otherwise the session owns this queue as a temporary subscription,
+        /// waits in it, or has one of its messages.
         is_lock: bool,
         /// The name of the lock, queue or partition.
         name: &'a [u8],
@@ -326,7 +343,8 @@ row::rows! {
         next_ms: u64,
         /// The number of messages pushed.
         pushed: u64,
-        /// The number of ticks that pushed no message, because of a full queue or the `missed` setting.
+        /// The number of ticks that pushed no message, because of a full queue or the `missed`
+        /// setting.
         skipped: u64,
         /// The priority of the messages.
         priority: u8,
@@ -352,8 +370,8 @@ row::rows! {
         id: u64,
         /// The kind of transition.
         event: Event,
-        /// For a delivery, the owner number of the consumer's session. For other events, the message's id in its next
-        /// sub-queue, or 0.
+        /// For a delivery, the owner number of the consumer's session. For other events, the
+        /// message's id in its next sub-queue, or 0.
         other: u64,
     }
 }
@@ -377,15 +395,15 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Returns the key that selects the message's partition: its group, or its deduplication id if it has no group. A
-    /// message with neither has an empty key, and may go to any partition.
+    /// Returns the key that selects the message's partition: its group, or its deduplication id if
+    /// it has no group. A message with neither has an empty key, and may go to any partition.
     pub fn key(&self) -> &'a [u8] {
         if self.group.is_empty() { self.dedup } else { self.group }
     }
 
-    /// True if, in a `QueueSendKeyed` with this `prefix`, the message's partition is selected by the request's key
-    /// instead of `self.key()`. That is the case if the message has no group, and has a deduplication id that starts
-    /// with `prefix`.
+    /// True if, in a `QueueSendKeyed` with this `prefix`, the message's partition is selected by
+    /// the request's key instead of `self.key()`. That is the case if the message has no group, and
+    /// has a deduplication id that starts with `prefix`.
     pub fn follows_batch_key(&self, prefix: &[u8]) -> bool {
         self.group.is_empty() && !self.dedup.is_empty() && self.dedup.starts_with(prefix)
     }
@@ -398,7 +416,8 @@ impl<'a> Draft<'a> {
     /// Checks that each field is within its range.
     ///
     /// # Errors
-    /// [`Code::TooLarge`] if a field is too long, and [`Code::BadMessage`] for any other invalid field.
+    /// [`Code::TooLarge`] if a field is too long, and [`Code::BadMessage`] for any other invalid
+    /// field.
     #[inline]
     pub fn validate(&self) -> Result<(), Code> {
         validate_length(
@@ -497,7 +516,8 @@ impl Quota {
 }
 
 impl Tally<'_> {
-    /// An empty tally. In a page of results, it marks a leader change: the rows after it restart the listing.
+    /// An empty tally. In a page of results, it marks a leader change: the rows after it restart
+    /// the listing.
     pub const NONE: Tally<'static> =
         Tally { number: 0, messages: 0, oldest_ms: 0, dwell_us: 0, name: &[] };
 }

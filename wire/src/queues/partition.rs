@@ -1,23 +1,29 @@
-//! The mapping of messages to a topic's partitions, and of partitions to queue names. It must never change, and a test
-//! pins it.
+//! The mapping of messages to a topic's partitions, and of partitions to queue names. It must never
+//! change, and a test pins it.
 //!
-//! A message's key is its group, or else its deduplication id. The key's hash determines its *route*: an increasing
-//! sequence of partition numbers that starts at 0. The key belongs to the last partition on its route that exists. For
-//! example, with the route 0, 2, 7, ..., it belongs to partition 2 while the topic has 3 to 7 partitions. So when
-//! partitions are added, a key either stays where it is or moves to a new partition.
+//! A message's key is its group, or else its deduplication id. The key's hash determines its
+//! *route*: an increasing sequence of partition numbers that starts at 0. The key belongs to the
+//! last partition on its route that exists. For example, with the route 0, 2, 7, ..., it belongs to
+//! partition 2 while the topic has 3 to 7 partitions. So when partitions are added, a key either
+//! stays where it is or moves to a new partition.
 //!
-//! A key moves in these steps, which ensure that a message group is never in two partitions at once:
+//! A key moves in these steps, which ensure that a message group is never in two partitions at
+//! once:
 //!
-//! 1. The old partition keeps accepting the key's messages while it has any state for that key, such as a message.
-//! 2. Once that state is gone, the old partition answers [`SendStatus::Moved`](super::SendStatus::Moved).
+//! 1. The old partition keeps accepting the key's messages while it has any state for that key,
+//!    such as a message.
+//! 2. Once that state is gone, the old partition answers
+//!    [`SendStatus::Moved`](super::SendStatus::Moved).
 //! 3. The producer tries the following partitions on the route, until one accepts its message.
 //!
-//! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014, adapted to integer arithmetic.
+//! Source: Lamping and Veach, A Fast, Minimal Memory, Consistent Hash Algorithm, 2014, adapted to
+//! integer arithmetic.
 
 use super::Policy;
 use alloc::vec::Vec;
 
-/// Returns the name of a topic's partition: the topic's name for partition 0, otherwise that name followed by `#` and the number.
+/// Returns the name of a topic's partition: the topic's name for partition 0, otherwise that name
+/// followed by `#` and the number.
 pub fn name(topic: &[u8], partition: u32) -> Vec<u8> {
     match partition {
         0 => topic.to_vec(),
@@ -40,8 +46,9 @@ pub fn first(key: &[u8], policy: &Policy) -> u32 {
     of(key, policy.settled)
 }
 
-/// Returns the partition to try after partition `moved_from` reported that the key has moved. Returns `None` if
-/// `policy` has no later partition for the key, which means that `policy` is out of date.
+/// Returns the partition to try after partition `moved_from` reported that the key has moved.
+/// Returns `None` if `policy` has no later partition for the key, which means that `policy` is out
+/// of date.
 pub fn next(key: &[u8], policy: &Policy, moved_from: u32) -> Option<u32> {
     route(key, policy.partitions).find(|partition| *partition > moved_from)
 }

@@ -1,5 +1,5 @@
-//! The encoding of queue rows. Fields are concatenated in order, integers are little-endian, and a byte string is preceded by its
-//! length as a u32.
+//! The encoding of queue rows. Fields are concatenated in order, integers are little-endian, and a
+//! byte string is preceded by its length as a u32.
 
 use super::{Event, Halt, MessageState, Missed, OnFailure, Unique, WhenFull};
 use crate::bytes::{Put, Reader};

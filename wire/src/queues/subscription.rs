@@ -1,8 +1,9 @@
 //! The names and filters of subscriptions.
 //!
-//! Each partition of a subscription is a queue named `TOPIC@SUBSCRIPTION{PARTITION}`, such as `mail@audit{mail#3}`. The
-//! name starts with the topic's, so it is in the topic's namespace, and permissions on a prefix can tell subscriptions
-//! apart. Its hash tag places it in the shard of the topic's partition. This mapping must never change.
+//! Each partition of a subscription is a queue named `TOPIC@SUBSCRIPTION{PARTITION}`, such as
+//! `mail@audit{mail#3}`. The name starts with the topic's, so it is in the topic's namespace, and
+//! permissions on a prefix can tell subscriptions apart. Its hash tag places it in the shard of the
+//! topic's partition. This mapping must never change.
 
 use super::{Condition, Header, Policy, Row, Subscription, partition};
 use crate::limits::{
@@ -36,7 +37,8 @@ impl<'a> Address<'a> {
         [self.topic, b"@", self.subscription, b"{", &partition, b"}"].concat()
     }
 
-    /// Parses the name of a queue. Returns `None` unless it has the form of a subscription's partition.
+    /// Parses the name of a queue. Returns `None` unless it has the form of a subscription's
+    /// partition.
     pub fn parse(name: &'a [u8]) -> Option<Address<'a>> {
         let inner = name.strip_suffix(b"}")?;
         (1..inner.len()).filter(|at| inner[*at] == b'@').find_map(|at| {
@@ -90,8 +92,8 @@ impl Subscription<'_> {
         filter: &[],
     };
 
-    /// The default settings of a subscription that ends with its session. It keeps the newest 10,000 messages or 64 MiB
-    /// in each partition, and so never blocks a producer.
+    /// The default settings of a subscription that ends with its session. It keeps the newest
+    /// 10,000 messages or 64 MiB in each partition, and so never blocks a producer.
     pub const TEMPORARY: Subscription<'static> = Subscription {
         policy: Policy { messages_max: 10_000, bytes_max: 64 << 20, ..Policy::DEFAULT },
         drops_oldest: true,
@@ -142,7 +144,8 @@ impl<'a> Headers<'a> {
         Headers { rows, index: OnceCell::new() }
     }
 
-    /// Returns whether the headers satisfy a valid filter. Of several headers with one name, only the first counts.
+    /// Returns whether the headers satisfy a valid filter. Of several headers with one name, only
+    /// the first counts.
     #[inline]
     pub fn satisfy(&self, filter: &[u8]) -> bool {
         filter.is_empty() || self.satisfy_conditions(filter)

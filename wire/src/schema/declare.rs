@@ -1,5 +1,5 @@
-//! The macros that declare messages. Each message is declared once, and its code and documentation are generated from
-//! that.
+//! The macros that declare messages. Each message is declared once, and its code and documentation
+//! are generated from that.
 //!
 //! `messages!` declares plain messages, and `requests!` declares client requests by family.
 //! A declaration mirrors its section in `docs/reference/protocol-messages.md`:
@@ -27,10 +27,9 @@
 //! | an enumeration | a `u8` | its enum | one of its variants, or of those listed |
 //!
 //! A declaration generates a struct with `encode`, `decode` and `view`, and its description in
-//! [`catalog::all`](crate::catalog::all), the source of the protocol reference, the golden vectors and tables for other
-//! languages.
-//! A request's declaration also generates its variant of [`Request`](crate::Request) and its
-//! [`Facts`](crate::request::Facts).
+//! [`catalog::all`](crate::catalog::all), the source of the protocol reference, the golden vectors
+//! and tables for other languages. A request's declaration also generates its variant of
+//! [`Request`](crate::Request) and its [`Facts`](crate::request::Facts).
 
 /// Declares messages.
 macro_rules! messages {
@@ -52,7 +51,8 @@ macro_rules! messages {
 }
 pub(crate) use messages;
 
-/// Declares requests, by family: their messages, one enum for each family, and [`Request`](crate::Request).
+/// Declares requests, by family: their messages, one enum for each family, and
+/// [`Request`](crate::Request).
 macro_rules! requests {
     ($all:ident: $(
         $(#[doc = $gdoc:literal])*
@@ -98,11 +98,13 @@ macro_rules! requests {
             pub enum $group $(<$glt>)? { $($name($name $(<$lt>)?),)* }
         )*
 
-        /// A client request of any kind. `decode` and `view` run all validation that needs no server state.
+        /// A client request of any kind. `decode` and `view` run all validation that needs no
+        /// server state.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is its family")]
-        // `repr(u8)` gives `Request` a tag byte of its own. Otherwise the compiler could pack the variant into unused
-        // values of the inner enum's tag, and every `match` would have to compute it from there.
+        // `repr(u8)` gives `Request` a tag byte of its own. Otherwise the compiler could pack the
+        // variant into unused values of the inner enum's tag, and every `match` would have to
+        // compute it from there.
         #[repr(u8)]
         pub enum Request<'a> { $($family($group $(<$glt>)?),)* }
 
@@ -120,18 +122,20 @@ macro_rules! requests {
             /// - [`Code::UnknownKind`] for an unknown kind.
             /// - [`Code::BadMessage`] for a malformed body or a field out of range.
             /// - [`Code::TooLarge`] for a name or a value over its limit.
-            /// - [`Code::Busy`] for a call whose `sequence` is too far ahead of its `answered_below`.
+            /// - [`Code::Busy`] for a call whose `sequence` is too far ahead of its
+            ///   `answered_below`.
             pub fn decode(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
                 let request = Request::read(kind, body)?;
                 request.validate()?;
                 Ok(request)
             }
 
-            /// Decodes a body without validating its fields. A client uses this, for example, to inspect a request that
-            /// it has encoded but not yet sent.
+            /// Decodes a body without validating its fields. A client uses this, for example, to
+            /// inspect a request that it has encoded but not yet sent.
             ///
             /// # Errors
-            /// [`Code::UnknownKind`] for an unknown kind, and [`Code::BadMessage`] for a malformed body.
+            /// [`Code::UnknownKind`] for an unknown kind, and [`Code::BadMessage`] for a malformed
+            /// body.
             pub fn read(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
                 match kind {
                     $($($name::KIND => {
@@ -142,12 +146,13 @@ macro_rules! requests {
                 }
             }
 
-            /// Reads and validates a body in place through rkyv's checked access, as the server does.
+            /// Reads and validates a body in place through rkyv's checked access, as the server
+            /// does.
             ///
             /// # Errors
             /// The same as for [`Request::decode`].
-            // Never inline this large function. Doing so stops the compiler from inlining small functions into the same
-            // callers, which makes a cache put 4 % more expensive.
+            // Never inline this large function. Doing so stops the compiler from inlining small
+            // functions into the same callers, which makes a cache put 4 % more expensive.
             #[cfg(feature = "archive")]
             #[inline(never)]
             pub fn view(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
@@ -214,7 +219,8 @@ macro_rules! requests {
                 self.route().name
             }
 
-            /// Returns the lowest feature level that supports the request's kind and the values of all its fields.
+            /// Returns the lowest feature level that supports the request's kind and the values of
+            /// all its fields.
             #[inline]
             pub fn level(&self) -> u32 {
                 self.route().level
@@ -242,7 +248,8 @@ macro_rules! requests {
                 }
             }
 
-            /// Sets the request's maximum wait, in milliseconds. It has no effect if its kind cannot wait.
+            /// Sets the request's maximum wait, in milliseconds. It has no effect if its kind
+            /// cannot wait.
             pub fn set_wait_ms(&mut self, to_ms: u32) {
                 match self {
                     $($(Request::$family($group::$name($name { $($field,)* })) => {
@@ -256,7 +263,8 @@ macro_rules! requests {
                 match self { $($(Request::$family($group::$name(it)) => it.encode(out),)*)* }
             }
 
-            /// Appends a call in the compact encoding of the log. `previous` is the identity of the call before it, and is updated.
+            /// Appends a call in the compact encoding of the log. `previous` is the identity of the
+            /// call before it, and is updated.
             ///
             /// # Panics
             /// If the request is not a call.
@@ -272,7 +280,8 @@ macro_rules! requests {
                 }
             }
 
-            /// Reads a call that [`Request::pack`] wrote. Returns `None` if it is malformed or invalid.
+            /// Reads a call that [`Request::pack`] wrote. Returns `None` if it is malformed or
+            /// invalid.
             #[cfg(feature = "archive")]
             pub fn unpack(previous: &mut $crate::request::Call, from: &mut $crate::bytes::Reader<'a>) -> Option<Request<'a>> {
                 use $crate::schema::packed::Packed;
@@ -290,7 +299,8 @@ macro_rules! requests {
                 }
             }
 
-            /// Generates a request of this kind with field values from `from`, or returns `None` if the kind is not a request.
+            /// Generates a request of this kind with field values from `from`, or returns `None` if
+            /// the kind is not a request.
             pub fn draw(kind: Kind, from: &mut impl $crate::request::Draw<'a>) -> Option<Request<'a>> {
                 Some(match kind {
                     $($($name::KIND => Request::$family($group::$name($name {
@@ -429,7 +439,8 @@ macro_rules! message {
                     Ok($name { $($field: it.$field.get().ok_or(WireError::Malformed)?,)* })
                 }
 
-                /// Returns the body as rkyv serializes it. Tests verify that it equals the output of `encode`.
+                /// Returns the body as rkyv serializes it. Tests verify that it equals the output
+                /// of `encode`.
                 pub fn archived(&self) -> Vec<u8> {
                     let owned = Owned { $($field: self.$field.own(),)* };
                     let bytes = rkyv::to_bytes::<rkyv::rancor::Failure>(&owned);
@@ -569,8 +580,9 @@ macro_rules! validate {
 }
 pub(crate) use validate;
 
-/// For a `call` field, expands to a check that rejects a sequence number reserved for long waits (from
-/// `Call::WAIT_WINDOW_START` on), unless the request kind may use those. For any other field, it expands to nothing.
+/// For a `call` field, expands to a check that rejects a sequence number reserved for long waits
+/// (from `Call::WAIT_WINDOW_START` on), unless the request kind may use those. For any other field,
+/// it expands to nothing.
 macro_rules! validate_number {
     (call $field:expr, $facts:expr) => {
         $field.validate_number($facts)?
@@ -628,7 +640,8 @@ macro_rules! call_of {
 }
 pub(crate) use call_of;
 
-/// Expands to `true` for a field of type `call`. A request with such a field is a call in a session.
+/// Expands to `true` for a field of type `call`. A request with such a field is a call in a
+/// session.
 macro_rules! is_call {
     (call) => {
         true
@@ -648,7 +661,8 @@ macro_rules! set_call {
 }
 pub(crate) use set_call;
 
-/// Expands to `Some(value)` for a field of type `name`, which selects the request's shard, and to `None` otherwise.
+/// Expands to `Some(value)` for a field of type `name`, which selects the request's shard, and to
+/// `None` otherwise.
 macro_rules! name_of {
     (name $field:ident) => {
         Some(*$field)
@@ -659,8 +673,8 @@ macro_rules! name_of {
 }
 pub(crate) use name_of;
 
-/// Expands to the feature level that a field's value needs. Only enumerations, and minimum hold times above 12 h, can
-/// need a level above 1.
+/// Expands to the feature level that a field's value needs. Only enumerations, and minimum hold
+/// times above 12 h, can need a level above 1.
 macro_rules! level_of {
     (u32 hold_min_ms $field:ident) => {
         if *$field > $crate::limits::LEASE_MS_MAX { 14 } else { 1 }

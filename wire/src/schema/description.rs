@@ -1,4 +1,5 @@
-//! The description that each message declaration generates: its fields, their constraints and its documentation.
+//! The description that each message declaration generates: its fields, their constraints and its
+//! documentation.
 
 use super::request::Call;
 use crate::WireError;

@@ -1,11 +1,12 @@
 //! The layout of a message body. It is rkyv's layout, encoded and decoded here without rkyv.
 //!
-//! The contents of the byte strings come first, in field order, without padding. The body ends with the *fixed part*,
-//! which has every field in order:
+//! The contents of the byte strings come first, in field order, without padding. The body ends with
+//! the *fixed part*, which has every field in order:
 //!
 //! - An integer is little-endian.
 //! - An id is its 16 bytes.
-//! - A byte string is an `i32` offset from this field to the string's content, followed by a `u32` length.
+//! - A byte string is an `i32` offset from this field to the string's content, followed by a `u32`
+//!   length.
 
 use super::description::Value;
 use crate::error::WireError;
@@ -15,11 +16,11 @@ use alloc::vec::Vec;
 pub(crate) trait Field<'a>: Sized {
     /// The field's size in the message's fixed-size part, in bytes.
     const FIXED: usize;
-    /// Writes the field's variable-length data, which lies outside the message's fixed part. Returns the data's offset
-    /// in the body.
+    /// Writes the field's variable-length data, which lies outside the message's fixed part.
+    /// Returns the data's offset in the body.
     fn write_out(&self, body_start: usize, out: &mut Vec<u8>) -> usize;
-    /// Writes the field's fixed part into `place`, which is at offset `pos` of the body. `at` is the result of
-    /// [`Field::write_out`].
+    /// Writes the field's fixed part into `place`, which is at offset `pos` of the body. `at` is
+    /// the result of [`Field::write_out`].
     fn write_fixed(&self, at: usize, pos: usize, place: &mut [u8]);
     /// Reads the field whose fixed part begins at `pos` of `body`.
     fn read(body: &'a [u8], pos: usize) -> Result<Self, WireError>;
@@ -112,7 +113,8 @@ pub(crate) mod archive {
         type Owned;
         fn own(&self) -> Self::Owned;
     }
-    /// Converts an rkyv archived field to a plain one. `get` returns `None` for an unknown enum value.
+    /// Converts an rkyv archived field to a plain one. `get` returns `None` for an unknown enum
+    /// value.
     pub trait Get<'a, T> {
         fn get(&'a self) -> Option<T>;
     }

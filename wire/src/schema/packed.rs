@@ -5,9 +5,10 @@
 //! - A kind or an integer is an unsigned LEB128 number, and an enumeration is one byte.
 //! - An id is its 16 bytes.
 //! - A byte string is its length and its content.
-//! - A [`Call`] is relative to the previous one, or at first to [`Call::NONE`]. It starts with a byte of flags. With bit 0,
-//!   the session follows. With bit 1, `sequence` and `sequence - answered_below` follow. Otherwise `sequence` is one more
-//!   than before, and `answered_below` is unchanged.
+//! - A [`Call`] is relative to the previous one, or at first to [`Call::NONE`]. It starts with a
+//!   byte of flags. With bit 0, the session follows. With bit 1, `sequence` and
+//!   `sequence - answered_below` follow. Otherwise `sequence` is one more than before, and
+//!   `answered_below` is unchanged.
 
 use super::request::Call;
 use crate::bytes::Reader;

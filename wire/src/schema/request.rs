@@ -63,21 +63,24 @@ pub struct Facts {
     pub family: Family,
     /// The feature level that introduced the request.
     pub level: u32,
-    /// A verb phrase for the request, such as "acquire lock". A request is displayed as this phrase, followed by its
-    /// lock name, queue name or cache key.
+    /// A verb phrase for the request, such as "acquire lock". A request is displayed as this
+    /// phrase, followed by its lock name, queue name or cache key.
     pub phrase: &'static str,
-    /// True if the request is a call: it carries a session and a sequence number, and is applied only once.
+    /// True if the request is a call: it carries a session and a sequence number, and is applied
+    /// only once.
     pub is_call: bool,
     /// True if the request is read-only.
     pub reads: bool,
-    /// True if the reply grants something that the client must return, such as a lock or a delivery.
+    /// True if the reply grants something that the client must return, such as a lock or a
+    /// delivery.
     pub grants: bool,
-    /// True if the request may wait for a long time, or other requests may wait for it. Such requests have their own
-    /// limit of unanswered frames per connection, apart from the limit for ordinary requests. They may also use a
-    /// separate range of sequence numbers: see [`Call::WAIT_WINDOW_START`].
+    /// True if the request may wait for a long time, or other requests may wait for it. Such
+    /// requests have their own limit of unanswered frames per connection, apart from the limit for
+    /// ordinary requests. They may also use a separate range of sequence numbers: see
+    /// [`Call::WAIT_WINDOW_START`].
     pub apart: bool,
-    /// True if the request gives back a resource, such as a lock or a delivery. Such requests have reserved capacity,
-    /// so they are admitted when others are not.
+    /// True if the request gives back a resource, such as a lock or a delivery. Such requests have
+    /// reserved capacity, so they are admitted when others are not.
     pub gives_back: bool,
     /// The message kind of a successful reply.
     pub answer: Kind,
@@ -106,7 +109,8 @@ impl Facts {
     }
 }
 
-/// The identity of a call. A shard uses it to apply the call only once, however often the call is retried.
+/// The identity of a call. A shard uses it to apply the call only once, however often the call is
+/// retried.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Call {
     /// The client's session id.
@@ -118,19 +122,20 @@ pub struct Call {
 }
 
 impl Call {
-    /// The first sequence number of the wait window: a separate range of numbers for calls that may wait for a long
-    /// time.
+    /// The first sequence number of the wait window: a separate range of numbers for calls that may
+    /// wait for a long time.
     ///
-    /// An ordinary call's `sequence` must be less than `answered_below + WINDOW_REPLIES_MAX`. A long wait among those
-    /// calls would keep `answered_below` from advancing, and eventually block the session's other calls to the shard.
-    /// The wait window avoids that by having its own `answered_below`.
+    /// An ordinary call's `sequence` must be less than `answered_below + WINDOW_REPLIES_MAX`. A
+    /// long wait among those calls would keep `answered_below` from advancing, and eventually block
+    /// the session's other calls to the shard. The wait window avoids that by having its own
+    /// `answered_below`.
     pub const WAIT_WINDOW_START: u64 = 1 << 63;
 
     /// The placeholder call identity in a request body that has not been sent yet.
     pub const NONE: Call = Call { session: [0; 16], sequence: 0, answered_below: 0 };
 
-    /// Writes this session id and these sequence numbers into the encoded request `body`. They are the first fields of
-    /// the fixed-size part at the end of the body.
+    /// Writes this session id and these sequence numbers into the encoded request `body`. They are
+    /// the first fields of the fixed-size part at the end of the body.
     ///
     /// # Panics
     /// If the body is shorter than its kind's fixed part, or the kind is not a call.
@@ -158,8 +163,9 @@ impl Call {
     /// Validates the call's identity.
     ///
     /// # Errors
-    /// [`Code::BadMessage`] if the session id or `sequence` is 0, or `answered_below` exceeds `sequence`.
-    /// [`Code::Busy`] if `sequence` is beyond the window of replies that a shard remembers.
+    /// [`Code::BadMessage`] if the session id or `sequence` is 0, or `answered_below` exceeds
+    /// `sequence`. [`Code::Busy`] if `sequence` is beyond the window of replies that a shard
+    /// remembers.
     #[inline(always)]
     pub fn validate(&self) -> Result<(), Code> {
         validate_session(self.session)?;
@@ -176,7 +182,8 @@ impl Call {
         Ok(())
     }
 
-    /// Returns whether a sequence number is in the wait window, the separate range for calls that may wait.
+    /// Returns whether a sequence number is in the wait window, the separate range for calls that
+    /// may wait.
     #[inline]
     pub const fn is_in_wait_window(sequence: u64) -> bool {
         sequence >= Call::WAIT_WINDOW_START
@@ -185,8 +192,8 @@ impl Call {
     /// Checks that the call's sequence number is in a range that this kind of request may use.
     ///
     /// # Errors
-    /// [`Code::BadMessage`] if the number is reserved for long waits (from `WAIT_WINDOW_START` on), but `facts.apart`
-    /// is false.
+    /// [`Code::BadMessage`] if the number is reserved for long waits (from `WAIT_WINDOW_START` on),
+    /// but `facts.apart` is false.
     #[inline]
     pub(crate) fn validate_number(&self, facts: &Facts) -> Result<(), Code> {
         validate_range(facts.apart || !Call::is_in_wait_window(self.sequence))
@@ -234,7 +241,8 @@ pub struct Route<'a> {
 pub trait Draw<'a> {
     /// Returns a call identity.
     fn call(&mut self) -> Call;
-    /// Returns a number from `min` to `max`, inclusive. For an enumeration, the number is an index into the allowed values.
+    /// Returns a number from `min` to `max`, inclusive. For an enumeration, the number is an index
+    /// into the allowed values.
     fn number(&mut self, field: &'static str, min: u64, max: u64) -> u64;
     /// Returns a 16-byte id.
     fn id(&mut self, field: &'static str) -> [u8; 16];

@@ -21,8 +21,9 @@ pub struct Address<'a> {
 impl<'a> Address<'a> {
     /// Parses `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
     ///
-    /// The brackets around an IPv6 address are optional. Without them, the last group is taken as the port if the
-    /// groups before it form a valid address. For example, `::1:7400` is host `::1` with port 7400.
+    /// The brackets around an IPv6 address are optional. Without them, the last group is taken as
+    /// the port if the groups before it form a valid address. For example, `::1:7400` is host `::1`
+    /// with port 7400.
     ///
     /// # Errors
     /// A message that quotes the text and says what is wrong.
@@ -65,8 +66,9 @@ impl<'a> Address<'a> {
         self.port
     }
 
-    /// Returns the address as `HOST:PORT`, adding `port` if it has none. An address that already has a port is returned
-    /// exactly as it was written, because clusters store and compare addresses as text.
+    /// Returns the address as `HOST:PORT`, adding `port` if it has none. An address that already
+    /// has a port is returned exactly as it was written, because clusters store and compare
+    /// addresses as text.
     pub fn with_default_port(&self, port: u16) -> String {
         match self.port {
             Some(_) => String::from(self.text),
@@ -123,8 +125,8 @@ fn is_name_or_ipv4(host: &str, has_port: bool) -> bool {
     if !host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return is_name(host);
     }
-    // The system resolver also accepts short and zero-padded IPv4 forms, such as 127.1. Accept those only with a port,
-    // because without one they are more likely a typing error.
+    // The system resolver also accepts short and zero-padded IPv4 forms, such as 127.1. Accept
+    // those only with a port, because without one they are more likely a typing error.
     let parts = host.split('.').count();
     let is_octet = |part: &str| part.parse::<u8>().is_ok();
     let is_loose = (parts < 4 && is_name(host)) || (parts == 4 && host.split('.').all(is_octet));

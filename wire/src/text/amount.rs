@@ -12,8 +12,8 @@ pub const DURATION_PATTERN: &str = concat!(
 
 const SPACES: [char; 4] = [' ', '\t', '\r', '\n'];
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
-/// The number of fractional digits that are used. Further digits amount to less than a nanosecond or a byte in every
-/// unit.
+/// The number of fractional digits that are used. Further digits amount to less than a nanosecond
+/// or a byte in every unit.
 const FRACTION_DIGITS_MAX: usize = 18;
 
 /// Parses a duration: `250ms`, `1.5s`, `1h30m`, `2 days`. A number alone is seconds.
@@ -94,7 +94,8 @@ struct Decimal<'a> {
 }
 
 impl Decimal<'_> {
-    /// Multiplies this number by `unit`, rounding to the nearest integer and saturating on overflow.
+    /// Multiplies this number by `unit`, rounding to the nearest integer and saturating on
+    /// overflow.
     fn times(&self, unit: u128) -> u128 {
         let value = |digits: &str| {
             let digits = digits.bytes().map(|digit| u128::from(digit - b'0'));
@@ -107,7 +108,8 @@ impl Decimal<'_> {
     }
 }
 
-/// Parses a number and its optional unit at the start of `text`. Returns the number, the unit and the remaining text.
+/// Parses a number and its optional unit at the start of `text`. Returns the number, the unit and
+/// the remaining text.
 fn term(text: &str) -> Option<(Decimal<'_>, &str, &str)> {
     let (whole, rest) = take(text, |c| c.is_ascii_digit());
     let fraction = rest.strip_prefix('.').map(|rest| take(rest, |c| c.is_ascii_digit()));

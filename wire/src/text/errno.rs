@@ -2,7 +2,8 @@
 
 use alloc::string::String;
 
-/// Removes every suffix such as ` (os error 111)` from a message. Rust appends these to descriptions of I/O errors.
+/// Removes every suffix such as ` (os error 111)` from a message. Rust appends these to
+/// descriptions of I/O errors.
 pub fn without_errno(message: &str) -> String {
     const MARK: &str = " (os error ";
     let mut parts = message.split(MARK);

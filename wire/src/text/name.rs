@@ -5,9 +5,9 @@ use alloc::string::String;
 
 /// Formats names and values as text that is safe to print.
 pub trait Readable {
-    /// Formats the bytes as one line of text. Valid UTF-8 is kept. Backslashes, control characters, invisible
-    /// characters and invalid bytes are escaped, so the text cannot control a terminal and distinct names stay
-    /// distinct.
+    /// Formats the bytes as one line of text. Valid UTF-8 is kept. Backslashes, control characters,
+    /// invisible characters and invalid bytes are escaped, so the text cannot control a terminal
+    /// and distinct names stay distinct.
     fn readable(&self) -> String;
 }
 
@@ -34,19 +34,21 @@ impl Readable for str {
     }
 }
 
-/// True if a terminal displays the character, and does not interpret it, hide it or reorder the text around it.
+/// True if a terminal displays the character, and does not interpret it, hide it or reorder the
+/// text around it.
 pub fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // Treat a character as printable if `escape_debug`, which has the Unicode tables, leaves it unescaped. Put a letter
-    // in front, because `escape_debug` also escapes a combining mark at the start of a string.
+    // Treat a character as printable if `escape_debug`, which has the Unicode tables, leaves it
+    // unescaped. Put a letter in front, because `escape_debug` also escapes a combining mark at the
+    // start of a string.
     let pair = String::from_iter(['a', c]);
     pair.escape_debug().count() == 2
 }
 
-/// Quotes the bytes as one word of a shell command. The `$'...'` form of bash and zsh is used only for unprintable
-/// bytes.
+/// Quotes the bytes as one word of a shell command. The `$'...'` form of bash and zsh is used only
+/// for unprintable bytes.
 pub fn shell_word(bytes: &[u8]) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._:@,+-".contains(c);
     match core::str::from_utf8(bytes) {

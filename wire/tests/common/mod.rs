@@ -1,5 +1,5 @@
-//! An example of every message, and a reference encoder written from `docs/reference/protocol.md` alone. The crate's
-//! encoding is compared with it.
+//! An example of every message, and a reference encoder written from `docs/reference/protocol.md`
+//! alone. The crate's encoding is compared with it.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use wire::catalog::{self, Message, Reader};
@@ -31,8 +31,8 @@ impl Value {
         }
     }
 
-    /// Returns the name of the value's type in `docs/reference/protocol.md`, and the number of bytes that the value
-    /// takes in the fixed-size part of a message.
+    /// Returns the name of the value's type in `docs/reference/protocol.md`, and the number of
+    /// bytes that the value takes in the fixed-size part of a message.
     pub fn shape(&self) -> (&'static str, usize) {
         match self {
             Value::U8(_) => ("u8", 1),
@@ -153,7 +153,8 @@ fn more() -> Vec<Example> {
     ]
 }
 
-/// Encodes a body by the rules in `docs/reference/protocol.md`, independently of the crate's encoder.
+/// Encodes a body by the rules in `docs/reference/protocol.md`, independently of the crate's
+/// encoder.
 pub fn lay_out(fields: &Fields) -> Vec<u8> {
     let mut body = Vec::new();
     let mut begins = Vec::new();

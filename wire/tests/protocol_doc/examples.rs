@@ -1,5 +1,6 @@
-//! Generates the worked examples of `docs/reference/protocol.md`, by encoding one client-server conversation with this
-//! crate. A test feeds the replies to `docs/examples/raw_client.py`, and checks that it sends the same requests.
+//! Generates the worked examples of `docs/reference/protocol.md`, by encoding one client-server
+//! conversation with this crate. A test feeds the replies to `docs/examples/raw_client.py`, and
+//! checks that it sends the same requests.
 
 use super::render::{fill, link};
 use crate::common::{self, Value, call, hex, id};
@@ -16,7 +17,8 @@ use wire::{HEADER_BYTES, Header, Request};
 
 const SHARDS: u32 = 3;
 const EPOCH: u64 = 1;
-/// The maximum length of a line of fields, in characters. The next constant is the number of bytes in a line of hex.
+/// The maximum length of a line of fields, in characters. The next constant is the number of bytes
+/// in a line of hex.
 const LINE_CHARS_MAX: usize = 110;
 const LINE_BYTES: usize = 32;
 
@@ -198,8 +200,8 @@ fn readable(value: &Value) -> String {
     }
 }
 
-/// Takes the current text of `protocol.md`, and returns it with the worked examples regenerated. Each example is a
-/// table of the messages that it uses, followed by their frames.
+/// Takes the current text of `protocol.md`, and returns it with the worked examples regenerated.
+/// Each example is a table of the messages that it uses, followed by their frames.
 pub fn page(is: &str) -> String {
     let mut page = is.to_string();
     for exchanges in conversation().chunk_by(|one, next| one.block == next.block) {

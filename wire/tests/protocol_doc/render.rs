@@ -1,5 +1,5 @@
-//! Generates the message reference, the peer protocol's manual page and the Python client's message table from the
-//! message declarations.
+//! Generates the message reference, the peer protocol's manual page and the Python client's message
+//! table from the message declarations.
 
 use std::fmt::Write;
 use wire::Request;
@@ -34,7 +34,8 @@ pub fn fill(page: &mut String, name: &str, text: &str) {
     page.replace_range(from..to, &format!("\n{text}\n"));
 }
 
-/// Returns a Markdown link to a message's section in `page`. An empty `page` means the current page.
+/// Returns a Markdown link to a message's section in `page`. An empty `page` means the current
+/// page.
 pub fn link(page: &str, message: &Message) -> String {
     format!("[`{}`]({page}#{:#04x}-{})", message.name, message.kind.0, message.name.to_lowercase())
 }

@@ -1,12 +1,14 @@
-//! The parts of the nodes' statuses that describe splits, zones, non-voting replicas and state checks.
+//! The parts of the nodes' statuses that describe splits, zones, non-voting replicas and state
+//! checks.
 
 use super::{MemberKind, State, View, as_number, epoch, groups, number, sorted, text};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use wire::cache::redis::KeyLayout;
 
-/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas, and the results of the checks for diverged
-/// replicas. It is empty if the nodes run an older release that does not report these.
+/// Cluster state that a [`View`] omits: splits, zones, non-voting replicas, and the results of the
+/// checks for diverged replicas. It is empty if the nodes run an older release that does not report
+/// these.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Growth {
@@ -16,7 +18,8 @@ pub struct Growth {
     pub zones: BTreeMap<u32, String>,
     /// The nodes whose replicas never vote.
     pub non_voting: BTreeSet<u32>,
-    /// Maps a group to the nodes whose replica's state differed from the majority's at its last state check.
+    /// Maps a group to the nodes whose replica's state differed from the majority's at its last
+    /// state check.
     pub diverged: BTreeMap<u32, Vec<u32>>,
     /// The connected clients that do not support shard splits.
     pub old_clients: Vec<OldClient>,
@@ -102,7 +105,8 @@ pub struct OldClient {
 }
 
 impl Growth {
-    /// Builds a `Growth` from the nodes' status documents, as returned by [`statuses`](super::statuses).
+    /// Builds a `Growth` from the nodes' status documents, as returned by
+    /// [`statuses`](super::statuses).
     pub fn new(statuses: &[Option<Value>]) -> Growth {
         let mut growth = Growth::default();
         let Some(newest) = statuses.iter().flatten().max_by_key(|status| epoch(status)) else {
@@ -143,8 +147,8 @@ impl Growth {
         growth
     }
 
-    /// Returns the nodes that have a non-voting replica of `group`, as reported by the group's leader. A [`View`] omits
-    /// those replicas.
+    /// Returns the nodes that have a non-voting replica of `group`, as reported by the group's
+    /// leader. A [`View`] omits those replicas.
     pub fn observers(&self, group: u32) -> &[u32] {
         self.observers.get(&group).map_or(&[], Vec::as_slice)
     }
@@ -175,8 +179,8 @@ impl Growth {
         view.groups(|group| all_work && group.state() == State::NoMajority)
     }
 
-    /// Returns, for each zone, the groups that would lose their majority if the zone failed. Zones with no such group
-    /// are omitted.
+    /// Returns, for each zone, the groups that would lose their majority if the zone failed. Zones
+    /// with no such group are omitted.
     pub fn critical_zones(&self, view: &View) -> BTreeMap<&str, Vec<u32>> {
         let mut critical = BTreeMap::<&str, Vec<u32>>::new();
         for group in &view.groups {
@@ -193,7 +197,8 @@ impl Growth {
     }
 }
 
-/// Returns the node ids of a group's permanent non-voting replicas: learners that will not be promoted.
+/// Returns the node ids of a group's permanent non-voting replicas: learners that will not be
+/// promoted.
 pub(super) fn observers(row: &Value) -> Vec<u32> {
     let members = row["members"].as_array().into_iter().flatten();
     let learners =

@@ -52,7 +52,8 @@ pub struct Node {
     pub phi: Option<f64>,
     /// The highest round-trip time from any peer, in microseconds.
     pub round_trip_us: Option<f64>,
-    /// The node's membership state, `in` or `drained`, if any node reports it. A drained node is assigned no replicas.
+    /// The node's membership state, `in` or `drained`, if any node reports it. A drained node is
+    /// assigned no replicas.
     pub standing: Option<String>,
     /// The epoch of the newest topology that the node has seen, if reported.
     pub epoch: Option<u64>,
@@ -66,15 +67,16 @@ pub struct Node {
 pub struct Group {
     /// The group's number.
     pub group: u32,
-    /// The id of the leader that is serving requests. Such a leader reports that it has committed an entry in its term,
-    /// and that a majority has recently acknowledged its leadership.
+    /// The id of the leader that is serving requests. Such a leader reports that it has committed
+    /// an entry in its term, and that a majority has recently acknowledged its leadership.
     pub leader: Option<u32>,
     /// The group's replicas, excluding the permanently non-voting ones in [`Growth::observers`].
     pub members: Vec<Member>,
-    /// The node ids of the unavailable voters. If the group has a leader, these are the voters that the leader cannot
-    /// reach or that lag behind it. The leader itself is listed while it cannot read a stored page of queue messages.
-    /// If the group has no leader, these are the voters whose node does not report a replica of the group. A node that
-    /// acknowledges no writes is always listed.
+    /// The node ids of the unavailable voters. If the group has a leader, these are the voters that
+    /// the leader cannot reach or that lag behind it. The leader itself is listed while it cannot
+    /// read a stored page of queue messages. If the group has no leader, these are the voters whose
+    /// node does not report a replica of the group. A node that acknowledges no writes is always
+    /// listed.
     pub missing: Vec<u32>,
     /// True if a follower knows a leader, even if that leader did not answer the probe.
     pub hears_of_leader: bool,
@@ -82,7 +84,8 @@ pub struct Group {
     pub wanted: Option<BTreeSet<u32>>,
     /// The preferred leader.
     pub preferred: Option<u32>,
-    /// True if the status reports an uncommitted membership change, or a non-voting replica that is still to be added.
+    /// True if the status reports an uncommitted membership change, or a non-voting replica that is
+    /// still to be added.
     pub changing: bool,
 }
 
@@ -204,8 +207,9 @@ impl View {
 impl Group {
     fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
         let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
-        // Count a replica as the leader unless it reports `serves: false`; older releases omit that field. If several
-        // replicas claim to lead, use the one with the highest term, because only it can commit.
+        // Count a replica as the leader unless it reports `serves: false`; older releases omit that
+        // field. If several replicas claim to lead, use the one with the highest term, because only
+        // it can commit.
         let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
         let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
         let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
@@ -264,8 +268,8 @@ impl Group {
         }
     }
 
-    /// Returns whether the leader cannot read a stored page of queue messages. While that lasts, those messages are not
-    /// delivered, and backups and the creation of new replicas are blocked.
+    /// Returns whether the leader cannot read a stored page of queue messages. While that lasts,
+    /// those messages are not delivered, and backups and the creation of new replicas are blocked.
     pub fn lacks_pages(&self) -> bool {
         self.leader.is_some_and(|leader| self.missing.contains(&leader))
     }
@@ -317,7 +321,8 @@ pub enum State {
     Moving,
     /// The group serves requests, but some replicas are unavailable.
     Degraded,
-    /// No leader answers the survey, but either a majority of the voters answers or a follower knows a leader.
+    /// No leader answers the survey, but either a majority of the voters answers or a follower
+    /// knows a leader.
     NoLeader,
     /// Too few voters answer to elect a leader, and no follower knows one.
     NoMajority,
@@ -377,8 +382,8 @@ pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
     reported.map(|status| serde_json::from_str(status?).ok()).collect()
 }
 
-/// Returns the number of queue messages that each group has removed because no replica could read the disk page that
-/// stored them. Groups without losses are omitted.
+/// Returns the number of queue messages that each group has removed because no replica could read
+/// the disk page that stored them. Groups without losses are omitted.
 pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
     let mut lost = BTreeMap::new();
     for row in statuses.iter().flatten().flat_map(groups) {
@@ -399,8 +404,8 @@ fn phi(statuses: &[Option<Value>], node: u32) -> Option<f64> {
     of_node.filter_map(|peer| peer["phi"].as_f64()).reduce(f64::max)
 }
 
-/// Returns the round-trip time to `node` from its slowest peer. A peer reports one time per engine, and the lowest of
-/// these is used for that peer.
+/// Returns the round-trip time to `node` from its slowest peer. A peer reports one time per engine,
+/// and the lowest of these is used for that peer.
 fn round_trip_us(statuses: &[Option<Value>], node: u32) -> Option<f64> {
     let of_one = |status: &Value| {
         let peers = status["twins"].as_array()?.iter();
@@ -415,7 +420,8 @@ fn groups(status: &Value) -> impl Iterator<Item = &Value> {
     status["groups"].as_array().into_iter().flatten()
 }
 
-/// Returns a node's membership state. If several statuses report it, the one with the newest topology epoch wins.
+/// Returns a node's membership state. If several statuses report it, the one with the newest
+/// topology epoch wins.
 fn standing(statuses: &[Option<Value>], node: u32) -> Option<String> {
     let reported = |status: &Value| {
         let rows = status["members"].as_array()?;

@@ -19,15 +19,17 @@ use wire::message::{CacheFollow, CacheNews};
 /// The initial delay after a poll that returned no lease. The delay doubles up to [`PAUSE_MAX`].
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The maximum delay after a leader has answered without a lease. It grants a new near cache's lease only at a later poll,
-/// once its log lists that near cache, and it forgets one that has not polled for 500 ms.
+/// The maximum delay after a leader has answered without a lease. It grants a new near cache's
+/// lease only at a later poll, once its log lists that near cache, and it forgets one that has not
+/// polled for 500 ms.
 const REFUSED_PAUSE_MAX: Duration = Duration::from_millis(150);
-/// The maximum time that a closing near cache spends releasing its leases. Unreleased leases expire soon after.
+/// The maximum time that a closing near cache spends releasing its leases. Unreleased leases expire
+/// soon after.
 const RELEASE_MAX: Duration = Duration::from_millis(250);
 
 impl Near {
-    /// Applies all known shard splits to the cached entries, then calls `change` with the entries and the resulting
-    /// layout.
+    /// Applies all known shard splits to the cached entries, then calls `change` with the entries
+    /// and the resulting layout.
     pub(super) fn with_entries<R>(
         self: &Arc<Near>,
         change: impl FnOnce(&mut CachedEntries<Bytes>, Layout) -> R,
@@ -36,15 +38,16 @@ impl Near {
             let layout = self.shared.layout();
             (entries.on_layout(layout), change(entries, layout))
         });
-        // Start polling each shard that a split has created. The new shard delays writes until it hears from the near
-        // caches that had a lease from its parent. It also needs the poll's reply to ask this near cache to give up
-        // ownership of a key that moved in the split.
+        // Start polling each shard that a split has created. The new shard delays writes until it
+        // hears from the near caches that had a lease from its parent. It also needs the poll's
+        // reply to ask this near cache to give up ownership of a key that moved in the split.
         children.into_iter().for_each(|child| self.follow(child));
         result
     }
 
-    /// Starts polling a shard for invalidations, unless it is already polled. Call this after `CachedEntries` has
-    /// recorded that the shard is in use. Otherwise `next_poll` finds the shard unused, and the polling stops at once.
+    /// Starts polling a shard for invalidations, unless it is already polled. Call this after
+    /// `CachedEntries` has recorded that the shard is in use. Otherwise `next_poll` finds the shard
+    /// unused, and the polling stops at once.
     pub(super) fn follow(self: &Arc<Near>, shard: u32) {
         let is_polled = &self.polled[shard as usize];
         if !is_polled.load(Ordering::Relaxed) && !is_polled.swap(true, Ordering::Relaxed) {
@@ -62,8 +65,8 @@ impl Near {
         let until = Moment::now() + RELEASE_MAX;
         for (shard, request) in requests {
             let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
-            // This strong reference keeps the near cache alive, so that a client that closes meanwhile can wait for the
-            // lease release.
+            // This strong reference keeps the near cache alive, so that a client that closes
+            // meanwhile can wait for the lease release.
             let near = Arc::clone(self);
             spawn(async move {
                 before(sleep(&near.shared, until), sent).await;
@@ -73,14 +76,14 @@ impl Near {
         }
     }
 
-    /// Returns the next poll request for `shard`, and the current time, from which a lease granted in the reply is
-    /// measured. Returns `None` if this near cache no longer uses the shard.
+    /// Returns the next poll request for `shard`, and the current time, from which a lease granted
+    /// in the reply is measured. Returns `None` if this near cache no longer uses the shard.
     fn next_poll(self: &Arc<Near>, shard: u32) -> Option<(CacheFollow, Moment)> {
         self.with_entries(|entries, _| {
             let now = Moment::now();
             if !entries.is_followed(now, shard) {
-                // Clear the flag under the table's mutex, so that the next use of the shard starts a new polling
-                // future.
+                // Clear the flag under the table's mutex, so that the next use of the shard starts
+                // a new polling future.
                 self.polled[shard as usize].store(false, Ordering::Relaxed);
                 return None;
             }
@@ -88,8 +91,8 @@ impl Near {
         })
     }
 
-    /// Applies the invalidations in a poll's reply, and returns whether the reply granted a lease. `poll` has the
-    /// request's shard, epoch and send time.
+    /// Applies the invalidations in a poll's reply, and returns whether the reply granted a lease.
+    /// `poll` has the request's shard, epoch and send time.
     fn on_invalidations(self: &Arc<Near>, poll: (u32, u64, Moment), given: &OwnedReply) -> bool {
         let OwnedReply::Invalidations { tenure, lease_ms, last, ref keys } = *given else {
             unreachable!("a poll is answered with invalidations")
@@ -98,14 +101,16 @@ impl Near {
         self.report_if_asked(shard, keys);
         self.on_recalled(keys);
         let (is_leased, announcement) = self.with_entries(|entries, _| {
-            // Do not accept the lease of a malformed reply, because its invalidations could not be applied.
+            // Do not accept the lease of a malformed reply, because its invalidations could not be
+            // applied.
             let is_applied = entries.on_invalidations(Moment::now(), poll, &invalidations).is_ok();
             (is_applied && lease_ms > 0, entries.take_announcement(shard))
         });
         if let Some(request) = announcement {
             let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
-            // The announcement tells a new leader that this near cache has no entries from earlier leaders. Ignore a
-            // failure, because the leader then just waits for the old lease to expire.
+            // The announcement tells a new leader that this near cache has no entries from earlier
+            // leaders. Ignore a failure, because the leader then just waits for the old lease to
+            // expire.
             spawn(async move { drop(sent.await) });
         }
         is_leased

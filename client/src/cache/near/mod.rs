@@ -1,9 +1,10 @@
 //! The near cache: cached entries in this process, read without contacting the cluster.
 //!
-//! The coherence protocol is in `core::cache`, and this module does its I/O. The submodule `table` serves hits, and
-//! `reads` serves misses. `leases` polls the shards for invalidations. `writes` sends a write to the cluster or buffers
-//! it in memory, and `ownership` later sends the buffered writes to the cluster. All work that no caller waits for runs
-//! in [background futures](crate::runtime::background).
+//! The coherence protocol is in `core::cache`, and this module does its I/O. The submodule `table`
+//! serves hits, and `reads` serves misses. `leases` polls the shards for invalidations. `writes`
+//! sends a write to the cluster or buffers it in memory, and `ownership` later sends the buffered
+//! writes to the cluster. All work that no caller waits for runs in [background
+//! futures](crate::runtime::background).
 
 mod leases;
 mod ownership;
@@ -35,9 +36,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use wire::limits::OWNED_LEASE_MS;
 
-/// The time added to the deadline of a near cache's write requests. It equals the lease under which a near cache owns a
-/// key and buffers writes to it. The cluster deletes the key if that lease expires, so a request that claims the key or
-/// writes it back is retried for at least as long as the lease lasts.
+/// The time added to the deadline of a near cache's write requests. It equals the lease under which
+/// a near cache owns a key and buffers writes to it. The cluster deletes the key if that lease
+/// expires, so a request that claims the key or writes it back is retried for at least as long as
+/// the lease lasts.
 const WRITE_GRACE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 
 /// An in-process cache in front of the cluster's cache. Created by
@@ -49,8 +51,8 @@ const WRITE_GRACE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
 /// disconnected near cache delays writes once, by about 0.5 s, and serves nothing from memory after
 /// that. One that is dropped, or whose client is closed, delays no write.
 ///
-/// Each blocking method has an async counterpart, such as [`NearCache::get_async`]. A near cache has
-/// no thread of its own.
+/// Each blocking method has an async counterpart, such as [`NearCache::get_async`]. A near cache
+/// has no thread of its own.
 ///
 /// Reading a cached entry takes no lock, and threads do not contend. A child process created by
 /// `fork` has no cached entries and needs its own client, because this client's threads stay in the
@@ -90,9 +92,10 @@ struct Near {
     ownership: Mutex<Ownership>,
     /// One flag per possible shard, set while a background future is polling that shard.
     polled: Box<[AtomicBool]>,
-    /// True if the cluster refused the last `CacheUpdate` because it is below feature level 14. `update` then falls
-    /// back to an ordinary write, which does not preserve the key's TTL. While this is set, `update` falls back at the
-    /// first refusal, instead of retrying for a while in case the level rises.
+    /// True if the cluster refused the last `CacheUpdate` because it is below feature level 14.
+    /// `update` then falls back to an ordinary write, which does not preserve the key's TTL. While
+    /// this is set, `update` falls back at the first refusal, instead of retrying for a while in
+    /// case the level rises.
     is_cluster_older: AtomicBool,
 }
 
@@ -127,8 +130,8 @@ impl NearCache {
         wire::cache::near_cache_number(self.near.id)
     }
 
-    /// Returns this near cache's counts of hits (by entry state), misses and writes. `tercet cache stats` shows the
-    /// cluster's counts.
+    /// Returns this near cache's counts of hits (by entry state), misses and writes.
+    /// `tercet cache stats` shows the cluster's counts.
     pub fn stats(&self) -> NearStats {
         self.near.table.counters.stats()
     }
@@ -166,7 +169,8 @@ impl NearCache {
         self.near.table.get(key.as_ref())
     }
 
-    /// Returns the key's state in this near cache. It sends no request, and does not count as a read.
+    /// Returns the key's state in this near cache. It sends no request, and does not count as a
+    /// read.
     pub fn state(&self, key: impl AsRef<[u8]>) -> MesiState {
         let key = key.as_ref();
         if self.near.table.is_forked() {
@@ -187,8 +191,9 @@ impl NearCache {
 impl Drop for LastUser {
     fn drop(&mut self) {
         Arc::clone(&self.near).begin_close();
-        // Wait until all owned keys are written back, because they would be lost if the process exited now. The result
-        // is ignored: a caller that needs to know about lost writes calls `flush` first.
+        // Wait until all owned keys are written back, because they would be lost if the process
+        // exited now. The result is ignored: a caller that needs to know about lost writes calls
+        // `flush` first.
         if !does_io() {
             let _lost = block_on(self.near.flush());
         }
@@ -196,8 +201,8 @@ impl Drop for LastUser {
 }
 
 impl Caller {
-    /// Waits for a call's result. A blocking caller uses `Pending::wait`, which is cheaper than polling the call as a
-    /// future.
+    /// Waits for a call's result. A blocking caller uses `Pending::wait`, which is cheaper than
+    /// polling the call as a future.
     async fn finish<T>(self, call: Pending<T>) -> Result<T, Error> {
         match self {
             Caller::Blocking => call.wait(),

@@ -1,7 +1,9 @@
-//! Write-back state of a near cache: the keys that it owns, and a queue of local writers for each key.
+//! Write-back state of a near cache: the keys that it owns, and a queue of local writers for each
+//! key.
 //!
-//! A near cache *claims* a key to become its owner, and can then buffer writes to it in memory. A *write-back* sends
-//! the buffered value to the cluster. This module sends write-backs, and lets calls wait for their replies.
+//! A near cache *claims* a key to become its owner, and can then buffer writes to it in memory. A
+//! *write-back* sends the buffered value to the cluster. This module sends write-backs, and lets
+//! calls wait for their replies.
 //!
 //! One timer serves all write-backs and the deadlines of all waiting calls.
 
@@ -30,24 +32,27 @@ use wire::limits::VALUE_BYTES_MAX;
 use wire::message::CacheReport;
 use wire::text::Readable;
 
-/// The timer's minimum delay, which keeps a write-back that fails immediately from being retried in a tight loop.
+/// The timer's minimum delay, which keeps a write-back that fails immediately from being retried in
+/// a tight loop.
 const TIMER_MIN: Duration = Duration::from_millis(1);
 
 const LOST: &str = "this near cache owned the key and did not write it back in time, so the cluster may have removed it. \
     This call did nothing. Read the key, and write it again if it is gone";
 
-/// The state that a near cache's write mutex protects. Lock order: the entry table's mutex first, then this one.
+/// The state that a near cache's write mutex protects. Lock order: the entry table's mutex first,
+/// then this one.
 pub(super) struct Ownership {
     owned: OwnedEntries<Bytes>,
-    /// Maps each key to the calls in this process that want to write it, as wakers in order of arrival (`ticket`). Only
-    /// the first call may proceed. Otherwise one call could claim ownership of the key while another's write is in
-    /// flight, and that write would make the cluster take the ownership away again.
+    /// Maps each key to the calls in this process that want to write it, as wakers in order of
+    /// arrival (`ticket`). Only the first call may proceed. Otherwise one call could claim
+    /// ownership of the key while another's write is in flight, and that write would make the
+    /// cluster take the ownership away again.
     writers: BTreeMap<Arc<[u8]>, BTreeMap<u64, Option<Waker>>>,
     ticket: u64,
     /// The wakers of the calls that wait for the reply to a claim, a write-back or a lease release.
     waiters: Vec<Waker>,
-    /// The earliest deadline among the waiting calls. It may belong to a call that has already finished, because this
-    /// field is reset only when the deadline passes.
+    /// The earliest deadline among the waiting calls. It may belong to a call that has already
+    /// finished, because this field is reset only when the deadline passes.
     deadline: Moment,
     /// The time of the earliest timer that is set.
     timer: Moment,
@@ -70,7 +75,8 @@ pub(super) struct WritePermit {
 #[derive(Clone, Copy)]
 pub(super) struct Intent {
     pub access: Access,
-    /// True if the write cannot be buffered. If this near cache owns the key, it must release the key first.
+    /// True if the write cannot be buffered. If this near cache owns the key, it must release the
+    /// key first.
     pub is_through: bool,
 }
 
@@ -101,7 +107,8 @@ impl Near {
     /// Reads a key if this near cache owns it.
     pub(super) async fn read_owned(self: &Arc<Near>, key: &[u8]) -> Result<Option<Entry>, Error> {
         self.check_process()?;
-        // The read waits only for the ownership claim that is in flight now, not for the claims of later writers.
+        // The read waits only for the ownership claim that is in flight now, not for the claims of
+        // later writers.
         let mut claimant = None;
         let is_answered = |state: &Ownership| {
             state.owned.state(key) != State::Claimed
@@ -111,12 +118,14 @@ impl Near {
         self.admit(key, Intent { access: Access::Get, is_through: false }).await
     }
 
-    /// Waits until a call may access `key`. If this near cache is giving up its ownership of the key, or the ownership
-    /// lease has expired, the call waits for the reply to the key's write-back. A write that cannot be buffered in
-    /// memory also waits until the ownership is given up.
+    /// Waits until a call may access `key`. If this near cache is giving up its ownership of the
+    /// key, or the ownership lease has expired, the call waits for the reply to the key's
+    /// write-back. A write that cannot be buffered in memory also waits until the ownership is
+    /// given up.
     ///
-    /// Returns the entry if this near cache still owns the key and the call is not a put, and otherwise `None`. Fails
-    /// with the code `NotOwner` if buffered writes to the key may have been lost.
+    /// Returns the entry if this near cache still owns the key and the call is not a put, and
+    /// otherwise `None`. Fails with the code `NotOwner` if buffered writes to the key may have been
+    /// lost.
     pub(super) async fn admit(
         self: &Arc<Near>,
         key: &[u8],
@@ -156,7 +165,8 @@ impl Near {
         admitted.await.unwrap_or_else(|| Err(self.gave_up(access, key, last)))
     }
 
-    /// Buffers a write in memory if possible. Otherwise the result says how to send the write to the cluster.
+    /// Buffers a write in memory if possible. Otherwise the result says how to send the write to
+    /// the cluster.
     pub(super) fn buffer(self: &Arc<Near>, key: &[u8], value: &Bytes, it: Intent) -> WriteOutcome {
         let (mut state, now) = (self.ownership(), Moment::now());
         let outcome = match it.access {
@@ -173,8 +183,8 @@ impl Near {
         outcome
     }
 
-    /// Writes back and releases all owned keys. Fails with `LostWrites` if any buffered writes were lost since the last
-    /// flush.
+    /// Writes back and releases all owned keys. Fails with `LostWrites` if any buffered writes were
+    /// lost since the last flush.
     pub(super) async fn flush(self: &Arc<Near>) -> Result<(), LostWrites> {
         // Do nothing in a forked child, because the owned keys belong to the parent process.
         if self.table.is_forked() {
@@ -194,7 +204,8 @@ impl Near {
         drop(state);
         self.wake_waiters();
         if let WriteBackOutcome::Done(1..) = answer {
-            // Keep polling the key's shard, because recalls of owned keys arrive with its invalidations.
+            // Keep polling the key's shard, because recalls of owned keys arrive with its
+            // invalidations.
             let shard = self.with_entries(|entries, layout| {
                 let shard = layout.shard(key);
                 entries.listen(now, shard);
@@ -208,7 +219,8 @@ impl Near {
         }
     }
 
-    /// Handles the encoded keys of an invalidation reply. If this near cache owns any of them, starts to release them.
+    /// Handles the encoded keys of an invalidation reply. If this near cache owns any of them,
+    /// starts to release them.
     pub(super) fn on_recalled(self: &Arc<Near>, keys: &[u8]) {
         let (mut state, now, mut is_due) = (self.ownership(), Moment::now(), false);
         for key in read_keys(keys).unwrap_or_default() {
@@ -230,7 +242,8 @@ impl Near {
         owned.get(Moment::now(), key).map(|_| MesiState::Exclusive)
     }
 
-    /// Reports the modified keys to a shard, if the encoded keys of its invalidation reply ask for that.
+    /// Reports the modified keys to a shard, if the encoded keys of its invalidation reply ask for
+    /// that.
     pub(super) fn report_if_asked(&self, shard: u32, keys: &[u8]) {
         if !read_keys(keys).unwrap_or_default().contains(&&self.id[..]) {
             return;
@@ -268,8 +281,9 @@ impl Near {
             spawn(async move {
                 let answer = match sent.await {
                     Ok(token) => WriteBackOutcome::Done(token),
-                    // Treat the write-back as unanswered, so that it is retried. If the client gets a new credential
-                    // before its ownership of the key expires, the retry saves the buffered writes.
+                    // Treat the write-back as unanswered, so that it is retried. If the client gets
+                    // a new credential before its ownership of the key expires, the retry saves the
+                    // buffered writes.
                     Err(Error::Refused {
                         code: Code::CredentialExpired | Code::CredentialRevoked,
                         ..
@@ -308,7 +322,8 @@ impl Near {
         if state.timer == at {
             state.timer = Moment::MAX;
         }
-        // A timer fires early only when the client stops, so stop buffering writes and release all owned keys.
+        // A timer fires early only when the client stops, so stop buffering writes and release all
+        // owned keys.
         if now < at {
             (state.is_stopped, state.is_closing) = (true, true);
             state.owned.want_all();
@@ -324,8 +339,8 @@ impl Near {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Polls `attempt` until it returns `Some`. Whenever `attempt` returns `None`, it must store the waker. Gives up
-    /// with `None` at `until`, or once the client has stopped.
+    /// Polls `attempt` until it returns `Some`. Whenever `attempt` returns `None`, it must store
+    /// the waker. Gives up with `None` at `until`, or once the client has stopped.
     async fn wait<T>(
         self: &Arc<Near>,
         until: Moment,
@@ -345,8 +360,8 @@ impl Near {
         .await
     }
 
-    /// Waits until `is_done` returns true, checking it after each reply. The wait needs no deadline, because each
-    /// request in flight has its own.
+    /// Waits until `is_done` returns true, checking it after each reply. The wait needs no
+    /// deadline, because each request in flight has its own.
     async fn wait_for_replies(&self, mut is_done: impl FnMut(&Ownership) -> bool) {
         poll_fn(|context| {
             let mut state = self.ownership();
@@ -356,8 +371,8 @@ impl Near {
         .await;
     }
 
-    /// Builds the error for a call after [`Near::wait`] has returned `None`: the client was closed or the deadline
-    /// passed.
+    /// Builds the error for a call after [`Near::wait`] has returned `None`: the client was closed
+    /// or the deadline passed.
     fn gave_up(&self, access: Access, key: &[u8], last: &str) -> Error {
         let (subject, waited) = (subject(access, key), self.shared.config.deadline);
         match self.ownership().is_stopped {
@@ -436,8 +451,8 @@ impl Ownership {
         self.writers.get(key)?.keys().next().copied()
     }
 
-    /// Registers a waker to be woken at the next reply. Always returns `None`, so that a closure passed to `Near::wait`
-    /// can return this result.
+    /// Registers a waker to be woken at the next reply. Always returns `None`, so that a closure
+    /// passed to `Near::wait` can return this result.
     fn add_waiter<T>(&mut self, waker: &Waker) -> Option<T> {
         if !self.waiters.last().is_some_and(|last| last.will_wake(waker)) {
             self.waiters.push(waker.clone());

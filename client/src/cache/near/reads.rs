@@ -1,8 +1,10 @@
-//! Reads that miss the near cache. Concurrent misses of a key share one request to the cluster, called a fetch.
+//! Reads that miss the near cache. Concurrent misses of a key share one request to the cluster,
+//! called a fetch.
 //!
-//! A read may use a fetch's result directly only if the fetch began after the read did ([`Miss::may_use`]), because an
-//! earlier fetch may return a stale value. A read that joined an earlier fetch checks the near cache when that fetch
-//! ends, and fetches again if the key is still not cached. A read therefore waits for at most 2 fetches.
+//! A read may use a fetch's result directly only if the fetch began after the read did
+//! ([`Miss::may_use`]), because an earlier fetch may return a stale value. A read that joined an
+//! earlier fetch checks the near cache when that fetch ends, and fetches again if the key is still
+//! not cached. A read therefore waits for at most 2 fetches.
 //!
 //! A fetch completes even if the future that began it is dropped or never polled again.
 
@@ -24,11 +26,12 @@ use wire::Code;
 use wire::message::{CacheFill, CacheLookup};
 use wire::text::Readable;
 
-/// The period for which fetches fall back to [`CacheFill`] after a node rejected [`CacheLookup`] as unknown.
+/// The period for which fetches fall back to [`CacheFill`] after a node rejected [`CacheLookup`] as
+/// unknown.
 const FALLBACK_FOR: Duration = Duration::from_secs(10);
-/// The time by which a read may exceed its deadline, to save setting a timer. A read waits for a fetch (a request to
-/// the cluster), which has a deadline of its own. If the fetch begins within this time of the read's start, the read
-/// relies on the fetch's deadline.
+/// The time by which a read may exceed its deadline, to save setting a timer. A read waits for a
+/// fetch (a request to the cluster), which has a deadline of its own. If the fetch begins within
+/// this time of the read's start, the read relies on the fetch's deadline.
 const DEADLINE_SLACK: Duration = Duration::from_millis(20);
 
 /// The result of a fetch, or `None` if it has to be repeated.
@@ -49,13 +52,13 @@ enum Plan {
     Cached(Option<Entry>),
     /// Send an ordinary read, because caching currently costs more than it saves.
     Uncached,
-    /// Wait for a fetch. The last field has the request to send and its shard, or `None` if the fetch is already in
-    /// flight.
+    /// Wait for a fetch. The last field has the request to send and its shard, or `None` if the
+    /// fetch is already in flight.
     Fetch(FillId, Arc<Promise<Fetched>>, Option<(Op, u32)>),
 }
 
-/// A guard for one fetch in flight, which the core calls a fill. Dropping it ends the fill, and passes `result` to the
-/// reads that wait for it.
+/// A guard for one fetch in flight, which the core calls a fill. Dropping it ends the fill, and
+/// passes `result` to the reads that wait for it.
 struct Fill {
     near: Arc<Near>,
     id: FillId,
@@ -77,8 +80,8 @@ impl NearCache {
         self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.store(it))
     }
 
-    /// Reads a key that was not found in `table`, which has only the read-only entries. It first checks whether this
-    /// near cache owns the key for writing, and otherwise asks the cluster.
+    /// Reads a key that was not found in `table`, which has only the read-only entries. It first
+    /// checks whether this near cache owns the key for writing, and otherwise asks the cluster.
     pub(super) async fn read(&self, key: &[u8], caller: Caller) -> Result<Option<Entry>, Error> {
         let near = &self.near;
         if let Some(entry) = near.read_owned(key).await? {
@@ -182,7 +185,8 @@ impl Fetches {
 }
 
 impl Fill {
-    /// Returns the entry in the shard's reply, and stores it in the near cache if caching is allowed.
+    /// Returns the entry in the shard's reply, and stores it in the near cache if caching is
+    /// allowed.
     fn store(&self, outcome: Outcome) -> Result<Option<Entry>, Error> {
         let Some(answer) = found(outcome)? else { return Ok(None) };
         let OwnedReply::Cacheable { version, keep_ms, value } = answer.reply else {
@@ -214,7 +218,8 @@ impl Drop for Fill {
     }
 }
 
-/// Returns the error for a read whose deadline timer has fired. The timer fires early if the client stops.
+/// Returns the error for a read whose deadline timer has fired. The timer fires early if the client
+/// stops.
 fn timed_out(near: &Near, key: &[u8], begun: Moment) -> Error {
     let (subject, waited) = (format!("get \"{}\"", key.readable()), Moment::now().since(begun));
     if waited < near.shared.config.deadline {

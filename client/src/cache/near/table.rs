@@ -3,26 +3,27 @@
 //! The type is public only so that `client/benches/near.rs` can measure it without a cluster.
 //!
 //! # How it works
-//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then published to a hash
-//! table. Each bucket of that table (a *slot*) points to a short immutable list of entries, and a change replaces the
-//! list. A reader that sees an outdated list is safe, because an invalidated entry is itself marked as invalid
-//! ([`CachedEntry::read`]).
+//! [`CachedEntries`] makes all decisions, under a mutex. Its insertions and removals are then
+//! published to a hash table. Each bucket of that table (a *slot*) points to a short immutable list
+//! of entries, and a change replaces the list. A reader that sees an outdated list is safe, because
+//! an invalidated entry is itself marked as invalid ([`CachedEntry::read`]).
 //!
-//! Replacing a list takes time for each thread of the process. So a dropped entry stays in its list for a while: its key is
-//! usually read again soon, and one replacement then serves both changes.
+//! Replacing a list takes time for each thread of the process. So a dropped entry stays in its list
+//! for a while: its key is usually read again soon, and one replacement then serves both changes.
 //!
 //! A hit writes to no memory that other threads read, except the returned value's reference count.
 //!
 //! # Invariants
-//! - After [`EntryTable::with`], the table has the same valid entries as [`CachedEntries`]. Its dropped entries take at
-//!   most `1 / DROPPED_PART` of the capacity in addition.
+//! - After [`EntryTable::with`], the table has the same valid entries as [`CachedEntries`]. Its
+//!   dropped entries take at most `1 / DROPPED_PART` of the capacity in addition.
 //! - A forked process uses no cached entry, because it would not see the invalidations that its
 //!   parent acknowledges.
 //!
 //! # Limitations
-//! - Each hit reads the precise clock to check that the entry's lease has not expired. That costs more than the rest of
-//!   the hit. The kernel's cheaper coarse clock is unsafe here: after a virtual machine's pause it can lag by the
-//!   length of the pause, so an expired lease would look valid.
+//! - Each hit reads the precise clock to check that the entry's lease has not expired. That costs
+//!   more than the rest of the hit. The kernel's cheaper coarse clock is unsafe here: after a
+//!   virtual machine's pause it can lag by the length of the pause, so an expired lease would look
+//!   valid.
 //! - A process created by a raw `clone` or `vfork` instead of `fork` is not detected.
 
 use super::stats::{Counter, Counters};
@@ -38,7 +39,8 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 /// The number of bytes of cache capacity per hash slot, chosen to give about one slot per entry.
 const SLOT_BYTES: usize = 512;
-/// The maximum number of hash slots. Beyond this, a larger cache has more entries in each slot's list.
+/// The maximum number of hash slots. Beyond this, a larger cache has more entries in each slot's
+/// list.
 const SLOTS_MAX: usize = 1 << 20;
 /// Dropped entries may take one part in this many of the capacity.
 const DROPPED_PART: usize = 32;
@@ -64,7 +66,8 @@ struct Dropped {
 
 /// A node in a slot's linked list of entries.
 struct ListNode {
-    /// The entry's key, duplicated here so that it can be compared while the CPU still fetches the entry.
+    /// The entry's key, duplicated here so that it can be compared while the CPU still fetches the
+    /// entry.
     key: Arc<[u8]>,
     cached: Arc<CachedEntry<Bytes>>,
     next: Option<Arc<ListNode>>,
@@ -98,8 +101,8 @@ impl EntryTable {
         self.find(key, 0).map(|entry| (entry.version > 0).then_some(entry))
     }
 
-    /// Returns a key's cached entry if it is valid and its version is at least `version_min`. A key that is cached as
-    /// missing has version 0.
+    /// Returns a key's cached entry if it is valid and its version is at least `version_min`. A key
+    /// that is cached as missing has version 0.
     fn find(&self, key: &[u8], version_min: u64) -> Option<Entry> {
         if self.is_forked() {
             return None;
@@ -188,8 +191,8 @@ impl ListNode {
 
 /// Returns the entry if it is valid now, and counts the hit.
 ///
-/// If this function is inlined, the compiler writes the result to memory and immediately copies it. Reading the bytes
-/// that were just written stalls the CPU, which makes a hit about 10 % slower.
+/// If this function is inlined, the compiler writes the result to memory and immediately copies it.
+/// Reading the bytes that were just written stalls the CPU, which makes a hit about 10 % slower.
 #[inline(never)]
 fn read(cached: &CachedEntry<Bytes>, version_min: u64, counters: &Counters) -> Option<Entry> {
     let (version, value) =
@@ -269,8 +272,9 @@ mod tests {
         assert_eq!((table.get(b"a"), listed(&table)), (None, 1));
     }
 
-    /// The writer thread acts like a shard: it invalidates an entry, sometimes by a leader change, and only then
-    /// publishes the new version. A read that begins after the publication must not see an older version.
+    /// The writer thread acts like a shard: it invalidates an entry, sometimes by a leader change,
+    /// and only then publishes the new version. A read that begins after the publication must not
+    /// see an older version.
     #[test]
     fn no_thread_reads_an_entry_after_its_invalidation() {
         const KEYS: usize = 4;

@@ -1,8 +1,8 @@
 //! Writes through a near cache: either to the cluster, or to an entry that this near cache owns.
 //!
-//! A blocking method and its async counterpart run the same future. Writes to one key run one at a time, in order of
-//! arrival. Once a write has been sent, the next write to its key waits for the reply, even if the first write's future
-//! is dropped.
+//! A blocking method and its async counterpart run the same future. Writes to one key run one at a
+//! time, in order of arrival. Once a write has been sent, the next write to its key waits for the
+//! reply, even if the first write's future is dropped.
 
 use super::ownership::{Intent, WritePermit};
 use super::stats::Counter;
@@ -38,15 +38,15 @@ impl NearCache {
     /// level 11.
     ///
     /// The write is durable on return, unless the namespace is
-    /// [write-back](crate::namespaces::NearCacheMode::WriteBack). In that case the first write makes this
-    /// near cache the key's owner, and later writes stay in memory for up to 0.4 s. If this process
-    /// crashes, pauses or is disconnected for 2 s, the cluster removes the keys that it owns, so
-    /// that no client reads a stale value. This near cache's next call for such a key fails with
-    /// the code `NotOwner` and does nothing.
+    /// [write-back](crate::namespaces::NearCacheMode::WriteBack). In that case the first write
+    /// makes this near cache the key's owner, and later writes stay in memory for up to 0.4 s. If
+    /// this process crashes, pauses or is disconnected for 2 s, the cluster removes the keys that
+    /// it owns, so that no client reads a stale value. This near cache's next call for such a key
+    /// fails with the code `NotOwner` and does nothing.
     ///
     /// # Errors
-    /// The code `NotOwner`, those of [`Cache::put`](crate::Cache::put), and [`Error::Machine`] in a child process
-    /// created by `fork`.
+    /// The code `NotOwner`, those of [`Cache::put`](crate::Cache::put), and [`Error::Machine`] in a
+    /// child process created by `fork`.
     pub fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Vec<u8>>) -> Result<(), Error> {
         block_on(self.put_as(key.as_ref(), value.into(), Caller::Blocking))
     }
@@ -147,8 +147,8 @@ impl NearCache {
         block_on(self.near.flush())
     }
 
-    /// Like [`NearCache::flush`], but does not block. Dropping the last clone of a near cache blocks while it owns
-    /// keys, so async code should await this first.
+    /// Like [`NearCache::flush`], but does not block. Dropping the last clone of a near cache
+    /// blocks while it owns keys, so async code should await this first.
     ///
     /// # Errors
     /// `LostWrites` if writes may have been lost since the last flush. It lists their keys.
@@ -178,7 +178,8 @@ impl NearCache {
             let owned = self.near.admit(key, intent).await?;
             let before = match owned.map(Some).or_else(|| self.near.table.lookup(key)) {
                 Some(entry) => entry,
-                // Do not cache this read: the write that follows would invalidate the entry at once.
+                // Do not cache this read: the write that follows would invalidate the entry at
+                // once.
                 None => self.read_uncached(key, caller).await?,
             };
             let value = Bytes::from(next(before.as_ref().map(|entry| &entry.value[..])));
@@ -202,12 +203,14 @@ impl NearCache {
         }
     }
 
-    /// Buffers a write in memory if this near cache owns the key and has room. Otherwise sends it to the cluster.
+    /// Buffers a write in memory if this near cache owns the key and has room. Otherwise sends it
+    /// to the cluster.
     ///
-    /// A buffered write need not check the expected version (`write.expect`), because the key cannot have changed since
-    /// this writer read it. This writer has had the key's `WritePermit` throughout, and no other local call can write
-    /// the key or claim its ownership without the permit. So if the key is owned now, it was owned all that time, which
-    /// also excludes writes by other clients.
+    /// A buffered write need not check the expected version (`write.expect`), because the key
+    /// cannot have changed since this writer read it. This writer has had the key's `WritePermit`
+    /// throughout, and no other local call can write the key or claim its ownership without the
+    /// permit. So if the key is owned now, it was owned all that time, which also excludes writes
+    /// by other clients.
     async fn write(&self, write: Write, caller: Caller) -> Result<(), Error> {
         let value = write.value.as_ref().expect("a deletion is never buffered");
         let outcome = self.near.buffer(&write.permit.key, value, write.intent());
@@ -240,7 +243,8 @@ impl Write {
         Intent { access: self.access, is_through: self.ttl_ms > 0 || self.value.is_none() }
     }
 
-    /// Sends the write to the cluster. If it requests ownership of the key, also passes the outcome to `OwnedEntries`.
+    /// Sends the write to the cluster. If it requests ownership of the key, also passes the outcome
+    /// to `OwnedEntries`.
     async fn send(self, near: Arc<Near>, caller: Caller) -> Result<(), Error> {
         let answer = self.request(&near, caller).await;
         if self.claims {

@@ -84,7 +84,8 @@ impl<T> Slab<T> {
         self.remove_with(key, |value| value)
     }
 
-    /// Removes a row and returns the part that `wanted` extracts from it, so that a large row need not be copied whole.
+    /// Removes a row and returns the part that `wanted` extracts from it, so that a large row need
+    /// not be copied whole.
     #[inline]
     pub fn remove_with<U>(&mut self, key: Key, wanted: impl FnOnce(T) -> U) -> Option<U> {
         let row = self.rows.get_mut(key.index as usize)?;

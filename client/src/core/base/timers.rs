@@ -1,11 +1,11 @@
 //! A heap of call timers, keyed by each call's index in the call table and rescheduled lazily.
 //!
-//! Each index has at most one valid heap entry, which stays in the heap when its call finishes. Setting a timer later
-//! than that entry does nothing. When the entry fires, the core checks the call that now has the index. If that call is
-//! not due yet, the core adds a new entry for it.
+//! Each index has at most one valid heap entry, which stays in the heap when its call finishes.
+//! Setting a timer later than that entry does nothing. When the entry fires, the core checks the
+//! call that now has the index. If that call is not due yet, the core adds a new entry for it.
 //!
-//! Calls are normally answered long before their deadlines. So an index costs one heap insertion per deadline period,
-//! instead of one per call.
+//! Calls are normally answered long before their deadlines. So an index costs one heap insertion
+//! per deadline period, instead of one per call.
 //!
 //! # Invariants
 //! - An index fires no later than the timer of the call that has it.
@@ -18,7 +18,8 @@ use core::cmp::Reverse;
 #[derive(Default)]
 pub(in crate::core) struct Timers {
     heap: BinaryHeap<Reverse<(Moment, u32)>>,
-    /// For each timer index, the time at which it fires. A heap entry for that index with any other time is stale.
+    /// For each timer index, the time at which it fires. A heap entry for that index with any other
+    /// time is stale.
     fire_times: Vec<Moment>,
 }
 
@@ -40,8 +41,8 @@ impl Timers {
         self.heap.push(Reverse((at, index)));
     }
 
-    /// Returns the index of the next timer that has fired. The caller must check whether the call with that index is
-    /// really due.
+    /// Returns the index of the next timer that has fired. The caller must check whether the call
+    /// with that index is really due.
     pub fn pop(&mut self, now: Moment) -> Option<u32> {
         while let Some(Reverse((at, index))) = self.heap.peek().copied() {
             if at > now {

@@ -1,23 +1,25 @@
 //! The policy that stops a near cache from caching a key while that costs more than it saves.
 //!
-//! A hit saves one request. An invalidation costs about as much as two requests, because it delays a write and wakes
-//! the client, which must acknowledge it. A miss is therefore sent as an ordinary read, which is not cached and causes
-//! no invalidation, in two cases:
+//! A hit saves one request. An invalidation costs about as much as two requests, because it delays
+//! a write and wakes the client, which must acknowledge it. A miss is therefore sent as an ordinary
+//! read, which is not cached and causes no invalidation, in two cases:
 //!
-//! - The key's last entries were each invalidated before their first hit. One such entry is tolerated, because it also
-//!   happens by chance to keys that are worth caching.
+//! - The key's last entries were each invalidated before their first hit. One such entry is
+//!   tolerated, because it also happens by chance to keys that are worth caching.
 //! - The running balance of savings minus costs, over all keys, is negative.
 //!
-//! In both cases the key is cached again once several ordinary reads in a row have returned the same version. Those
-//! reads would have been hits, so the policy learns which keys are stable without causing an invalidation.
+//! In both cases the key is cached again once several ordinary reads in a row have returned the
+//! same version. Those reads would have been hits, so the policy learns which keys are stable
+//! without causing an invalidation.
 //!
 //! The policy affects only speed. An ordinary read is always linearizable.
 
 use alloc::collections::BTreeMap;
 use siphasher::sip::SipHasher13;
 
-/// The value of one request, in points of the balance that decides whether misses are cached. Each cache hit saves a
-/// request, and adds this much. Each uncached read adds 1 point, so that a negative balance eventually recovers.
+/// The value of one request, in points of the balance that decides whether misses are cached. Each
+/// cache hit saves a request, and adds this much. Each uncached read adds 1 point, so that a
+/// negative balance eventually recovers.
 const REQUEST: i64 = 128;
 /// The cost of one invalidation, in balance points.
 const INVALIDATION: i64 = 2 * REQUEST;
@@ -27,7 +29,8 @@ const CREDIT_MAX: i64 = 256 * REQUEST;
 const DEBT_MAX: i64 = 256 * REQUEST;
 /// The number of reads of an unchanged version after which any key is cached.
 const REPEATS_MAX: u8 = 8;
-/// The maximum number of keys with a history. A key replaces any other key that hashes to the same slot.
+/// The maximum number of keys with a history. A key replaces any other key that hashes to the same
+/// slot.
 const SLOTS: u64 = 4_096;
 
 /// The admission policy's state.
@@ -70,7 +73,8 @@ impl Admission {
         history.repeats = if is_repeat { history.repeats.saturating_add(1) } else { 0 };
     }
 
-    /// Decides whether the result of a miss of `key` is cached. `hits` is as in [`Admission::is_in_credit`].
+    /// Decides whether the result of a miss of `key` is cached. `hits` is as in
+    /// [`Admission::is_in_credit`].
     pub fn admits(&mut self, key: &[u8], hits: impl FnOnce() -> u64) -> bool {
         let hash = SipHasher13::new().hash(key);
         let history = self.histories.get(&(hash % SLOTS)).filter(|it| it.hash == hash);
@@ -81,8 +85,9 @@ impl Admission {
         }
     }
 
-    /// Counts a miss, and returns whether the balance is positive. `hits` returns the near cache's total number of
-    /// hits. It is called only when the balance is not positive, to credit the hits since it was last called.
+    /// Counts a miss, and returns whether the balance is positive. `hits` returns the near cache's
+    /// total number of hits. It is called only when the balance is not positive, to credit the hits
+    /// since it was last called.
     pub fn is_in_credit(&mut self, hits: impl FnOnce() -> u64) -> bool {
         if self.balance <= 0 {
             let hits = hits();

@@ -1,17 +1,19 @@
-//! The entries that a near cache reads locally, and the leases that keep them coherent. Each shard's leader keeps a
-//! matching directory of the near caches that have a lease.
+//! The entries that a near cache reads locally, and the leases that keep them coherent. Each
+//! shard's leader keeps a matching directory of the near caches that have a lease.
 //!
 //! # How it works
-//! An entry arrives through a *fill*, a read from the shard whose result may be cached ([`CachedEntries::begin_fill`]).
-//! It stays valid while the client *follows* its shard ([`CachedEntries::follow`]): a long poll that the leader answers
-//! promptly with any invalidations. Each answer is a lease on all entries of that shard, counted from when the request
-//! was sent. The next request acknowledges the invalidations that were applied.
+//! An entry arrives through a *fill*, a read from the shard whose result may be cached
+//! ([`CachedEntries::begin_fill`]). It stays valid while the client *follows* its shard
+//! ([`CachedEntries::follow`]): a long poll that the leader answers promptly with any
+//! invalidations. Each answer is a lease on all entries of that shard, counted from when the
+//! request was sent. The next request acknowledges the invalidations that were applied.
 //!
 //! An entry with version 0 records that its key is missing. It follows the same rules as any other.
 //!
-//! Concurrent misses of a key share a fill ([`CachedEntries::fill_in_flight`]). A read that joins a fill must not use
-//! the fill's reply directly, because the reply may predate the read and be stale. It uses the result only once that is
-//! cached, and so protected by the lease ([`Miss::may_use`]).
+//! Concurrent misses of a key share a fill ([`CachedEntries::fill_in_flight`]). A read that joins a
+//! fill must not use the fill's reply directly, because the reply may predate the read and be
+//! stale. It uses the result only once that is cached, and so protected by the lease
+//! ([`Miss::may_use`]).
 //!
 //! There is one writer at a time. Any number of threads read concurrently without a lock, because
 //! each entry records its own validity ([`CachedEntry::read`]). The driver maintains the index in
@@ -24,8 +26,8 @@
 //! - No entry is used after its lease has expired by the client's clock.
 //! - Once an invalidation is acknowledged to the shard, no read that begins later uses the entry,
 //!   on any thread.
-//! - All entries of a shard are dropped when its lease lapses or its leader changes. Each such drop increments the
-//!   shard's *epoch*, a counter that is sent with every fill and poll.
+//! - All entries of a shard are dropped when its lease lapses or its leader changes. Each such drop
+//!   increments the shard's *epoch*, a counter that is sent with every fill and poll.
 //! - The same happens when the shard splits, before anything is sent to its child.
 //! - An entry that is invalidated during its fill is not cached.
 //! - After [`CachedEntries::close`], no entry is used and no lease is accepted.
@@ -45,28 +47,31 @@ use wire::layout::Layout;
 use wire::limits::INVALIDATION_WAIT_MS_MAX;
 use wire::message::{CacheAnnounce, CacheFill, CacheFollow, CacheNews};
 
-/// The maximum duration of a long poll for invalidations. The duration is also capped at `1 / FOLLOW_PART` of the
-/// remaining lease, because the lease must last until the next poll is answered.
+/// The maximum duration of a long poll for invalidations. The duration is also capped at
+/// `1 / FOLLOW_PART` of the remaining lease, because the lease must last until the next poll is
+/// answered.
 const FOLLOW_MS: u32 = 150;
 const FOLLOW_PART: u32 = 3;
 /// The approximate memory use of an entry beyond its key and value, including the readers' index.
 const ENTRY_OVERHEAD_BYTES: usize = 416;
 /// A shard with no cached entries is still polled for this long after its last use.
 const FOLLOWED_IDLE: Duration = Duration::from_secs(60);
-/// Bounds the number of entries that a shard still tracks although the near cache has evicted or discarded them. They
-/// accumulate because the near cache does not report evictions.
+/// Bounds the number of entries that a shard still tracks although the near cache has evicted or
+/// discarded them. They accumulate because the near cache does not report evictions.
 ///
-/// The limit is this constant plus 4 per cached entry. Above it, the near cache drops all of the shard's entries and
-/// increments the `epoch` in its requests. The higher epoch makes the shard forget all entries of this near cache.
+/// The limit is this constant plus 4 per cached entry. Above it, the near cache drops all of the
+/// shard's entries and increments the `epoch` in its requests. The higher epoch makes the shard
+/// forget all entries of this near cache.
 const DISCARDED_MAX: usize = 1024;
-/// The maximum number of entries that one eviction scans. The scan must be short, because no lease can be renewed while
-/// it runs.
+/// The maximum number of entries that one eviction scans. The scan must be short, because no lease
+/// can be renewed while it runs.
 const EVICTION_SCAN_MAX: usize = 1024;
 
 /// The entries of one near cache. `V` is the type of a value.
 pub struct CachedEntries<V> {
     near_cache_id: SessionId,
-    /// The mapping from keys to shards. `None` until the code that drives this near cache supplies it.
+    /// The mapping from keys to shards. `None` until the code that drives this near cache supplies
+    /// it.
     layout: Option<Layout>,
     shards: BTreeMap<u32, Followed>,
     by_key: BTreeMap<Arc<[u8]>, Arc<CachedEntry<V>>>,
@@ -79,7 +84,8 @@ pub struct CachedEntries<V> {
     key_fills: BTreeMap<Arc<[u8]>, KeyFills>,
     /// The entries added or dropped since the last `drain_changes`.
     changes: Vec<Arc<CachedEntry<V>>>,
-    /// The counter from which fill ids and entry numbers are assigned. Its value is the last number used.
+    /// The counter from which fill ids and entry numbers are assigned. Its value is the last number
+    /// used.
     number: u64,
     bytes: usize,
     bytes_max: usize,
@@ -98,15 +104,16 @@ pub struct Miss(u64);
 /// The near cache's state for one shard.
 struct Followed {
     epoch: u64,
-    /// Identifies the shard leader's current period of leadership. It comes from the last poll reply, and is 0 before
-    /// the first reply.
+    /// Identifies the shard leader's current period of leadership. It comes from the last poll
+    /// reply, and is 0 before the first reply.
     tenure: u64,
-    /// The `tenure` for which `take_announcement` last returned a `CacheAnnounce`. It limits announcements to one per
-    /// leader.
+    /// The `tenure` for which `take_announcement` last returned a `CacheAnnounce`. It limits
+    /// announcements to one per leader.
     announced: u64,
     /// The lease of the current epoch.
     lease: Arc<Lease>,
-    /// The sequence number of the last invalidation applied in this epoch. The next poll acknowledges it.
+    /// The sequence number of the last invalidation applied in this epoch. The next poll
+    /// acknowledges it.
     dropped: u64,
     /// The entries cached from this shard, identified by their insertion numbers.
     entries: BTreeSet<u64>,
@@ -117,8 +124,9 @@ struct Followed {
     used_at: Moment,
 }
 
-/// The expiry time of the lease that covers all entries cached from one shard. It is 0 until the shard first grants it.
-/// `drop_all` sets it to 0 for good, and creates a new `Lease` for later entries.
+/// The expiry time of the lease that covers all entries cached from one shard. It is 0 until the
+/// shard first grants it. `drop_all` sets it to 0 for good, and creates a new `Lease` for later
+/// entries.
 #[derive(Default)]
 struct Lease(AtomicU64);
 
@@ -133,8 +141,8 @@ pub struct CachedEntry<V> {
     lease: Arc<Lease>,
     /// The entry's own expiry time, independent of the lease, or 0 once the entry is dropped.
     until: AtomicU64,
-    /// The visited bit of the SIEVE eviction algorithm: true if the entry was read since the last eviction scan passed
-    /// it.
+    /// The visited bit of the SIEVE eviction algorithm: true if the entry was read since the last
+    /// eviction scan passed it.
     is_read: AtomicBool,
 }
 
@@ -154,14 +162,15 @@ struct KeyFills {
     fills: usize,
     /// The id of the most recently started fill.
     newest: u64,
-    /// Fills (reads from the shard) numbered up to this value began before the key's last invalidation, so their
-    /// results are not cached.
+    /// Fills (reads from the shard) numbered up to this value began before the key's last
+    /// invalidation, so their results are not cached.
     void_to: u64,
 }
 
 impl Miss {
-    /// Returns true if the read that missed may use this fill's result even when the result is not cached. The fill
-    /// must have begun after the read, because an earlier fill can return a stale value:
+    /// Returns true if the read that missed may use this fill's result even when the result is not
+    /// cached. The fill must have begun after the read, because an earlier fill can return a stale
+    /// value:
     ///
     /// 1. The shard answers thread A's fill with version 1, and does not allow caching it.
     /// 2. Version 2 is written and acknowledged.
@@ -281,8 +290,8 @@ impl<V: Clone> Clone for CachedEntries<V> {
 }
 
 impl<V: AsRef<[u8]>> CachedEntries<V> {
-    /// Creates an empty near cache of at most `bytes_max` bytes. `near_cache_id` is its id, which must be
-    /// random and unique.
+    /// Creates an empty near cache of at most `bytes_max` bytes. `near_cache_id` is its id, which
+    /// must be random and unique.
     pub fn new(near_cache_id: SessionId, bytes_max: usize) -> CachedEntries<V> {
         let (shards, by_key, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (fills, key_fills, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
@@ -305,12 +314,14 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
     }
 
-    /// Applies all shard splits up to `layout`, and returns the child shards that must now be polled. Call it with the
-    /// core's current layout before any other method that changes the entries.
+    /// Applies all shard splits up to `layout`, and returns the child shards that must now be
+    /// polled. Call it with the core's current layout before any other method that changes the
+    /// entries.
     ///
-    /// When a shard splits, all its cached entries are dropped, and the results of its in-flight reads are not cached.
-    /// Otherwise a stale entry could be read: once this near cache has sent the child a `CacheAnnounce`, the child
-    /// overwrites keys without invalidating the entries that were cached from the parent.
+    /// When a shard splits, all its cached entries are dropped, and the results of its in-flight
+    /// reads are not cached. Otherwise a stale entry could be read: once this near cache has sent
+    /// the child a `CacheAnnounce`, the child overwrites keys without invalidating the entries that
+    /// were cached from the parent.
     pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
         let (mut known, mut children) = (self.layout.unwrap_or(layout), Vec::new());
         while known < layout {
@@ -320,9 +331,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
                 continue;
             }
             self.drop_all(parent);
-            // Start the child at the parent's current `epoch`, which `drop_all` has just raised, not at 1. A read
-            // that was begun for the parent carries one of the parent's earlier epochs, and may be redirected to the
-            // child. If the child's numbering reused that epoch, the child could take the old read for a current one.
+            // Start the child at the parent's current `epoch`, which `drop_all` has just raised,
+            // not at 1. A read that was begun for the parent carries one of the parent's earlier
+            // epochs, and may be redirected to the child. If the child's numbering reused that
+            // epoch, the child could take the old read for a current one.
             let Followed { epoch, used_at, .. } = *self.shard(parent);
             let child_state = self.shard(child);
             (child_state.epoch, child_state.used_at) = (epoch, used_at);
@@ -332,13 +344,14 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         children
     }
 
-    /// Returns a key's version and value if a valid entry is cached. Other threads do not call this: they use the index
-    /// that the driver builds from `drain_changes`.
+    /// Returns a key's version and value if a valid entry is cached. Other threads do not call
+    /// this: they use the index that the driver builds from `drain_changes`.
     pub fn get(&self, now: Moment, key: &[u8]) -> Option<(u64, &V)> {
         self.by_key.get(key)?.read(|| now)
     }
 
-    /// Returns whether a valid entry is cached. Unlike a read, this does not protect the entry from eviction.
+    /// Returns whether a valid entry is cached. Unlike a read, this does not protect the entry from
+    /// eviction.
     pub fn has(&self, now: Moment, key: &[u8]) -> bool {
         self.by_key.get(key).is_some_and(|entry| {
             now.0 < entry.until.load(Ordering::Acquire) && self.has_lease(now, entry.shard)
@@ -363,41 +376,44 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         !self.is_closed && self.shards.get(&shard).is_some_and(is_used)
     }
 
-    /// Drops all entries permanently. Returns a final request for each shard that may have granted a lease. Once a
-    /// shard receives that request, its writes no longer wait for this near cache.
+    /// Drops all entries permanently. Returns a final request for each shard that may have granted
+    /// a lease. Once a shard receives that request, its writes no longer wait for this near cache.
     pub fn close(&mut self, now: Moment) -> Vec<(u32, CacheFollow)> {
         let followed: Vec<u32> = self.followed(now).collect();
         self.is_closed = true;
         let all: Vec<u32> = self.shards.keys().copied().collect();
         all.into_iter().for_each(|shard| self.drop_all(shard));
-        // The requests below let each shard write without waiting for this near cache. The fence makes the drops
-        // visible to all reader threads first, so that no thread reads an entry whose key has been overwritten.
+        // The requests below let each shard write without waiting for this near cache. The fence
+        // makes the drops visible to all reader threads first, so that no thread reads an entry
+        // whose key has been overwritten.
         fence(Ordering::SeqCst);
         let last =
             CacheFollow { agent: self.near_cache_id, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
         followed.into_iter().map(|shard| (shard, last)).collect()
     }
 
-    /// Marks the start of a cache miss. Call this before the read starts a fill (a fetch from the shard) or joins one.
+    /// Marks the start of a cache miss. Call this before the read starts a fill (a fetch from the
+    /// shard) or joins one.
     pub fn begin_miss(&self) -> Miss {
         Miss(self.number)
     }
 
-    /// Returns the in-flight fill (read from the shard) of `key`, if a cache miss should wait for it instead of sending
-    /// its own.
+    /// Returns the in-flight fill (read from the shard) of `key`, if a cache miss should wait for
+    /// it instead of sending its own.
     pub fn fill_in_flight(&self, key: &[u8]) -> Option<FillId> {
         let KeyFills { newest, void_to, .. } = self.key_fills.get(key)?;
         Some(FillId(*newest)).filter(|id| newest > void_to && self.fills.contains_key(id))
     }
 
-    /// Decides whether the result of a cache miss should be cached. Returns false while caching costs more than it
-    /// saves, and the caller then sends an ordinary read. `hits` returns the total number of hits so far.
+    /// Decides whether the result of a cache miss should be cached. Returns false while caching
+    /// costs more than it saves, and the caller then sends an ordinary read. `hits` returns the
+    /// total number of hits so far.
     pub fn admits(&mut self, hits: impl FnOnce() -> u64) -> bool {
         !self.is_closed && self.admission.is_in_credit(hits)
     }
 
-    /// Like [`CachedEntries::admits`], but also considers the history of `key`. If it returns false, pass the result of
-    /// the ordinary read to [`CachedEntries::on_uncached_read`].
+    /// Like [`CachedEntries::admits`], but also considers the history of `key`. If it returns
+    /// false, pass the result of the ordinary read to [`CachedEntries::on_uncached_read`].
     pub fn admits_key(&mut self, key: &[u8], hits: impl FnOnce() -> u64) -> bool {
         !self.is_closed && self.admission.admits(key, hits)
     }
@@ -412,21 +428,22 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.near_cache_id
     }
 
-    /// Keeps polling a shard for `FOLLOWED_IDLE`, even if none of its entries are cached. The shard uses poll replies
-    /// to ask this near cache to give up a key that it owns.
+    /// Keeps polling a shard for `FOLLOWED_IDLE`, even if none of its entries are cached. The shard
+    /// uses poll replies to ask this near cache to give up a key that it owns.
     pub fn listen(&mut self, now: Moment, shard: u32) {
         self.shard(shard).used_at = now;
     }
 
-    /// Returns the request that tells a shard's new leader that this near cache has no entries from earlier leaders.
-    /// Returns `None` if it was already returned for this leader.
+    /// Returns the request that tells a shard's new leader that this near cache has no entries from
+    /// earlier leaders. Returns `None` if it was already returned for this leader.
     ///
-    /// The new leader may be delaying writes until the request arrives. If the request is lost, the leader waits for
-    /// the old lease to expire instead.
+    /// The new leader may be delaying writes until the request arrives. If the request is lost, the
+    /// leader waits for the old lease to expire instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
         let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
-        // The announcement lets the new leader overwrite keys that were cached under earlier leaders. Those entries are
-        // already dropped, and the fence makes that visible to all reader threads first.
+        // The announcement lets the new leader overwrite keys that were cached under earlier
+        // leaders. Those entries are already dropped, and the fence makes that visible to all
+        // reader threads first.
         fence(Ordering::SeqCst);
         let is_new = core::mem::replace(announced, *tenure) != *tenure;
         is_new.then_some(CacheAnnounce { agent: self.near_cache_id, tenure: *tenure })
@@ -438,8 +455,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         until.is_some_and(|until| now < until)
     }
 
-    /// Begins a fill of `key`: a read from the shard whose result may be cached. Returns the fill's id and the request
-    /// to send.
+    /// Begins a fill of `key`: a read from the shard whose result may be cached. Returns the fill's
+    /// id and the request to send.
     pub fn begin_fill<'k>(
         &mut self,
         now: Moment,
@@ -450,8 +467,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let id = FillId(self.number);
         let followed = self.shard(shard);
         followed.used_at = now;
-        // Do not cache the result if there is no valid lease now. One leader could answer this read and another grant
-        // the next lease. The second leader would not know of the entry, and would never invalidate it.
+        // Do not cache the result if there is no valid lease now. One leader could answer this read
+        // and another grant the next lease. The second leader would not know of the entry, and
+        // would never invalidate it.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
         let (epoch, shared_key) = (followed.epoch, Arc::<[u8]>::from(key));
         let key_fills = self.key_fills.entry(Arc::clone(&shared_key)).or_default();
@@ -470,8 +488,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         };
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
-            // The result is not cached. But if the shard allowed caching (`keep_ms > 0`), it now tracks the key as
-            // cached here, so count the entry in `discarded`.
+            // The result is not cached. But if the shard allowed caching (`keep_ms > 0`), it now
+            // tracks the key as cached here, so count the entry in `discarded`.
             self.shard(shard).discarded += usize::from(keep_ms > 0);
             return;
         }
@@ -498,8 +516,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         self.take_fill(id);
     }
 
-    /// Removes and returns a fill. Sets `is_void` if the key was invalidated, or the epoch changed, after the fill
-    /// began.
+    /// Removes and returns a fill. Sets `is_void` if the key was invalidated, or the epoch changed,
+    /// after the fill began.
     fn take_fill(&mut self, id: FillId) -> Option<Fill> {
         let mut fill = self.fills.remove(&id)?;
         let in_flight = self.key_fills.get_mut(&fill.key).expect("it has a fill");
@@ -512,7 +530,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Some(fill)
     }
 
-    /// Builds the next poll request for a shard. The poll acknowledges invalidations and renews the lease.
+    /// Builds the next poll request for a shard. The poll acknowledges invalidations and renews the
+    /// lease.
     pub fn follow(&mut self, now: Moment, shard: u32) -> CacheFollow {
         let near_cache_id = self.near_cache_id;
         if self.shard(shard).lease.is_over(now) {
@@ -520,11 +539,13 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         }
         let followed = self.shard(shard);
         if followed.discarded > 4 * followed.entries.len() + DISCARDED_MAX {
-            // Start a new epoch, so that the shard stops tracking the entries that this near cache has discarded.
+            // Start a new epoch, so that the shard stops tracking the entries that this near cache
+            // has discarded.
             self.drop_all(shard);
         }
-        // This poll acknowledges invalidations, which lets the shard overwrite those keys. Their entries are already
-        // dropped, and the fence makes that visible to all reader threads first.
+        // This poll acknowledges invalidations, which lets the shard overwrite those keys. Their
+        // entries are already dropped, and the fence makes that visible to all reader threads
+        // first.
         fence(Ordering::SeqCst);
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
         let (epoch, dropped) = (*epoch, *dropped);
@@ -562,7 +583,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.admission.on_invalidated(key, had_hit);
             self.drop_entry(key);
             if let Some(in_flight) = self.key_fills.get_mut(key) {
-                // The key was invalidated while being read from the shard, so the result must not be cached.
+                // The key was invalidated while being read from the shard, so the result must not
+                // be cached.
                 in_flight.void_to = self.number;
             }
         }
@@ -572,8 +594,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         Ok(())
     }
 
-    /// Drops a shard's cached entries, and prevents its in-flight reads from being cached. It also increments `epoch`,
-    /// from which the shard learns of the drop with the next request.
+    /// Drops a shard's cached entries, and prevents its in-flight reads from being cached. It also
+    /// increments `epoch`, from which the shard learns of the drop with the next request.
     fn drop_all(&mut self, shard: u32) {
         let followed = self.shard(shard);
         // Ending the shared lease makes all of the entries unreadable at once.
@@ -619,8 +641,8 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         });
         let entry = unread.unwrap_or(first);
         let (key, shard) = (Arc::clone(&entry.key), entry.shard);
-        // Wrap `hand` to the oldest entry once it has passed the newest. Otherwise the next scan would start at the
-        // entry about to be inserted, and could evict it before its first read.
+        // Wrap `hand` to the oldest entry once it has passed the newest. Otherwise the next scan
+        // would start at the entry about to be inserted, and could evict it before its first read.
         if self.order.range(self.hand..).next().is_none() {
             self.hand = 0;
         }

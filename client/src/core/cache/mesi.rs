@@ -1,9 +1,11 @@
-//! The state machine by which a near cache takes ownership of a key, buffers writes to it and writes them back. It is
-//! modelled on the MESI protocol of CPU caches. One table maps a state and an event to the next state and an action. A
-//! test checks that `docs/guide/near-cache.md` shows the same table.
+//! The state machine by which a near cache takes ownership of a key, buffers writes to it and
+//! writes them back. It is modelled on the MESI protocol of CPU caches. One table maps a state and
+//! an event to the next state and an action. A test checks that `docs/guide/near-cache.md` shows
+//! the same table.
 //!
-//! MESI's Invalid (not cached) and Shared (cached read-only) are one state here, [`State::Unowned`]. A write behaves
-//! the same in both, because the shard invalidates the writer's read-only entry like that of any other near cache. Only
+//! MESI's Invalid (not cached) and Shared (cached read-only) are one state here,
+//! [`State::Unowned`]. A write behaves the same in both, because the shard invalidates the writer's
+//! read-only entry like that of any other near cache. Only
 //! [`CachedEntries`](crate::core::CachedEntries) knows whether a read-only entry exists.
 
 use wire::message::WriteBackAction;
@@ -63,8 +65,8 @@ pub enum Action {
     Mourn,
 }
 
-/// The transition table: state, event, next state and action. A write without a matching row is sent to the shard as an
-/// ordinary write. Any other event without a row changes nothing.
+/// The transition table: state, event, next state and action. A write without a matching row is
+/// sent to the shard as an ordinary write. Any other event without a row changes nothing.
 #[rustfmt::skip]
 pub const TRANSITIONS: &[(State, Event, State, Action)] = {
     use {Action::*, Event::*, State::*};

@@ -2,17 +2,18 @@
 //! shards later.
 //!
 //! # How it works
-//! Each entry follows the [transition table](super::mesi). The first write goes to the shard and obtains a lease,
-//! during which this near cache is the key's only owner. Later writes are written back within [`RENEW`], which also
-//! renews the lease. An entry that was not written in that time is *released*: the near cache gives up its ownership.
+//! Each entry follows the [transition table](super::mesi). The first write goes to the shard and
+//! obtains a lease, during which this near cache is the key's only owner. Later writes are written
+//! back within [`RENEW`], which also renews the lease. An entry that was not written in that time
+//! is *released*: the near cache gives up its ownership.
 //!
 //! # Invariants
 //! - An entry is used only while its lease lasts by the client's clock, counted from before the
 //!   request was sent.
 //! - An entry is not used once its release has begun.
 //! - Each entry has at most one write-back in flight.
-//! - Every entry whose writes may be lost is reported ([`OwnedEntries::take_lost`]). Until it is reported, the next
-//!   call for its key fails ([`OwnedEntries::take_loss`]).
+//! - Every entry whose writes may be lost is reported ([`OwnedEntries::take_lost`]). Until it is
+//!   reported, the next call for its key fails ([`OwnedEntries::take_loss`]).
 
 use super::mesi::{Action, Event, State};
 use crate::core::base::time::{Moment, minus_drift};
@@ -27,12 +28,13 @@ use wire::text::Readable;
 
 /// An owned entry is written back or released this long after it was last written to the shard.
 const RENEW: Duration = Duration::from_millis(400);
-/// The time for which a near cache does not claim a key again after the shard has asked it to give up ownership. Its
-/// writes go directly to the shard meanwhile, so that another client can use the key.
+/// The time for which a near cache does not claim a key again after the shard has asked it to give
+/// up ownership. Its writes go directly to the shard meanwhile, so that another client can use the
+/// key.
 const COOLDOWN: Duration = Duration::from_secs(1);
 const LEASE: Duration = Duration::from_millis(OWNED_LEASE_MS as u64);
-/// The maximum number of owned entries. `BYTES_MAX` limits the total size of their values. Both limits ensure that all
-/// entries can be written back well within one lease.
+/// The maximum number of owned entries. `BYTES_MAX` limits the total size of their values. Both
+/// limits ensure that all entries can be written back well within one lease.
 const ENTRIES_MAX: usize = 1024;
 const BYTES_MAX: usize = 8 << 20;
 /// The number of unreported lost writes at which the near cache stops claiming ownership of keys.
@@ -67,8 +69,8 @@ struct OwnedEntry<V> {
     /// The version at which the shard granted or last renewed ownership.
     version: u64,
     value: V,
-    /// The time at which the last ownership claim or write-back was sent. The lease that it obtains counts from this
-    /// time.
+    /// The time at which the last ownership claim or write-back was sent. The lease that it obtains
+    /// counts from this time.
     asked: Moment,
     /// The expiry time of the ownership lease.
     until: Moment,
@@ -76,8 +78,8 @@ struct OwnedEntry<V> {
     is_wanted: bool,
     /// The earliest time at which the key may be claimed again.
     cooldown_until: Moment,
-    /// True if ownership of the key was claimed through `OwnedEntries::update`. Write-backs then leave the key's TTL
-    /// unchanged.
+    /// True if ownership of the key was claimed through `OwnedEntries::update`. Write-backs then
+    /// leave the key's TTL unchanged.
     keeps_ttl: bool,
 }
 
@@ -96,8 +98,8 @@ pub enum WriteOutcome {
 /// The result of a claim or a write-back.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum WriteBackOutcome {
-    /// The request succeeded. The value is the version at which the client owns the key, or 0 if it does not own the
-    /// key.
+    /// The request succeeded. The value is the version at which the client owns the key, or 0 if it
+    /// does not own the key.
     Done(u64),
     /// The request was refused, or can no longer be sent.
     Refused,
@@ -118,8 +120,9 @@ pub struct WriteBack<V> {
     pub value: V,
 }
 
-/// A report of buffered writes that may be lost. It lists the entries that this near cache owned, and whose write-back
-/// or release was not confirmed in time. The cluster deletes an entry whose ownership lease expires.
+/// A report of buffered writes that may be lost. It lists the entries that this near cache owned,
+/// and whose write-back or release was not confirmed in time. The cluster deletes an entry whose
+/// ownership lease expires.
 #[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
 pub struct LostWrites {
     /// The number of affected entries.
@@ -175,13 +178,13 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         Some((entry.version, &entry.value))
     }
 
-    /// Returns whether a call for `key` must wait. There are two cases, and [`OwnedEntries::want`] shortens the wait in
-    /// both:
+    /// Returns whether a call for `key` must wait. There are two cases, and [`OwnedEntries::want`]
+    /// shortens the wait in both:
     ///
-    /// - The key is being released, or its lease has expired. Only the shard's reply shows whether buffered writes were
-    ///   lost.
-    /// - The call is a put, and an update claimed the key. A put must replace the TTL, but this entry's write-backs
-    ///   keep it, so the key must be released first.
+    /// - The key is being released, or its lease has expired. Only the shard's reply shows whether
+    ///   buffered writes were lost.
+    /// - The call is a put, and an update claimed the key. A put must replace the TTL, but this
+    ///   entry's write-backs keep it, so the key must be released first.
     pub fn must_wait(&self, now: Moment, key: &[u8], access: Access) -> bool {
         self.entries.get(key).is_some_and(|entry| match entry.state {
             State::Unowned | State::Claimed => false,
@@ -194,9 +197,10 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
     /// Returns whether this access must fail, to report that buffered writes to `key` may be lost.
     ///
-    /// The first access after the loss fails. If that was a read and the next write is an update, the update fails too.
-    /// For example, thread A's read gets the error, and thread B then increments the key. Without an error of its own,
-    /// B would not learn that its earlier increments may be lost.
+    /// The first access after the loss fails. If that was a read and the next write is an update,
+    /// the update fails too. For example, thread A's read gets the error, and thread B then
+    /// increments the key. Without an error of its own, B would not learn that its earlier
+    /// increments may be lost.
     pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
         let Some(was_read) = self.unreported.get_mut(key) else { return false };
         let fails = !core::mem::replace(was_read, true) || access == Access::Update;
@@ -206,8 +210,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         fails
     }
 
-    /// Like [`OwnedEntries::write`], but keeps the entry's TTL. If the write claims ownership of the key, the caller
-    /// must send it as a [`CacheUpdate`](wire::message::CacheUpdate).
+    /// Like [`OwnedEntries::write`], but keeps the entry's TTL. If the write claims ownership of
+    /// the key, the caller must send it as a [`CacheUpdate`](wire::message::CacheUpdate).
     pub fn update(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let wrote = self.write(now, key, value);
         if wrote == WriteOutcome::Claims {
@@ -216,21 +220,21 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         wrote
     }
 
-    /// Handles a write with a TTL. Such a write is never buffered, because ownership claims and write-backs cannot
-    /// carry a TTL.
+    /// Handles a write with a TTL. Such a write is never buffered, because ownership claims and
+    /// write-backs cannot carry a TTL.
     pub fn write_with_ttl(&mut self, _now: Moment, key: &[u8], _value: &V) -> WriteOutcome {
         self.want(key);
         WriteOutcome::Through
     }
 
-    /// Returns whether a key is owned or is being released. A write that cannot be buffered must wait until the key is
-    /// released. [`OwnedEntries::want`] starts the release.
+    /// Returns whether a key is owned or is being released. A write that cannot be buffered must
+    /// wait until the key is released. [`OwnedEntries::want`] starts the release.
     pub fn is_held(&self, key: &[u8]) -> bool {
         !matches!(self.state(key), State::Unowned | State::Claimed)
     }
 
-    /// Decides how to carry out an application's write: buffer it in memory, claim ownership of the key, or write
-    /// through to the shard.
+    /// Decides how to carry out an application's write: buffer it in memory, claim ownership of the
+    /// key, or write through to the shard.
     pub fn write(&mut self, now: Moment, key: &[u8], value: &V) -> WriteOutcome {
         let before = self.entries.get(key).map_or(0, |entry| entry.value.as_ref().len());
         let bytes = self.bytes - before + value.as_ref().len();
@@ -239,8 +243,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         if has_room && !self.entries.contains_key(key) && may_claim {
             self.entries.insert(key.into(), OwnedEntry::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
-            // The write cannot be buffered. Release the key if it is owned, because the shard delays the write until
-            // the key is released.
+            // The write cannot be buffered. Release the key if it is owned, because the shard
+            // delays the write until the key is released.
             self.want(key);
             return WriteOutcome::Through;
         }
@@ -253,11 +257,12 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         }
     }
 
-    /// Handles an invalidation of `key`. For an owned entry, this is the shard's request to give up ownership.
+    /// Handles an invalidation of `key`. For an owned entry, this is the shard's request to give up
+    /// ownership.
     pub fn on_recalled(&mut self, now: Moment, key: &[u8]) {
-        // Treat the invalidation as a request to give up ownership only if the key is owned and still in use. While the
-        // ownership claim is in flight, an invalidation concerns only this near cache's read-only copy of the key, so
-        // it is ignored here.
+        // Treat the invalidation as a request to give up ownership only if the key is owned and
+        // still in use. While the ownership claim is in flight, an invalidation concerns only this
+        // near cache's read-only copy of the key, so it is ignored here.
         if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.state.is_usable()) {
             (entry.is_wanted, entry.cooldown_until) = (true, now + COOLDOWN);
         }
@@ -275,7 +280,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         self.entries.values_mut().for_each(|entry| entry.is_wanted = true);
     }
 
-    /// Returns true once the client has given up ownership of every entry that was marked for release.
+    /// Returns true once the client has given up ownership of every entry that was marked for
+    /// release.
     pub fn is_flushed(&self) -> bool {
         self.entries.values().all(|entry| !entry.is_wanted || entry.state == State::Unowned)
     }
@@ -286,8 +292,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let event = match answer {
             WriteBackOutcome::Done(0) => Event::Released,
             WriteBackOutcome::Done(version) => {
-                // Subtract a margin for clock drift, so that the lease expires on the client before it does in the
-                // shard.
+                // Subtract a margin for clock drift, so that the lease expires on the client before
+                // it does in the shard.
                 (entry.version, entry.until) = (version, entry.asked + minus_drift(LEASE));
                 Event::Owned
             }
@@ -303,7 +309,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         self.step(now, key, event);
     }
 
-    /// Starts the write-backs that are due, and returns all write-backs that the caller must now send.
+    /// Starts the write-backs that are due, and returns all write-backs that the caller must now
+    /// send.
     pub fn take_sends(&mut self, now: Moment) -> Vec<WriteBack<V>> {
         let due = self.entries.iter().filter(|(_, entry)| entry.due_at() <= now);
         let due: Vec<_> = due.map(|(key, entry)| (Arc::clone(key), entry.is_wanted)).collect();
@@ -416,7 +423,8 @@ mod tests {
         assert_eq!((owned.entries.len(), owned.bytes), (0, 0));
     }
 
-    /// Returns the owned entries after the process has stalled for longer than the lease on key "k".
+    /// Returns the owned entries after the process has stalled for longer than the lease on key
+    /// "k".
     fn paused() -> OwnedEntries<&'static str> {
         let mut owned = modified();
         assert!(owned.must_wait(at(2_800), b"k", Access::Update), "it may be lost");

@@ -1,9 +1,10 @@
 //! Watermarks for reads with bounded staleness, which any replica may serve.
 //!
-//! A replica cannot know how stale it is, because it or the leader that it follows may be partitioned. So the client
-//! enforces the bound. A linearizable read returns a *watermark*, a position in the shard's history. A replica that has
-//! reached it has every write that preceded the read. "At most 1 s old" therefore means "at or past the watermark of a
-//! read sent within the last second". Only the client's clock is used.
+//! A replica cannot know how stale it is, because it or the leader that it follows may be
+//! partitioned. So the client enforces the bound. A linearizable read returns a *watermark*, a
+//! position in the shard's history. A replica that has reached it has every write that preceded the
+//! read. "At most 1 s old" therefore means "at or past the watermark of a read sent within the last
+//! second". Only the client's clock is used.
 
 use crate::core::base::time::{Moment, minus_drift};
 use alloc::collections::BTreeMap;
@@ -19,8 +20,9 @@ pub enum Freshness {
     /// The result reflects the write that returned this version, whether to this key or to another
     /// with the same `{tag}`. Any replica may answer.
     AtLeast(u64),
-    /// The result reflects every write that was acknowledged at least this long ago. Any replica may answer. Once per
-    /// such period, a read goes to the leader instead, to learn how far a replica must have caught up.
+    /// The result reflects every write that was acknowledged at least this long ago. Any replica
+    /// may answer. Once per such period, a read goes to the leader instead, to learn how far a
+    /// replica must have caught up.
     AtMost(Duration),
 }
 
@@ -29,12 +31,13 @@ pub enum Freshness {
 pub struct Watermarks(BTreeMap<u32, (Moment, u64)>);
 
 impl Watermarks {
-    /// Returns the id under which the watermark of `name`'s shard is stored. Pass it as the `shard` argument of the
-    /// other methods.
+    /// Returns the id under which the watermark of `name`'s shard is stored. Pass it as the `shard`
+    /// argument of the other methods.
     ///
-    /// Unlike the shard number, this id changes when the shard splits, because the watermarks of parent and child then
-    /// advance independently. Record a read's watermark only if the id was the same before and after the read.
-    /// Otherwise it is unknown which shard the watermark came from.
+    /// Unlike the shard number, this id changes when the shard splits, because the watermarks of
+    /// parent and child then advance independently. Record a read's watermark only if the id was
+    /// the same before and after the read. Otherwise it is unknown which shard the watermark came
+    /// from.
     pub fn key(layout: Layout, name: &[u8]) -> u32 {
         let range = layout.range(layout.shard(name));
         range.modulus + range.shard
@@ -44,8 +47,8 @@ impl Watermarks {
     pub fn at_least(&self, now: Moment, shard: u32, freshness: Freshness) -> u64 {
         match (freshness, self.0.get(&shard)) {
             (Freshness::AtLeast(version), _) => version,
-            // Use the stored watermark if the read that returned it was sent less than `age` ago, allowing for clock
-            // drift.
+            // Use the stored watermark if the read that returned it was sent less than `age` ago,
+            // allowing for clock drift.
             (Freshness::AtMost(age), Some((asked, watermark)))
                 if now.since(*asked) < minus_drift(age) =>
             {

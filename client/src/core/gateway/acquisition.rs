@@ -1,12 +1,12 @@
 //! The calls by which a gateway acquires or converts a lock for a caller.
 //!
-//! 1. The gateway tries once without waiting. A free lock is thus acquired without opening one of the short-lived
-//!    sessions that the gateway uses for waits.
-//! 2. If the lock is held, the gateway sends a request that waits. The request carries the caller's idempotency key, or
-//!    else a random one.
-//! 3. A caller without a session holds the lock through a lease, which has a TTL. If the grant took a long time, the
-//!    gateway renews that lease. The reply does not say when the lock was granted, so only a renewal tells the caller
-//!    how long it may rely on the lock.
+//! 1. The gateway tries once without waiting. A free lock is thus acquired without opening one of
+//!    the short-lived sessions that the gateway uses for waits.
+//! 2. If the lock is held, the gateway sends a request that waits. The request carries the caller's
+//!    idempotency key, or else a random one.
+//! 3. A caller without a session holds the lock through a lease, which has a TTL. If the grant took
+//!    a long time, the gateway renews that lease. The reply does not say when the lock was granted,
+//!    so only a renewal tells the caller how long it may rely on the lock.
 
 use super::Fingerprint;
 use crate::core::SessionId;
@@ -18,8 +18,8 @@ use wire::message::{
 };
 use wire::{Call, Code, Request};
 
-/// If acquiring the lock took more than `1 / LATE_DIVISOR` of the lease's TTL, the lease is renewed before the grant is
-/// reported.
+/// If acquiring the lock took more than `1 / LATE_DIVISOR` of the lease's TTL, the lease is renewed
+/// before the grant is reported.
 const LATE_DIVISOR: u32 = 4;
 
 /// The owner and the retry options of a lock request.
@@ -27,12 +27,13 @@ const LATE_DIVISOR: u32 = 4;
 pub struct LockOrder {
     /// The caller's session, or the id of a lease. A retry must give the same id.
     pub owner: SessionId,
-    /// The TTL of the lease to create, in milliseconds; 0 = create none, because `owner` already exists.
+    /// The TTL of the lease to create, in milliseconds; 0 = create none, because `owner` already
+    /// exists.
     pub ttl_ms: u32,
     /// The caller's idempotency key.
     pub key: Option<Fingerprint>,
-    /// The time for which the waiter keeps its position in the lock's queue after this request ends, in milliseconds.
-    /// Requires `key`.
+    /// The time for which the waiter keeps its position in the lock's queue after this request
+    /// ends, in milliseconds. Requires `key`.
     pub keep_ms: u32,
 }
 
@@ -41,8 +42,8 @@ pub struct LockOrder {
 pub struct Granted {
     /// The fencing token.
     pub fence: u64,
-    /// The time for which a new lease is guaranteed to last, counted from the start of the acquisition. `None` if the
-    /// request has no lease TTL.
+    /// The time for which a new lease is guaranteed to last, counted from the start of the
+    /// acquisition. `None` if the request has no lease TTL.
     pub held_for: Option<Duration>,
 }
 
@@ -90,8 +91,9 @@ enum Stage {
 }
 
 impl Acquisition {
-    /// Begins a lock acquisition. If `acquire.transaction` is 0, the request gets its own transaction. `random` serves
-    /// as the idempotency key if `order` has none, and must be unpredictable.
+    /// Begins a lock acquisition. If `acquire.transaction` is 0, the request gets its own
+    /// transaction. `random` serves as the idempotency key if `order` has none, and must be
+    /// unpredictable.
     pub fn acquire(
         now: Moment,
         order: LockOrder,
@@ -108,8 +110,8 @@ impl Acquisition {
         Acquisition::new(now, order, Action::Acquire(body), acquire.name, acquire.wait_ms, random)
     }
 
-    /// Begins converting a held lock to another mode. Only the request's `fence`, `wait_ms`, `mode` and `name` are
-    /// used.
+    /// Begins converting a held lock to another mode. Only the request's `fence`, `wait_ms`, `mode`
+    /// and `name` are used.
     pub fn convert(
         now: Moment,
         order: LockOrder,
@@ -182,21 +184,23 @@ impl Acquisition {
         }
     }
 
-    /// Handles the result of the last call. `answer` is the reply's token on success, and otherwise the error code, if
-    /// there is one.
+    /// Handles the result of the last call. `answer` is the reply's token on success, and otherwise
+    /// the error code, if there is one.
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let renewed = self.sent;
-        // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL started no earlier than
-        // `renewed`, when the last call was sent.
+        // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL
+        // started no earlier than `renewed`, when the last call was sent.
         //
-        // `minus_drift` shortens the time from `self.begun` to `renewed`, in case the local clock runs fast. The shard
-        // keeps a lease a quarter longer than its TTL, which covers the drift during `ttl` but not during a long wait.
+        // `minus_drift` shortens the time from `self.begun` to `renewed`, in case the local clock
+        // runs fast. The shard keeps a lease a quarter longer than its TTL, which covers the drift
+        // during `ttl` but not during a long wait.
         let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
-            // Wait again, which creates a new lease. `OwnerUnknown` here means that an earlier attempt got the lock,
-            // its reply was lost, and the lease that held the lock expired before the resent request was answered.
+            // Wait again, which creates a new lease. `OwnerUnknown` here means that an earlier
+            // attempt got the lock, its reply was lost, and the lease that held the lock expired
+            // before the resent request was answered.
             (Stage::Wait, Err(Some(Code::OwnerUnknown)))
                 if !ttl.is_zero() && millis(now.since(self.begun)) < self.wait_ms =>
             {
@@ -215,8 +219,8 @@ impl Acquisition {
             | (Stage::Renew(_), Err(Some(Code::OwnerUnknown))) => {
                 return Progress::Failed;
             }
-            // Report the grant although the renewal failed: the caller needs the fencing token to renew or release the
-            // lock.
+            // Report the grant although the renewal failed: the caller needs the fencing token to
+            // renew or release the lock.
             (Stage::Renew(granted), Err(_)) => return Progress::Granted(granted),
         };
         self.sent = now;
@@ -224,8 +228,8 @@ impl Acquisition {
     }
 }
 
-/// Returns the request that cancels an acquire with an idempotency key. The arguments must equal those given to
-/// [`Acquisition::acquire`].
+/// Returns the request that cancels an acquire with an idempotency key. The arguments must equal
+/// those given to [`Acquisition::acquire`].
 pub fn cancellation(
     owner: SessionId,
     key: Fingerprint,
@@ -236,8 +240,9 @@ pub fn cancellation(
     LockCancelAs { call: Call::NONE, owner, key, transaction, name }
 }
 
-/// Returns `given`, or a transaction number derived from `key` if `given` is 0. The derivation must never change: a
-/// retry needs the same number, and may go through a gateway that runs a different release.
+/// Returns `given`, or a transaction number derived from `key` if `given` is 0. The derivation must
+/// never change: a retry needs the same number, and may go through a gateway that runs a different
+/// release.
 fn transaction_number(given: u64, key: Fingerprint) -> u64 {
     if given == 0 { u128::from_be_bytes(key) as u64 | 1 } else { given }
 }

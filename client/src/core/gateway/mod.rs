@@ -1,23 +1,28 @@
-//! The protocol logic of a gateway: a client that makes calls for callers who run no client, over HTTP or any other
-//! protocol. Needs feature level 15.
+//! The protocol logic of a gateway: a client that makes calls for callers who run no client, over
+//! HTTP or any other protocol. Needs feature level 15.
 //!
-//! A gateway keeps no state that a caller needs later, so each request may go to a different gateway:
+//! A gateway keeps no state that a caller needs later, so each request may go to a different
+//! gateway:
 //!
-//! - The gateway sends every call in one of its own sessions, with ordinary sequence numbers that do not depend on a
-//!   wall clock.
-//! - Calls that wait use sessions with a short TTL ([`Core::use_wait_sessions`](super::Core::use_wait_sessions)), so
-//!   they end soon after the gateway dies.
-//! - Locks and deliveries belong to an *owner* in the shard, not to the gateway. The owner is the caller's session. For
-//!   a caller without a session it is a *lease*, which the shard creates on demand and which expires like a session.
-//! - The shard stores the caller's *idempotency key*, so it recognizes a retry that arrives through another gateway.
+//! - The gateway sends every call in one of its own sessions, with ordinary sequence numbers that
+//!   do not depend on a wall clock.
+//! - Calls that wait use sessions with a short TTL
+//!   ([`Core::use_wait_sessions`](super::Core::use_wait_sessions)), so they end soon after the
+//!   gateway dies.
+//! - Locks and deliveries belong to an *owner* in the shard, not to the gateway. The owner is the
+//!   caller's session. For a caller without a session it is a *lease*, which the shard creates on
+//!   demand and which expires like a session.
+//! - The shard stores the caller's *idempotency key*, so it recognizes a retry that arrives through
+//!   another gateway.
 //!
-//! [`Acquisition`] takes or converts a lock, [`Behalf`] rewrites queue and cache requests, and [`undo`] decides what to
-//! release when a caller has disconnected.
+//! [`Acquisition`] takes or converts a lock, [`Behalf`] rewrites queue and cache requests, and
+//! [`undo`] decides what to release when a caller has disconnected.
 //!
 //! # Invariants
-//! - The gateway releases a grant on its own initiative only if no caller can ever receive the grant's fencing token.
-//! - The hold time reported to a caller counts the lease's TTL from when the acquire or renewal was sent, not from its
-//!   reply.
+//! - The gateway releases a grant on its own initiative only if no caller can ever receive the
+//!   grant's fencing token.
+//! - The hold time reported to a caller counts the lease's TTL from when the acquire or renewal was
+//!   sent, not from its reply.
 
 mod acquisition;
 
@@ -48,8 +53,8 @@ pub enum Behalf {
 }
 
 impl Behalf {
-    /// Returns the request to send in place of `request`, or `None` if it needs no rewriting. If the new request embeds
-    /// the original, the original is encoded into `scratch`.
+    /// Returns the request to send in place of `request`, or `None` if it needs no rewriting. If
+    /// the new request embeds the original, the original is encoded into `scratch`.
     pub fn rewrite<'a>(
         self,
         request: &Request<'a>,
@@ -68,8 +73,9 @@ impl Behalf {
                 CacheOnce { call, key, kind, name, request: enclose(scratch) }.into()
             }
             (Behalf::Once(_), _) => return None,
-            // Rewrite a waiting receive so that it takes no message and only reports that one is ready. Otherwise a
-            // wait left by a dead gateway could take a message and hide it from other consumers.
+            // Rewrite a waiting receive so that it takes no message and only reports that one is
+            // ready. Otherwise a wait left by a dead gateway could take a message and hide it from
+            // other consumers.
             (_, Request::Queue(QueueRequest::QueueReceive(it))) if it.wait_ms > 0 => {
                 QueueReceive { most: 0, ahead: 0, ..*it }.into()
             }
@@ -86,22 +92,23 @@ impl Behalf {
     }
 }
 
-/// Returns a retry of an acquire whose reply was lost with the gateway's session, so that the grant can be
-/// [released](undo). Without an idempotency key, the caller cannot retry the acquire itself.
+/// Returns a retry of an acquire whose reply was lost with the gateway's session, so that the grant
+/// can be [released](undo). Without an idempotency key, the caller cannot retry the acquire itself.
 ///
 /// Returns `None` for a transaction of several locks, which may have held this lock before.
 pub fn grant_lookup<'a>(request: &Request<'a>) -> Option<Request<'a>> {
     let Request::Lock(LockRequest::LockAcquireAs(it)) = *request else { return None };
     let acquire = LockAcquireFor::decode(it.request).ok()?;
-    // With any key, the shard finds the grant by its transaction number, and does not count a second acquire.
+    // With any key, the shard finds the grant by its transaction number, and does not count a
+    // second acquire.
     let key = u128::from(acquire.transaction).to_be_bytes();
     let retry = LockAcquireAs { key, ttl_ms: 0, wait_ms: 0, ..it };
     (it.is_callers_key == 0 && acquire.begun_ms == 0).then(|| retry.into())
 }
 
-/// Undoes a `request` that succeeded after its caller had disconnected. Returns the request that releases the lock or
-/// messages obtained, or `None` if there is nothing to release. The returned request may borrow its body from
-/// `scratch`.
+/// Undoes a `request` that succeeded after its caller had disconnected. Returns the request that
+/// releases the lock or messages obtained, or `None` if there is nothing to release. The returned
+/// request may borrow its body from `scratch`.
 pub fn undo<'a>(
     request: &Request<'a>,
     reply: &Reply<'_>,
@@ -111,8 +118,8 @@ pub fn undo<'a>(
     match (*request, *reply) {
         (Request::Lock(LockRequest::LockAcquireAs(it)), Reply::Done { token: fence, .. }) => {
             let LockAcquireAs { owner, is_callers_key, name, .. } = it;
-            // Keep the grant if the caller gave an idempotency key. The caller may have retried through another
-            // gateway, received this same grant, and be using the lock now.
+            // Keep the grant if the caller gave an idempotency key. The caller may have retried
+            // through another gateway, received this same grant, and be using the lock now.
             let is_released = is_callers_key == 0;
             let scope = ReleaseScope::Acquire;
             is_released.then(|| {

@@ -2,12 +2,14 @@
 //!
 //! `dispatch` takes a call through three steps, and the call may have to wait at each:
 //!
-//! 1. It gets a sequence number from its session's *window*, which limits the open calls to one shard.
+//! 1. It gets a sequence number from its session's *window*, which limits the open calls to one
+//!    shard.
 //! 2. It gets a connection to the shard's leader.
-//! 3. It is sent once that connection has *credit*, which is the node's allowance of unanswered requests.
+//! 3. It is sent once that connection has *credit*, which is the node's allowance of unanswered
+//!    requests.
 //!
-//! A retry puts the call in `Place::Backoff` and later dispatches it again. Each call has one timer, for its deadline
-//! or its next attempt.
+//! A retry puts the call in `Place::Backoff` and later dispatches it again. Each call has one
+//! timer, for its deadline or its next attempt.
 
 use super::links::{Sent, request_id};
 use super::session::{CallClass, Opening};
@@ -35,7 +37,8 @@ use wire::request::{Facts, Family};
 /// The dispatch state of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum Place {
-    /// The call is waiting for a free slot in its session's window of outstanding calls to the shard.
+    /// The call is waiting for a free slot in its session's window of outstanding calls to the
+    /// shard.
     Window,
     /// Waiting to be retried at this time. A call without a route is also retried when a topology
     /// arrives.
@@ -53,13 +56,13 @@ pub(in crate::core) struct WindowSlot {
     pub sequence: u64,
 }
 
-/// The reason, if any, why a waiting call gave up its sequence number before it was answered. Once it has done so, the
-/// call must not be resent with that number.
+/// The reason, if any, why a waiting call gave up its sequence number before it was answered. Once
+/// it has done so, the call must not be resent with that number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum FreedEarly {
     No,
-    /// The call is a pop whose wait kept the session's window of sequence numbers from advancing; see
-    /// `free_blocking_pops`. If it must be resent, it gets a new sequence number.
+    /// The call is a pop whose wait kept the session's window of sequence numbers from advancing;
+    /// see `free_blocking_pops`. If it must be resent, it gets a new sequence number.
     Moved,
     /// The call was cancelled.
     Cancelled,
@@ -78,8 +81,8 @@ pub(in crate::core) struct Call<A> {
     pub ask: A,
     pub session: SessionKey,
     pub shard: u32,
-    /// For a request that contains no name, such as a cancellation, the hash of the name that it concerns. If the shard
-    /// splits, this hash decides whether the call moves to the child.
+    /// For a request that contains no name, such as a cancellation, the hash of the name that it
+    /// concerns. If the shard splits, this hash decides whether the call moves to the child.
     pub anchor: Option<u64>,
     pub caller: Caller,
     /// The call's position in the core's submission order.
@@ -101,8 +104,8 @@ pub(in crate::core) struct Call<A> {
     pub attempts: u32,
     /// The number of backoffs so far, which determines the length of the next one.
     pub pauses: u32,
-    /// The wait time that remains after `cap_wait` shortened the current request, in milliseconds. When that request
-    /// times out, the call is sent again to wait for this long.
+    /// The wait time that remains after `cap_wait` shortened the current request, in milliseconds.
+    /// When that request times out, the call is sent again to wait for this long.
     pub rest_ms: u32,
     pub first_sent: Option<Moment>,
     /// The most recent reason why the call could not complete. Sending the call clears it.
@@ -110,8 +113,9 @@ pub(in crate::core) struct Call<A> {
 }
 
 impl<A: ShardRequest> Call<A> {
-    /// Resets a pop that has given up its sequence number, so that it is sent as a new call and waits only for its
-    /// remaining time. If the earlier attempt took a message, the queue redelivers it after its visibility timeout.
+    /// Resets a pop that has given up its sequence number, so that it is sent as a new call and
+    /// waits only for its remaining time. If the earlier attempt took a message, the queue
+    /// redelivers it after its visibility timeout.
     pub fn renew_wait(&mut self, now: Moment) {
         self.freed_early = FreedEarly::No;
         self.slot = None;
@@ -123,8 +127,9 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Counts a pause before the next attempt as part of the call's wait. Otherwise a call that was refused for long would
-    /// still be waiting at its deadline, and its outcome would be unknown. A wait never becomes 0, which has other results.
+    /// Counts a pause before the next attempt as part of the call's wait. Otherwise a call that was
+    /// refused for long would still be waiting at its deadline, and its outcome would be unknown. A
+    /// wait never becomes 0, which has other results.
     pub fn shorten_wait(&mut self, pause: Duration) {
         let wait_ms = self.ask.wait_ms();
         if wait_ms > 0 {
@@ -133,7 +138,8 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// True if a lock acquire has spent its whole wait at its principal's quota of locks or waiters, and was not applied.
+    /// True if a lock acquire has spent its whole wait at its principal's quota of locks or
+    /// waiters, and was not applied.
     pub fn gives_up_at_quota(&self, refusal: &Refusal<'_>, waited: Duration) -> bool {
         let is_at_quota =
             [AT_LOCK_QUOTA, AT_WAITER_QUOTA].map(str::as_bytes).contains(&refusal.text);
@@ -150,11 +156,12 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`, and saves the remainder in `rest_ms` for a later request.
+    /// Limits a call's wait to `WAIT_AMONG_OTHERS_MS_MAX`, and saves the remainder in `rest_ms` for
+    /// a later request.
     ///
-    /// Long waits normally take their sequence numbers from a separate window. This call found that window full and
-    /// took an ordinary number. A window cannot advance past its oldest open call, so an uncapped wait would block the
-    /// session's ordinary calls.
+    /// Long waits normally take their sequence numbers from a separate window. This call found that
+    /// window full and took an ordinary number. A window cannot advance past its oldest open call,
+    /// so an uncapped wait would block the session's ordinary calls.
     #[cold]
     fn cap_wait(&mut self) {
         let all_ms = self.ask.wait_ms() + self.rest_ms;
@@ -196,9 +203,9 @@ impl<A: ShardRequest> Call<A> {
         }
     }
 
-    /// Returns whether the call is a near cache's `CacheFollow` or `CacheAnnounce` that began less than
-    /// `POLL_URGENT_FOR` ago. A new leader may be delaying writes until it hears from the near cache, so these calls
-    /// are retried without increasing their backoff.
+    /// Returns whether the call is a near cache's `CacheFollow` or `CacheAnnounce` that began less
+    /// than `POLL_URGENT_FOR` ago. A new leader may be delaying writes until it hears from the near
+    /// cache, so these calls are retried without increasing their backoff.
     pub fn is_urgent(&self, now: Moment) -> bool {
         matches!(self.ask.kind(), CacheFollow::KIND | CacheAnnounce::KIND)
             && now < self.begun + POLL_URGENT_FOR
@@ -211,10 +218,12 @@ impl<A: ShardRequest> Call<A> {
 
 /// Returns whether a request kind is exempt from the limits on open calls.
 ///
-/// A near cache's write-backs, polls and announcements are exempt, because other calls may be waiting for them. For
-/// example, the open calls may all be puts that the shard delays until a poll acknowledges their invalidations.
+/// A near cache's write-backs, polls and announcements are exempt, because other calls may be
+/// waiting for them. For example, the open calls may all be puts that the shard delays until a poll
+/// acknowledges their invalidations.
 ///
-/// The exempt calls are still bounded: a near cache has at most one open call per shard and one per owned entry.
+/// The exempt calls are still bounded: a near cache has at most one open call per shard and one per
+/// owned entry.
 fn is_awaited(kind: Kind) -> bool {
     matches!(kind, CacheWriteBack::KIND | CacheFollow::KIND | CacheAnnounce::KIND)
 }
@@ -248,12 +257,14 @@ impl<A: ShardRequest> Core<A> {
         self.register(now, shard, order)
     }
 
-    /// Returns a failure if accepting this call would exceed the limit on the number or total size of open calls.
+    /// Returns a failure if accepting this call would exceed the limit on the number or total size
+    /// of open calls.
     #[inline]
     fn excess(&self, order: &Submission<A>) -> Option<Failure> {
-        // Two kinds of call are exempt from the limits: a call that no caller waits for, and a release that is bound to
-        // the session that holds the lock or message. There is at most one such release per grant. Unbound releases get
-        // a higher `calls_max` below, so that they are still accepted when ordinary calls are refused.
+        // Two kinds of call are exempt from the limits: a call that no caller waits for, and a
+        // release that is bound to the session that holds the lock or message. There is at most one
+        // such release per grant. Unbound releases get a higher `calls_max` below, so that they are
+        // still accepted when ordinary calls are refused.
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
             return None;
         }
@@ -311,8 +322,8 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Advances a call through as many stages as possible: taking a slot in the session's window, choosing a
-    /// connection, and sending.
+    /// Advances a call through as many stages as possible: taking a slot in the session's window,
+    /// choosing a connection, and sending.
     pub(in crate::core) fn dispatch(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.routed = Routed::Yes;
@@ -392,8 +403,8 @@ impl<A: ShardRequest> Core<A> {
     ) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         if call.caller == Caller::Nobody && call.ask.facts().grants && !call.ambiguous {
-            // Drop the call instead of retrying it: its caller has abandoned it, and it has obtained nothing that must
-            // be released.
+            // Drop the call instead of retrying it: its caller has abandoned it, and it has
+            // obtained nothing that must be released.
             return self.fail(now, id, Failure::Closed);
         }
         match call.freed_early {
@@ -402,7 +413,8 @@ impl<A: ShardRequest> Core<A> {
                 return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             }
             FreedEarly::Moved if call.caller == Caller::Nobody => {
-                // Drop the pop, because its caller has abandoned it. Any message that it received will be redelivered.
+                // Drop the pop, because its caller has abandoned it. Any message that it received
+                // will be redelivered.
                 return self.fail(now, id, Failure::Closed);
             }
             FreedEarly::Moved => {
@@ -418,7 +430,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Parks a call that has no route. It is retried at time `at`, or earlier if a topology arrives.
+    /// Parks a call that has no route. It is retried at time `at`, or earlier if a topology
+    /// arrives.
     fn park(&mut self, now: Moment, id: CallId, at: Moment, why: Obstacle) {
         if let Some(call) = self.calls.get_mut(id.0) {
             call.routed = Routed::No;
@@ -482,8 +495,8 @@ impl<A: ShardRequest> Core<A> {
         Some(call)
     }
 
-    /// Subtracts a removed call's size from the total. If the client is shutting down and this was its last call,
-    /// completes the shutdown.
+    /// Subtracts a removed call's size from the total. If the client is shutting down and this was
+    /// its last call, completes the shutdown.
     #[inline]
     pub(in crate::core) fn forget(&mut self, bytes: usize) {
         self.call_bytes -= bytes;
@@ -499,8 +512,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Records that the caller no longer waits for a call. The call still continues in two cases: it releases something
-    /// on the server, such as a lock, or it may already have been applied.
+    /// Records that the caller no longer waits for a call. The call still continues in two cases:
+    /// it releases something on the server, such as a lock, or it may already have been applied.
     pub fn abandon(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.caller = Caller::Nobody;
@@ -516,11 +529,12 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Cancels a call that waits in a shard. The call stays open until its reply arrives, because the shard may already
-    /// have served it. The method depends on the window from which the call has its sequence number:
+    /// Cancels a call that waits in a shard. The call stays open until its reply arrives, because
+    /// the shard may already have served it. The method depends on the window from which the call
+    /// has its sequence number:
     ///
-    /// - In the window for ordinary calls, the number is freed. Later calls then report it as answered
-    ///   (`answered_below`), which makes the shard end the wait.
+    /// - In the window for ordinary calls, the number is freed. Later calls then report it as
+    ///   answered (`answered_below`), which makes the shard end the wait.
     /// - In the separate window for long waits, the call is cancelled by an explicit request.
     pub fn cancel(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
@@ -537,7 +551,8 @@ impl<A: ShardRequest> Core<A> {
         in_shard.window.free(sequence);
     }
 
-    /// Cancels a call if its sequence number is in the session's separate window for long waits. See `end_wait`.
+    /// Cancels a call if its sequence number is in the session's separate window for long waits.
+    /// See `end_wait`.
     fn cancel_long_wait(&mut self, now: Moment, id: CallId) {
         let slot = self.calls.get(id.0).and_then(|call| call.slot);
         if slot.is_some_and(|slot| wire::Call::is_in_wait_window(slot.sequence)) {
@@ -564,7 +579,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Returns whether a call was sent once, and awaits its reply on a connection that is still open.
+    /// Returns whether a call was sent once, and awaits its reply on a connection that is still
+    /// open.
     pub fn is_in_first_attempt(&self, id: CallId) -> bool {
         let call = self.calls.get(id.0);
         call.is_some_and(|call| call.attempts == 1 && matches!(call.place, Place::InFlight(_)))
@@ -581,9 +597,9 @@ impl<A: ShardRequest> Core<A> {
         }
         // Set the wait to 0 ms, so that the call does not wait again if it is resent.
         //
-        // For a gateway's waiting call (`waits.contains`), set it to 1 ms instead. An earlier attempt of that call,
-        // from a session that was lost, may still be waiting in the shard. A resent request replaces and ends that
-        // attempt only if its own wait is nonzero.
+        // For a gateway's waiting call (`waits.contains`), set it to 1 ms instead. An earlier
+        // attempt of that call, from a session that was lost, may still be waiting in the shard. A
+        // resent request replaces and ends that attempt only if its own wait is nonzero.
         call.ask.set_wait_ms(self.waits.contains(call.session).into());
         let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
         let order = Submission {
@@ -612,8 +628,9 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Keeps a call open, without a caller or a deadline, until it is answered. This is for a call that releases a lock
-    /// or a message, and for one that may obtain a lock or a message that the core must then release.
+    /// Keeps a call open, without a caller or a deadline, until it is answered. This is for a call
+    /// that releases a lock or a message, and for one that may obtain a lock or a message that the
+    /// core must then release.
     fn orphan(&mut self, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.caller = Caller::Nobody;
@@ -622,8 +639,8 @@ impl<A: ShardRequest> Core<A> {
         self.place(id, place);
     }
 
-    /// Handles the timer for slot `index` of the call table. If the call in that slot is not due yet, sets the timer
-    /// again.
+    /// Handles the timer for slot `index` of the call table. If the call in that slot is not due
+    /// yet, sets the timer again.
     pub(in crate::core) fn on_timer_fired(&mut self, now: Moment, index: u32) {
         let Some(key) = self.calls.key_at(index) else { return };
         let call = self.calls.get_mut(key).expect("it was just found");
@@ -649,8 +666,8 @@ impl<A: ShardRequest> Core<A> {
         self.leave_in_doubt(now, id, last);
     }
 
-    /// Reports to the caller that the outcome is unknown. A call that releases or may obtain a lock or a message
-    /// continues without its caller.
+    /// Reports to the caller that the outcome is unknown. A call that releases or may obtain a lock
+    /// or a message continues without its caller.
     pub(in crate::core) fn leave_in_doubt(&mut self, now: Moment, id: CallId, last: Obstacle) {
         let call = &self.calls[id.0];
         let (waited, is_release) = (now.since(call.begun), call.ask.is_owed());

@@ -1,12 +1,13 @@
 //! The handling of *denials*: a node refuses the client's credential, or a call is not allowed.
 //!
-//! A refused connection is retried like any failed one, with the driver's current credential. So the client recovers
-//! once its token is rotated, and its session continues. Calls wait only briefly for a new token: once an address has
-//! refused for [`CREDENTIAL_GRACE`], each further refusal fails the calls that are routed there.
+//! A refused connection is retried like any failed one, with the driver's current credential. So
+//! the client recovers once its token is rotated, and its session continues. Calls wait only
+//! briefly for a new token: once an address has refused for [`CREDENTIAL_GRACE`], each further
+//! refusal fails the calls that are routed there.
 //!
 //! # Invariants
-//! - A denial shows only that one attempt was not applied. If an earlier attempt may have been applied, the call's
-//!   outcome is reported as unknown.
+//! - A denial shows only that one attempt was not applied. If an earlier attempt may have been
+//!   applied, the call's outcome is reported as unknown.
 //! - A denial ends no session, and no call that releases a lock or a message.
 
 use super::calls::Call;
@@ -18,7 +19,8 @@ use crate::limits::{CREDENTIAL_GRACE, REST_MAX};
 use alloc::sync::Arc;
 use wire::Code;
 
-/// A series of consecutive connection attempts in which one address refused the client's credential.
+/// A series of consecutive connection attempts in which one address refused the client's
+/// credential.
 pub(in crate::core) struct Denial {
     since: Moment,
     last_at: Moment,
@@ -26,17 +28,19 @@ pub(in crate::core) struct Denial {
 }
 
 impl Denial {
-    /// Returns an address's record of credential refusals after a connection ended with `why`. It extends `earlier` if
-    /// that is recent, and starts a new record otherwise. Returns `None` if `why` is not a denial of access.
+    /// Returns an address's record of credential refusals after a connection ended with `why`. It
+    /// extends `earlier` if that is recent, and starts a new record otherwise. Returns `None` if
+    /// `why` is not a denial of access.
     pub fn after(earlier: Option<&Denial>, now: Moment, why: &ConnectionError) -> Option<Denial> {
         let node_error = why.denial()?.1.clone();
         let since = earlier.filter(|it| it.is_recent(now)).map_or(now, |it| it.since);
         Some(Denial { since, last_at: now, node_error })
     }
 
-    /// Returns the latest time at which to reconnect to the refusing address: the end of `CREDENTIAL_GRACE`, or
-    /// `Moment::MAX` once that has passed. The calls that wait for this address fail only when a connection is refused
-    /// after the grace period, so a longer backoff would delay their error.
+    /// Returns the latest time at which to reconnect to the refusing address: the end of
+    /// `CREDENTIAL_GRACE`, or `Moment::MAX` once that has passed. The calls that wait for this
+    /// address fail only when a connection is refused after the grace period, so a longer backoff
+    /// would delay their error.
     pub fn retry_by(&self, now: Moment) -> Moment {
         Some(self.since + CREDENTIAL_GRACE).filter(|end| now < *end).unwrap_or(Moment::MAX)
     }
@@ -47,8 +51,8 @@ impl Denial {
 }
 
 impl NodeError<'_> {
-    /// Returns this error's code if the error is a denial: the credential is missing, expired or revoked, or the
-    /// request is not allowed.
+    /// Returns this error's code if the error is a denial: the credential is missing, expired or
+    /// revoked, or the request is not allowed.
     pub(crate) fn denial(&self) -> Option<Code> {
         Code::from_number(self.code).filter(|code| is_denial(*code))
     }
@@ -73,11 +77,11 @@ pub(crate) fn is_denial(code: Code) -> bool {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Fails the calls that are routed to `address`, if it has refused the credential for at least `CREDENTIAL_GRACE`.
-    /// Called when a connection to it closes.
+    /// Fails the calls that are routed to `address`, if it has refused the credential for at least
+    /// `CREDENTIAL_GRACE`. Called when a connection to it closes.
     ///
-    /// A client that is still starting then also reports `Event::Unreached`, provided that every seed address has
-    /// failed and no connection is open.
+    /// A client that is still starting then also reports `Event::Unreached`, provided that every
+    /// seed address has failed and no connection is open.
     pub(in crate::core) fn on_denied(&mut self, now: Moment, address: &Arc<str>) {
         let denial = self.backoffs.get(address).and_then(|backoff| backoff.denial.as_ref());
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {
@@ -91,8 +95,8 @@ impl<A: ShardRequest> Core<A> {
             let tried = self.tried(now, begun);
             self.event(Event::Unreached { tried });
         }
-        // Skip calls that have neither a caller nor a deadline. They release a lock or a message, and are retried until
-        // their session ends.
+        // Skip calls that have neither a caller nor a deadline. They release a lock or a message,
+        // and are retried until their session ends.
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
         for id in self.calls_that(can_end) {
             let denial = self.calls.get(id.0).and_then(|call| self.denial_of(now, call));
@@ -102,7 +106,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// If a call is blocked because a node refused the client's credential, returns that node's address and error.
+    /// If a call is blocked because a node refused the client's credential, returns that node's
+    /// address and error.
     pub(in crate::core) fn denial_of(
         &self,
         now: Moment,
@@ -120,13 +125,15 @@ impl<A: ShardRequest> Core<A> {
             Ok(key) if self.by_key.get(&key).is_some_and(|link| self.links[link.0].up) => None,
             Ok(key) => denial_at(&key.address),
             Err(_) if self.has_open_link() => None,
-            // The client does not know where the shard's leader is, and has no connection on which to ask. Any node
-            // could tell it, so report a recent denial from any address as the cause.
+            // The client does not know where the shard's leader is, and has no connection on which
+            // to ask. Any node could tell it, so report a recent denial from any address as the
+            // cause.
             Err(_) => self.backoffs.keys().find_map(denial_at),
         }
     }
 
-    /// Returns the shard's error if the shard has denied this client permission to open the call's session.
+    /// Returns the shard's error if the shard has denied this client permission to open the call's
+    /// session.
     pub(in crate::core) fn denied_opening(&mut self, id: CallId) -> Option<NodeError<'static>> {
         let call = &self.calls[id.0];
         let in_shard = self.sessions[call.session.0 as usize].in_shard_mut(call.shard)?;
@@ -135,8 +142,8 @@ impl<A: ShardRequest> Core<A> {
         (!in_shard.opening.is_known()).then(|| node_error.clone())
     }
 
-    /// Handles an access denial from node `by` for a call with no attempt in flight. If an earlier attempt may have
-    /// been applied, the call's outcome is left in doubt.
+    /// Handles an access denial from node `by` for a call with no attempt in flight. If an earlier
+    /// attempt may have been applied, the call's outcome is left in doubt.
     pub(in crate::core) fn deny(
         &mut self,
         now: Moment,

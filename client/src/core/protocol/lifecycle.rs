@@ -1,4 +1,5 @@
-//! The lifecycle of sessions: opening them in shards, admitting calls to their windows, heartbeats and expiry.
+//! The lifecycle of sessions: opening them in shards, admitting calls to their windows, heartbeats
+//! and expiry.
 
 use super::calls::{FreedEarly, Place, WindowSlot};
 use super::links::{Beat, Purpose};
@@ -22,18 +23,19 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 /// A heartbeat that could not be sent or was not confirmed is retried after the lease duration
 /// divided by this number.
 const BEAT_AGAIN_DIVISOR: u32 = 20;
-/// How long a session outlasts its lease, after [`Core::outlast_outages`]. A shard remembers an ended session for twice as
-/// long, so that a late request cannot open it again.
+/// How long a session outlasts its lease, after [`Core::outlast_outages`]. A shard remembers an
+/// ended session for twice as long, so that a late request cannot open it again.
 const PATIENCE: Duration = Duration::from_millis(wire::limits::SESSION_ENDED_MS as u64 / 2);
 
 /// The action to take for an unfinished call when its session ends.
 enum Recovery {
     /// The call may have been applied, so it fails with an unknown outcome.
     Unknown,
-    /// The call is dispatched again in the new session. A call that is bound to the old session fails instead.
+    /// The call is dispatched again in the new session. A call that is bound to the old session
+    /// fails instead.
     Restart,
-    /// The call is a gateway's waiting call. It is resent in the new session even if it may have been applied; see
-    /// `WaitSessions::repeats`.
+    /// The call is a gateway's waiting call. It is resent in the new session even if it may have
+    /// been applied; see `WaitSessions::repeats`.
     Repeated,
     /// The call is unaffected.
     Unaffected,
@@ -52,14 +54,14 @@ impl<A: ShardRequest> Core<A> {
         self.fill_window(now, key, shard);
     }
 
-    /// Makes room in a session's window of sequence numbers, which cannot advance past its oldest open call. While the
-    /// oldest call is a waiting pop, this frees that pop's number.
+    /// Makes room in a session's window of sequence numbers, which cannot advance past its oldest
+    /// open call. While the oldest call is a waiting pop, this frees that pop's number.
     ///
-    /// Later calls report the number as answered, so the shard ends the pop's wait, unless it has just given the pop a
-    /// message. A pop whose wait was ended is sent again as a new call.
+    /// Later calls report the number as answered, so the shard ends the pop's wait, unless it has
+    /// just given the pop a message. A pop whose wait was ended is sent again as a new call.
     ///
-    /// This would not work for an acquire, which would lose its position in the lock's queue. Acquires use a separate
-    /// window instead.
+    /// This would not work for an acquire, which would lose its position in the lock's queue.
+    /// Acquires use a separate window instead.
     fn free_blocking_pops(&mut self, session: SessionKey, shard: u32) {
         let Some(in_shard) = self.sessions[session.0 as usize].in_shard_mut(shard) else { return };
         while let Some((sequence, index)) = in_shard.window.oldest() {
@@ -93,7 +95,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Assigns free slots in the session's window to queued calls. Calls that release something go first.
+    /// Assigns free slots in the session's window to queued calls. Calls that release something go
+    /// first.
     pub(in crate::core) fn fill_window(&mut self, now: Moment, session: SessionKey, shard: u32) {
         for class in [CallClass::GiveBack, CallClass::Call, CallClass::LongWait] {
             self.fill_window_with(now, session, shard, class);
@@ -137,7 +140,8 @@ impl<A: ShardRequest> Core<A> {
         };
         in_shard.opening = Opening::Sent { since, on: link };
         if !self.patience.is_zero() {
-            // The session outlasts the call that opens it here, so it must repeat a lost request by itself.
+            // The session outlasts the call that opens it here, so it must repeat a lost request by
+            // itself.
             in_shard.beat_at = now + self.lease;
         }
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
@@ -155,8 +159,8 @@ impl<A: ShardRequest> Core<A> {
         self.due(at);
     }
 
-    /// Returns the session under `key`, or `None` if a new session has replaced the one numbered `incarnation`. Callers
-    /// use this to ignore late replies for a session that has ended.
+    /// Returns the session under `key`, or `None` if a new session has replaced the one numbered
+    /// `incarnation`. Callers use this to ignore late replies for a session that has ended.
     fn current_session(&mut self, key: SessionKey, incarnation: u32) -> Option<&mut Session> {
         Some(&mut self.sessions[key.0 as usize])
             .filter(|session| session.incarnation == incarnation)
@@ -184,10 +188,12 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Emits `Event::Renewed` for a session's lease in `shard`, and in each ancestor from which `shard` was split.
+    /// Emits `Event::Renewed` for a session's lease in `shard`, and in each ancestor from which
+    /// `shard` was split.
     ///
-    /// A lock granted by a parent shard may have moved to its child, so the lease reported for the parent never
-    /// outlasts the child's. A renewal in the child can therefore extend the lease reported for the parent.
+    /// A lock granted by a parent shard may have moved to its child, so the lease reported for the
+    /// parent never outlasts the child's. A renewal in the child can therefore extend the lease
+    /// reported for the parent.
     fn report_lease(&mut self, key: SessionKey, shard: u32) {
         let (session, lease) = (&self.sessions[key.0 as usize], self.lease_of(key));
         let mut next = Some(shard);
@@ -249,16 +255,19 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Lets the sessions outlast their leases, until the first request for a lock. Call it before any request.
+    /// Lets the sessions outlast their leases, until the first request for a lock. Call it before
+    /// any request.
     ///
-    /// A shard that was paused or down extends its sessions and deliveries. So such a session keeps its messages, and its
-    /// open calls are still applied exactly once. It ends when a shard refuses it, or 10 minutes after its lease.
+    /// A shard that was paused or down extends its sessions and deliveries. So such a session keeps
+    /// its messages, and its open calls are still applied exactly once. It ends when a shard
+    /// refuses it, or 10 minutes after its lease.
     pub fn outlast_outages(&mut self) {
         assert!(self.accepted == 0, "no session has a lock");
         self.patience = PATIENCE;
     }
 
-    /// Makes the sessions end with their leases from now on, because the guard of a lock must not become valid again.
+    /// Makes the sessions end with their leases from now on, because the guard of a lock must not
+    /// become valid again.
     #[cold]
     pub(in crate::core) fn end_patience(&mut self, now: Moment) {
         self.patience = Duration::ZERO;
@@ -275,8 +284,8 @@ impl<A: ShardRequest> Core<A> {
         (0..self.settings.sessions).map(SessionKey)
     }
 
-    /// Sends the heartbeats that are due. Each session sends one to every engine that leads a shard that the session
-    /// uses.
+    /// Sends the heartbeats that are due. Each session sends one to every engine that leads a shard
+    /// that the session uses.
     pub fn send_heartbeats(&mut self, now: Moment) {
         for key in self.session_keys() {
             self.beat_for(now, key);
@@ -292,8 +301,8 @@ impl<A: ShardRequest> Core<A> {
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
         for (shard, is_open) in due {
             let again = match self.leader_link(now, shard) {
-                // The shard has not confirmed the session, so send `SessionOpen` instead of a heartbeat. This happens
-                // only after a split; see `Session::inherit`.
+                // The shard has not confirmed the session, so send `SessionOpen` instead of a
+                // heartbeat. This happens only after a split; see `Session::inherit`.
                 Ok(link) if self.links[link.0].up && !is_open => {
                     self.open_ahead(now, link, key, shard);
                     now + lease / BEAT_AGAIN_DIVISOR
@@ -302,8 +311,8 @@ impl<A: ShardRequest> Core<A> {
                     by_link.entry(link).or_default().push(shard);
                     now + lease / HEARTBEATS_PER_TTL
                 }
-                // The connection is not up yet, so try again later. `on_connected` makes the heartbeat due as soon as
-                // it is up.
+                // The connection is not up yet, so try again later. `on_connected` makes the
+                // heartbeat due as soon as it is up.
                 Ok(_) => now + lease / BEAT_AGAIN_DIVISOR,
                 Err((_, until)) => {
                     self.want_map(now);
@@ -320,7 +329,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Sends a session's heartbeat. The reply is expected to confirm that the session is alive in each of `shards`.
+    /// Sends a session's heartbeat. The reply is expected to confirm that the session is alive in
+    /// each of `shards`.
     pub(in crate::core) fn send_heartbeat(
         &mut self,
         now: Moment,
@@ -408,7 +418,8 @@ impl<A: ShardRequest> Core<A> {
         self.end_session(now, key, SessionEnd::Closed);
     }
 
-    /// Ends a session in all shards and starts a new one. A session that is lost in one shard is ended in all.
+    /// Ends a session in all shards and starts a new one. A session that is lost in one shard is
+    /// ended in all.
     pub(in crate::core) fn end_session(&mut self, now: Moment, key: SessionKey, why: SessionEnd) {
         let Session { id, incarnation, .. } = self.sessions[key.0 as usize];
         let shards = self.sessions[key.0 as usize].open_shards();
@@ -439,7 +450,8 @@ impl<A: ShardRequest> Core<A> {
             let ask = A::close_session(id);
             self.register(now, shard, background(ask, key, close_limit));
         }
-        // A gateway's grants outlive its session. These calls have no caller, so the grants that they find are released.
+        // A gateway's grants outlive its session. These calls have no caller, so the grants that
+        // they find are released.
         for ask in lookups {
             let id = self.submit(now, background(ask, key, Duration::MAX));
             if let Some(call) = self.calls.get_mut(id.0) {
@@ -460,7 +472,8 @@ impl<A: ShardRequest> Core<A> {
         if begun && call.may_be_applied() {
             return Recovery::Unknown;
         }
-        // Restart a call that was waiting for a window slot, or that has a sequence number but was not applied.
+        // Restart a call that was waiting for a window slot, or that has a sequence number but was
+        // not applied.
         let waits = call.place == Place::Window && call.slot.is_none();
         if call.ask.facts().is_call && (begun || waits) {
             Recovery::Restart

@@ -38,7 +38,8 @@ const INDEX_BITS: u32 = 24;
 /// The placeholder call index in the id of a request that belongs to no call, such as a heartbeat.
 const NO_INDEX: u64 = (1 << INDEX_BITS) - 1;
 
-/// Builds a request id from the frame counter (high bits) and the call's index in the table of open calls (low bits).
+/// Builds a request id from the frame counter (high bits) and the call's index in the table of open
+/// calls (low bits).
 #[inline]
 pub(super) fn request_id(counter: u64, call: CallId) -> u64 {
     let index = call.0.index() as u64;
@@ -60,12 +61,13 @@ pub(in crate::core) struct Sent {
     bytes: u32,
     /// True if the reply is due at once, so that its absence suggests a broken connection.
     prompt: bool,
-    /// True if the request may wait at the server for a long time. Flow control counts such requests separately from
-    /// ordinary ones.
+    /// True if the request may wait at the server for a long time. Flow control counts such
+    /// requests separately from ordinary ones.
     long_wait: bool,
 }
 
-/// The purpose of an unanswered request in `Link::others`, which determines how its reply is handled.
+/// The purpose of an unanswered request in `Link::others`, which determines how its reply is
+/// handled.
 pub(in crate::core) enum Purpose {
     /// A superseded attempt, or an attempt of a call that has finished.
     Call(CallId),
@@ -101,30 +103,33 @@ pub(in crate::core) struct Link {
     pub has_subscription: bool,
     /// Ordinary calls that are queued until the connection has flow control credit for them.
     pub queue: VecDeque<CallId>,
-    /// Long-waiting calls, such as acquires, that are queued until the connection has flow-control credit.
+    /// Long-waiting calls, such as acquires, that are queued until the connection has flow-control
+    /// credit.
     pub queue_long: VecDeque<CallId>,
     /// Queued calls that renew a near cache's leases. They have extra credit, and overtake the
     /// calls in `queue_long`.
     pub queue_near: VecDeque<CallId>,
-    /// Queued calls that release a resource, such as a lock. They are sent first, and may exceed the connection's
-    /// ordinary flow control credit.
+    /// Queued calls that release a resource, such as a lock. They are sent first, and may exceed
+    /// the connection's ordinary flow control credit.
     pub releases: VecDeque<CallId>,
-    /// The number of unanswered frames that count against the flow control limit for ordinary (not long-waiting)
-    /// requests.
+    /// The number of unanswered frames that count against the flow control limit for ordinary (not
+    /// long-waiting) requests.
     pub unanswered: usize,
-    /// Unanswered frames, keyed by request id and therefore in sending order. The latest attempt of an open call is
-    /// stored in `Call::sent` instead.
+    /// Unanswered frames, keyed by request id and therefore in sending order. The latest attempt of
+    /// an open call is stored in `Call::sent` instead.
     pub others: BTreeMap<u64, (Purpose, Sent)>,
-    /// The number of unanswered frames that expect an immediate reply. `beats` counts the unanswered heartbeats.
+    /// The number of unanswered frames that expect an immediate reply. `beats` counts the
+    /// unanswered heartbeats.
     prompts: u32,
     beats: u32,
     /// The time at which the last frame was received.
     pub heard: Moment,
-    /// The shortest round-trip time measured on this connection. Only the requests in `Link::others`, such as
-    /// heartbeats, are measured.
+    /// The shortest round-trip time measured on this connection. Only the requests in
+    /// `Link::others`, such as heartbeats, are measured.
     pub round_trip: Option<Duration>,
-    /// The last error from a topology request or a subscription on this connection. If the connection closes, this
-    /// error is reported as the cause. Only a refused credential takes precedence over it.
+    /// The last error from a topology request or a subscription on this connection. If the
+    /// connection closes, this error is reported as the cause. Only a refused credential takes
+    /// precedence over it.
     pub last_error: Option<ConnectionError>,
     /// The output buffer, which the driver sends.
     pub out: Vec<u8>,
@@ -133,8 +138,8 @@ pub(in crate::core) struct Link {
     credit_frames: usize,
     credit_bytes: usize,
     bytes: usize,
-    /// The number of unanswered long-waiting frames, which use no ordinary credit. `long_wait_bytes` is
-    /// their total size.
+    /// The number of unanswered long-waiting frames, which use no ordinary credit.
+    /// `long_wait_bytes` is their total size.
     long_waits: usize,
     long_wait_bytes: usize,
 }
@@ -169,9 +174,9 @@ impl Link {
 
     #[inline]
     fn has_credit(&self, ask: &impl ShardRequest) -> bool {
-        // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames. The check below
-        // counts only frames, but the server also limits their total size. So a large batch of acks or nacks must fit
-        // in the ordinary credit instead.
+        // A release may exceed the connection's flow-control credit by `CREDIT_GIVE_BACK` frames.
+        // The check below counts only frames, but the server also limits their total size. So a
+        // large batch of acks or nacks must fit in the ordinary credit instead.
         let is_large = || ask.kind() == QueueSettle::KIND && ask.bytes() > NAME_BYTES_MAX;
         if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
@@ -213,9 +218,9 @@ impl Link {
         }
     }
 
-    /// Appends a frame to the output buffer and charges it to the connection's flow-control credit. `prompt` is true if
-    /// the reply is due at once. `long_wait` is true if the request counts towards the separate limit for requests that
-    /// may wait a long time.
+    /// Appends a frame to the output buffer and charges it to the connection's flow-control credit.
+    /// `prompt` is true if the reply is due at once. `long_wait` is true if the request counts
+    /// towards the separate limit for requests that may wait a long time.
     #[inline]
     fn send(
         &mut self,
@@ -245,9 +250,10 @@ impl Link {
         }
     }
 
-    /// Returns true if `Core::on_sent` must be called for the frame just written. That is the case if the driver has
-    /// not been told that this connection has output (`is_dirty`), or if exactly one request awaits an immediate reply,
-    /// so that the timer that detects a silent connection may have to start.
+    /// Returns true if `Core::on_sent` must be called for the frame just written. That is the case
+    /// if the driver has not been told that this connection has output (`is_dirty`), or if exactly
+    /// one request awaits an immediate reply, so that the timer that detects a silent connection
+    /// may have to start.
     #[inline]
     pub fn needs_on_sent(&self) -> bool {
         !self.is_dirty || self.prompts == 1
@@ -282,8 +288,9 @@ impl Link {
         Some(CallId(key))
     }
 
-    /// Frees the flow-control credit of the attempts of call `of` that were sent before request id `answered`. They
-    /// will get no reply, because a shard answers only the latest attempt of a waiting call.
+    /// Frees the flow-control credit of the attempts of call `of` that were sent before request id
+    /// `answered`. They will get no reply, because a shard answers only the latest attempt of a
+    /// waiting call.
     fn end_tries(&mut self, of: CallId, answered: u64) {
         let is_of = |purpose: &Purpose| matches!(purpose, Purpose::Call(call) if *call == of);
         let before = self.others.range(..answered).filter(|(_, (purpose, _))| is_of(purpose));
@@ -335,8 +342,8 @@ impl<A: ShardRequest> Core<A> {
         Ok(id)
     }
 
-    /// Returns the number of requests on a connection whose reply is due at once. Requests that wait
-    /// for a lock, a message or an event are not counted.
+    /// Returns the number of requests on a connection whose reply is due at once. Requests that
+    /// wait for a lock, a message or an event are not counted.
     pub fn replies_due(&self, link: LinkId) -> u32 {
         self.links.get(link.0).map_or(0, |link| link.prompts)
     }
@@ -388,7 +395,8 @@ impl<A: ShardRequest> Core<A> {
             return;
         }
         let address = link.key.address;
-        // An open connection gets no new welcome, so nothing else would correct the count in an outdated topology.
+        // An open connection gets no new welcome, so nothing else would correct the count in an
+        // outdated topology.
         if !self.links.iter().any(|(_, it)| it.up && it.key.address == address) {
             self.engine_counts.remove(&address);
         }
@@ -511,22 +519,24 @@ impl<A: ShardRequest> Core<A> {
         self.on_sent(now, to);
     }
 
-    /// Notifies the driver of new output on a connection. If needed, also starts the timer that detects an unresponsive
-    /// connection.
+    /// Notifies the driver of new output on a connection. If needed, also starts the timer that
+    /// detects an unresponsive connection.
     pub(in crate::core) fn on_sent(&mut self, now: Moment, id: LinkId) {
         let link = self.links.get_mut(id.0).expect("the caller found it");
         if !core::mem::replace(&mut link.is_dirty, true) {
             self.out.dirty.push(id);
         }
         if link.prompts == 1 {
-            // Exactly one request awaits an immediate reply, so schedule a check that the connection still responds.
-            // With more such requests, a check is already scheduled: `tick_links` repeats it while any reply is due.
+            // Exactly one request awaits an immediate reply, so schedule a check that the
+            // connection still responds. With more such requests, a check is already scheduled:
+            // `tick_links` repeats it while any reply is due.
             self.due(now + self.half_silence);
         }
     }
 
-    /// Moves a call's unanswered request to `Link::others` when the call is resent or ends. The request counts against
-    /// the connection's flow-control credit until it is answered, so it must still be tracked.
+    /// Moves a call's unanswered request to `Link::others` when the call is resent or ends. The
+    /// request counts against the connection's flow-control credit until it is answered, so it must
+    /// still be tracked.
     pub(in crate::core) fn retire_attempt(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
         if let (Place::InFlight(link), Some(sent)) = (place, sent)
             && let Some(link) = self.links.get_mut(link.0)
@@ -584,7 +594,8 @@ impl<A: ShardRequest> Core<A> {
                 self.due(check_at);
                 continue;
             }
-            // If no reply is due, the connection only carries an idle subscription. Probe it with a heartbeat.
+            // If no reply is due, the connection only carries an idle subscription. Probe it with a
+            // heartbeat.
             let Some(since) = self.waits_since(id) else {
                 self.send_heartbeat(now, id, SessionKey(0), Vec::new());
                 continue;
@@ -616,8 +627,8 @@ impl<A: ShardRequest> Call<A> {
         epoch: u64,
         identity: wire::Call,
     ) {
-        // The timer of a call in flight must be at its deadline. `Core::place` would set it, but this function assigns
-        // `self.place` directly, so the timer must be correct already.
+        // The timer of a call in flight must be at its deadline. `Core::place` would set it, but
+        // this function assigns `self.place` directly, so the timer must be correct already.
         debug_assert!(self.timer == self.deadline);
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,

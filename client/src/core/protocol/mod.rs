@@ -11,7 +11,8 @@
 //! The other files:
 //!
 //! - `lifecycle` opens, renews and ends sessions.
-//! - `proxied` shares sessions among gateways, and `waits` has the sessions in which a gateway's calls wait.
+//! - `proxied` shares sessions among gateways, and `waits` has the sessions in which a gateway's
+//!   calls wait.
 //! - `seeds` checks the configured addresses at startup.
 //! - `subscriptions` receives notifications.
 //! - `splits` follows shard splits.

@@ -1,30 +1,32 @@
-//! Sessions that several gateways share, on behalf of callers that run no client. From feature level 15 on,
-//! [`gateway`](crate::core::gateway) needs none of this.
+//! Sessions that several gateways share, on behalf of callers that run no client. From feature
+//! level 15 on, [`gateway`](crate::core::gateway) needs none of this.
 //!
-//! A *proxied session* is opened and renewed by its owner, the gateways' caller. The core only makes calls in it: it
-//! sends no heartbeats for it and never closes it. A gateway's own session is shared too, because any other gateway may
-//! ack or nack the messages that it received.
+//! A *proxied session* is opened and renewed by its owner, the gateways' caller. The core only
+//! makes calls in it: it sends no heartbeats for it and never closes it. A gateway's own session is
+//! shared too, because any other gateway may ack or nack the messages that it received.
 //!
 //! # How it works
-//! A shard deduplicates calls by sequence number, so two gateways must never use the same one. Each gateway numbers its
-//! calls in *runs*: blocks of consecutive numbers, derived from its wall clock and its node id. The `wait` bit marks
-//! the numbers of long waits, which are counted separately. A sequence number has this layout:
+//! A shard deduplicates calls by sequence number, so two gateways must never use the same one. Each
+//! gateway numbers its calls in *runs*: blocks of consecutive numbers, derived from its wall clock
+//! and its node id. The `wait` bit marks the numbers of long waits, which are counted separately. A
+//! sequence number has this layout:
 //!
 //! ```text
 //! bit 63    62 .. 22                    21 .. 15    14 .. 0
 //! wait      start of the run, in ms     node        call within the run
 //! ```
 //!
-//! Once a shard sees a call from a later run, it treats all calls of earlier runs as answered. It ends their waits, and
-//! refuses them as `sequence-stale`. A refused call was not applied, unless the reply to an earlier attempt was lost.
-//! If it was certainly not applied, it is renumbered in a run that starts now.
+//! Once a shard sees a call from a later run, it treats all calls of earlier runs as answered. It
+//! ends their waits, and refuses them as `sequence-stale`. A refused call was not applied, unless
+//! the reply to an earlier attempt was lost. If it was certainly not applied, it is renumbered in a
+//! run that starts now.
 //!
 //! # Invariants
 //! - Runs of different nodes share no sequence number, unless the node ids differ by a multiple of
 //!   [`NODES`].
-//! - Wall clocks need not agree: a gateway whose clock is behind has its calls refused, and retries them until its
-//!   clock passes the start of the session's latest run. A sequence number is reused only if a clock is set back to the
-//!   exact millisecond of the session's last run.
+//! - Wall clocks need not agree: a gateway whose clock is behind has its calls refused, and retries
+//!   them until its clock passes the start of the session's latest run. A sequence number is reused
+//!   only if a clock is set back to the exact millisecond of the session's last run.
 //! - A call that may have been applied is never renumbered.
 
 use super::session::Session;
@@ -40,17 +42,17 @@ use core::time::Duration;
 pub(in crate::core) const RUN_CALLS: u64 = 1 << 15;
 /// The number of node ids that a sequence number can distinguish.
 const NODES: u64 = wire::topology::NODE_ID_SPAN as u64;
-/// The increase in a run's first sequence number per millisecond of wall-clock time. A run is a block of `RUN_CALLS`
-/// sequence numbers, and each millisecond has one run for each node.
+/// The increase in a run's first sequence number per millisecond of wall-clock time. A run is a
+/// block of `RUN_CALLS` sequence numbers, and each millisecond has one run for each node.
 pub(in crate::core) const RUN_STEP: u64 = RUN_CALLS * NODES;
-/// The epoch of the timestamps that are encoded in sequence numbers: the start of 2025, in Unix milliseconds.
-/// Timestamps fit until 2094.
+/// The epoch of the timestamps that are encoded in sequence numbers: the start of 2025, in Unix
+/// milliseconds. Timestamps fit until 2094.
 const EPOCH_MS: u64 = 1_735_689_600_000;
 /// The highest timestamp, in milliseconds, that can be encoded in a sequence number.
 const MS_MAX: u64 = wire::Call::WAIT_WINDOW_START / RUN_STEP - 1;
-/// The minimum time for which a proxied session's state is kept after its last use. A session that is attached again
-/// derives its sequence numbers from the current millisecond. Without this delay, it could get numbers that it has just
-/// used.
+/// The minimum time for which a proxied session's state is kept after its last use. A session that
+/// is attached again derives its sequence numbers from the current millisecond. Without this delay,
+/// it could get numbers that it has just used.
 const LINGER: Duration = Duration::from_millis(10);
 /// The minimum number of proxied sessions at which unused sessions are removed.
 const SWEEP_MIN: usize = 64;
@@ -58,15 +60,16 @@ const SWEEP_MIN: usize = 64;
 /// The scheme by which a proxied session's calls get their sequence numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Numbering {
-    /// Each gateway takes sequence numbers from its own blocks (runs), so no two calls share a number. Use this for
-    /// calls on locks and received messages. Once the session has ended, a call fails with `SessionLost`, whether or
-    /// not it was applied.
+    /// Each gateway takes sequence numbers from its own blocks (runs), so no two calls share a
+    /// number. Use this for calls on locks and received messages. Once the session has ended, a
+    /// call fails with `SessionLost`, whether or not it was applied.
     Runs,
-    /// Calls are numbered from 1, so a caller that repeats a call in the same session gets the original reply.
+    /// Calls are numbered from 1, so a caller that repeats a call in the same session gets the
+    /// original reply.
     ///
-    /// Do not use this for a call that waits, or that obtains a lock or a message. An acquire and its repetition would
-    /// get the same grant. If one of them were abandoned, the core would release the lock while the other's caller was
-    /// using it.
+    /// Do not use this for a call that waits, or that obtains a lock or a message. An acquire and
+    /// its repetition would get the same grant. If one of them were abandoned, the core would
+    /// release the lock while the other's caller was using it.
     Repeated,
 }
 
@@ -100,8 +103,8 @@ pub(in crate::core) struct ProxiedSessions {
 }
 
 impl ProxiedSessions {
-    /// Returns the first of a new run of consecutive sequence numbers, derived from the wall clock and the node id.
-    /// Returns `None` if the session does not use `Numbering::Runs`.
+    /// Returns the first of a new run of consecutive sequence numbers, derived from the wall clock
+    /// and the node id. Returns `None` if the session does not use `Numbering::Runs`.
     #[inline]
     pub fn run(&self, now: Moment, key: SessionKey) -> Option<u64> {
         let WallClock { node, at, ms } = self.wall_clock?;
@@ -114,10 +117,10 @@ impl ProxiedSessions {
         self.usages.contains_key(&key)
     }
 
-    /// Returns whether `key` is a proxied session with `Numbering::Runs`. Calls in such a session affect only the
-    /// session's own locks and messages, which are all released when the session ends. A call that is open at that
-    /// point can fail with `SessionLost` instead of an unknown outcome, because it no longer matters whether the call
-    /// was applied.
+    /// Returns whether `key` is a proxied session with `Numbering::Runs`. Calls in such a session
+    /// affect only the session's own locks and messages, which are all released when the session
+    /// ends. A call that is open at that point can fail with `SessionLost` instead of an unknown
+    /// outcome, because it no longer matters whether the call was applied.
     pub fn only_holds(&self, key: SessionKey) -> bool {
         self.usages.get(&key).is_some_and(|usage| usage.numbering == Numbering::Runs)
     }
@@ -139,8 +142,8 @@ impl<A: ShardRequest> Core<A> {
         self.proxied.wall_clock.is_some()
     }
 
-    /// Attaches session `id`, and returns the key for making calls in it. The key is valid until the session is
-    /// [detached](Core::detach_session).
+    /// Attaches session `id`, and returns the key for making calls in it. The key is valid until
+    /// the session is [detached](Core::detach_session).
     pub fn attach_session(
         &mut self,
         now: Moment,
@@ -196,10 +199,12 @@ impl<A: ShardRequest> Core<A> {
         *sweep_at = SWEEP_MIN.max(2 * usages.len());
     }
 
-    /// Returns true if a call that was refused with `SequenceStale` is safe to retry under a new sequence number.
+    /// Returns true if a call that was refused with `SequenceStale` is safe to retry under a new
+    /// sequence number.
     ///
-    /// This applies only in a session that gateways share, where the refusal means that a later block of sequence
-    /// numbers is in use. It must also be certain that no earlier attempt was applied.
+    /// This applies only in a session that gateways share, where the refusal means that a later
+    /// block of sequence numbers is in use. It must also be certain that no earlier attempt was
+    /// applied.
     pub(in crate::core) fn was_superseded(&self, now: Moment, id: CallId) -> bool {
         let call = &self.calls[id.0];
         let incarnation = self.sessions[call.session.0 as usize].incarnation;
@@ -207,8 +212,8 @@ impl<A: ShardRequest> Core<A> {
         has_slot && !call.ambiguous && self.proxied.run(now, call.session).is_some()
     }
 
-    /// Retries a call under a new sequence number, because the old one was superseded. The time already waited is
-    /// deducted from the call's wait.
+    /// Retries a call under a new sequence number, because the old one was superseded. The time
+    /// already waited is deducted from the call's wait.
     pub(in crate::core) fn renumber(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (key, shard) = (call.session, call.shard);

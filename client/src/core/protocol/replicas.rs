@@ -1,8 +1,9 @@
 //! The choice of a replica for reads that any replica may serve.
 //!
-//! If the shard has replicas in the client's zone, the client picks one of them at random. Otherwise it picks from all
-//! replicas. In that case it falls back to the leader if the chosen replica's round trip is much longer than the
-//! leader's, as for a non-voting replica in another region.
+//! If the shard has replicas in the client's zone, the client picks one of them at random.
+//! Otherwise it picks from all replicas. In that case it falls back to the leader if the chosen
+//! replica's round trip is much longer than the leader's, as for a non-voting replica in another
+//! region.
 
 use super::links::Purpose;
 use crate::core::base::time::Moment;
@@ -14,7 +15,8 @@ use alloc::vec::Vec;
 use wire::message::{Heartbeat, ZoneMembers, ZoneNodes};
 use wire::{Header, WireError};
 
-/// The interval at which a replica that seems distant is measured again, while there are reads for it.
+/// The interval at which a replica that seems distant is measured again, while there are reads for
+/// it.
 const MEASURE_EVERY: core::time::Duration = core::time::Duration::from_secs(1);
 
 /// The name of the client's zone, and the ids of the nodes in that zone.
@@ -24,8 +26,8 @@ pub(in crate::core) struct Zone {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Makes reads prefer the replicas in the zone `name`. The zone's nodes are fetched with each topology, so call
-    /// this before the first topology arrives.
+    /// Makes reads prefer the replicas in the zone `name`. The zone's nodes are fetched with each
+    /// topology, so call this before the first topology arrives.
     pub fn set_zone(&mut self, name: &str) {
         self.zone = Some(Zone { name: name.into(), nodes: Vec::new() });
     }
@@ -46,10 +48,12 @@ impl<A: ShardRequest> Core<A> {
         Ok(())
     }
 
-    /// Picks a random replica of a shard, preferably in the client's zone, and returns the connection to it. Returns
-    /// `None` if the read should go to the leader instead: the replica is unknown, too distant or not connected.
+    /// Picks a random replica of a shard, preferably in the client's zone, and returns the
+    /// connection to it. Returns `None` if the read should go to the leader instead: the replica is
+    /// unknown, too distant or not connected.
     ///
-    /// A missing connection is opened for later reads. This read does not wait for it, because the node may be down.
+    /// A missing connection is opened for later reads. This read does not wait for it, because the
+    /// node may be down.
     pub(in crate::core) fn replica_link(&mut self, now: Moment, shard: u32) -> Option<LinkId> {
         let replicas = &self.map.as_ref()?.placement.get(&shard)?.replicas;
         let is_local = |node: &u32| self.zone.as_ref().is_some_and(|it| it.nodes.contains(node));
@@ -65,7 +69,8 @@ impl<A: ShardRequest> Core<A> {
         None
     }
 
-    /// Measures the round trip of an idle connection. Otherwise one slow reply would exclude its replica for ever.
+    /// Measures the round trip of an idle connection. Otherwise one slow reply would exclude its
+    /// replica for ever.
     fn measure_again(&mut self, now: Moment, id: LinkId) {
         let link = &self.links[id.0];
         if link.others.is_empty() && now.since(link.heard) >= MEASURE_EVERY {
@@ -74,8 +79,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// True if a connection's round-trip time is known to be much longer than the round-trip time to the shard's
-    /// leader.
+    /// True if a connection's round-trip time is known to be much longer than the round-trip time
+    /// to the shard's leader.
     fn is_distant(&self, link: LinkId, shard: u32) -> bool {
         let round_trip = |link: LinkId| self.links.get(link.0)?.round_trip;
         let leader = self.routes[shard as usize].and_then(round_trip);

@@ -20,7 +20,8 @@ use wire::message::{
 use wire::{Code, Header, WireError};
 
 impl<A: ShardRequest> Core<A> {
-    /// Handles a received frame. If the frame completes a call that a caller is waiting for, returns that call.
+    /// Handles a received frame. If the frame completes a call that a caller is waiting for,
+    /// returns that call.
     #[inline]
     pub fn on_frame<'f>(
         &mut self,
@@ -133,8 +134,8 @@ impl<A: ShardRequest> Core<A> {
             }
             (Purpose::Zone, None) => self.on_zone(body)?,
             (Purpose::Layout, None) => self.on_layout(now, link_id, body)?,
-            // Ignore the refusal. The node is too old to know `LayoutFollow`, and no shard can split while the cluster
-            // has such a node.
+            // Ignore the refusal. The node is too old to know `LayoutFollow`, and no shard can
+            // split while the cluster has such a node.
             (Purpose::Layout, Some(refusal)) if refusal.code == Code::UnknownKind.number() => {}
             (Purpose::Layout, Some(refusal)) => {
                 let said = NodeError::of(&refusal).into_owned();
@@ -164,8 +165,8 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let call = &self.calls[id.0];
         let Some(reply) = call.ask.answer(header.kind, body) else {
-            // The reply is not valid for this request, so close the connection. The call may still have been applied,
-            // so retry it as after any broken connection.
+            // The reply is not valid for this request, so close the connection. The call may still
+            // have been applied, so retry it as after any broken connection.
             let why = ConnectionError::NoSuchAnswer(header.kind);
             let address = Arc::clone(&self.links[link.0].key.address);
             self.disconnect(now, link, why.clone());
@@ -173,8 +174,9 @@ impl<A: ShardRequest> Core<A> {
             return None;
         };
         let Call { session, shard, caller, slot, freed_early, .. } = *call;
-        // The reply does not say when a grant was made, so assume the earliest possible time: the call's first send.
-        // Using `now` would overestimate the grant's remaining time if the reply was delayed or the client stalled.
+        // The reply does not say when a grant was made, so assume the earliest possible time: the
+        // call's first send. Using `now` would overestimate the grant's remaining time if the reply
+        // was delayed or the client stalled.
         let granted_at = call.first_sent.unwrap_or(call.begun);
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
@@ -207,9 +209,9 @@ impl<A: ShardRequest> Core<A> {
     /// Submits `ask` to release a lock or a message that no caller received, unless the session
     /// that held it has ended.
     pub fn give_back(&mut self, now: Moment, session: SessionKey, ask: A, standing: SessionLease) {
-        // A release is normally bound to the session that holds the grant, and is skipped if that session has ended. A
-        // gateway (`waits.are_used()`) always sends it, because its grants belong to its callers and outlive its own
-        // sessions.
+        // A release is normally bound to the session that holds the grant, and is skipped if that
+        // session has ended. A gateway (`waits.are_used()`) always sends it, because its grants
+        // belong to its callers and outlive its own sessions.
         let (session, bound) = match self.waits.are_used() {
             true => (SessionKey(0), None),
             false => (session, Some(standing.session)),
@@ -237,7 +239,8 @@ impl<A: ShardRequest> Core<A> {
     ) -> Option<Finished<'f, A>> {
         let address = Arc::clone(&self.links[link.0].key.address);
         let Some(code) = Code::from_number(refusal.code) else {
-            // An unknown error code comes from a newer server, so the call is not retried automatically.
+            // An unknown error code comes from a newer server, so the call is not retried
+            // automatically.
             let said = NodeError::of(&refusal);
             return self.on_final_refusal(now, id, Code::UnknownKind, address, said);
         };
@@ -254,13 +257,15 @@ impl<A: ShardRequest> Core<A> {
                 self.retry(now, id, pause, why());
             }
             Code::WrongShard | Code::Unavailable | Code::NotReady | Code::Stopping => {
-                // The call may still be applied: a deposed leader returns `Unavailable` for calls that it had begun.
+                // The call may still be applied: a deposed leader returns `Unavailable` for calls
+                // that it had begun.
                 call.ambiguous |= code == Code::Unavailable;
                 self.back_off(now, id, asked_pause, why());
                 self.want_map(now);
             }
             Code::Busy => return self.on_busy(now, id, address, &refusal),
-            // Retry for a while: the feature level rises shortly after bootstrap, or after the last node's upgrade.
+            // Retry for a while: the feature level rises shortly after bootstrap, or after the last
+            // node's upgrade.
             Code::LevelTooLow if call.ask.awaits_level() && waited < LEVEL_RISES_WITHIN => {
                 self.back_off(now, id, Duration::ZERO, why());
             }
@@ -279,8 +284,9 @@ impl<A: ShardRequest> Core<A> {
                 self.fail(now, id, Failure::Deadline { waited, last: why() });
             }
             Code::DeadlineExceeded => {
-                // An earlier attempt may have been applied, so `Failure::Deadline`, which means "not applied", could be
-                // wrong. Retry instead. If the call has a deadline, its timer then reports an unknown outcome.
+                // An earlier attempt may have been applied, so `Failure::Deadline`, which means
+                // "not applied", could be wrong. Retry instead. If the call has a deadline, its
+                // timer then reports an unknown outcome.
                 self.back_off(now, id, Duration::ZERO, why());
             }
             Code::MessageUnknown if call.is_pop() => self.repeat_pop(now, id, why()),
@@ -305,7 +311,8 @@ impl<A: ShardRequest> Core<A> {
         self.retry(now, id, pause, why);
     }
 
-    /// Like `back_off`, but the pause counts towards the call's wait. An acquire that has spent its wait at a quota ends.
+    /// Like `back_off`, but the pause counts towards the call's wait. An acquire that has spent its
+    /// wait at a quota ends.
     fn on_busy<'f>(
         &mut self,
         now: Moment,
@@ -325,9 +332,9 @@ impl<A: ShardRequest> Core<A> {
         None
     }
 
-    /// Ends a call whose last attempt was denied access. If an earlier attempt may have been applied, the outcome is
-    /// reported as unknown. The denial says nothing about that attempt, because a shard checks permissions before it
-    /// looks up earlier results.
+    /// Ends a call whose last attempt was denied access. If an earlier attempt may have been
+    /// applied, the outcome is reported as unknown. The denial says nothing about that attempt,
+    /// because a shard checks permissions before it looks up earlier results.
     fn on_call_denied<'f>(
         &mut self,
         now: Moment,
@@ -363,8 +370,8 @@ impl<A: ShardRequest> Core<A> {
         waits.then_some(Finished { call: id, ask: call.ask, outcome })
     }
 
-    /// Repeats a pop as a new call after a `MessageUnknown` reply. The pop had taken a message, but the message became
-    /// visible to other consumers again before this client received it.
+    /// Repeats a pop as a new call after a `MessageUnknown` reply. The pop had taken a message, but
+    /// the message became visible to other consumers again before this client received it.
     fn repeat_pop(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         if call.freed_early == FreedEarly::Cancelled {
@@ -380,7 +387,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Resends a call whose wait time `cap_wait` shortened, with the remaining wait time and a new sequence number.
+    /// Resends a call whose wait time `cap_wait` shortened, with the remaining wait time and a new
+    /// sequence number.
     fn wait_on(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let (session, shard, slot) = (call.session, call.shard, call.slot.take());

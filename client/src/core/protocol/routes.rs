@@ -68,9 +68,9 @@ impl<A: ShardRequest> Core<A> {
 
     /// Returns an `Obstacle` that describes the last failure to connect to `address`.
     ///
-    /// If `address` is not in the client's configuration, a node advertised it. An I/O error or an answer from another
-    /// cluster then suggests that the node advertises the wrong address, so the message points to `tercetd
-    /// --advertise`.
+    /// If `address` is not in the client's configuration, a node advertised it. An I/O error or an
+    /// answer from another cluster then suggests that the node advertises the wrong address, so the
+    /// message points to `tercetd --advertise`.
     pub(in crate::core) fn unreachable(&self, address: Arc<str>) -> Obstacle {
         let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
             return Obstacle::Resting(address);
@@ -88,15 +88,16 @@ impl<A: ShardRequest> Core<A> {
         Obstacle::Lost(Arc::new((address, why)))
     }
 
-    /// Returns the key of the connection to a shard's leader, or the reason why the leader is unknown.
+    /// Returns the key of the connection to a shard's leader, or the reason why the leader is
+    /// unknown.
     pub(in crate::core) fn route(&self, shard: u32) -> Result<LinkKey, Obstacle> {
         let map = self.map.as_ref().ok_or(Obstacle::NoMap)?;
         let leader = map.placement.get(&shard).map_or(0, |p| p.leader);
         self.route_at(leader, shard).ok_or(Obstacle::NoLeader { shard })
     }
 
-    /// Returns the key of the connection to a shard's replica on `node`: the address, the engine, and the lane (one of
-    /// the parallel connections to that engine).
+    /// Returns the key of the connection to a shard's replica on `node`: the address, the engine,
+    /// and the lane (one of the parallel connections to that engine).
     pub(in crate::core) fn route_at(&self, node: u32, shard: u32) -> Option<LinkKey> {
         let node = self.map.as_ref()?.nodes.get(&node)?;
         let engine = engine_of_group(shard + 1, node.engines);
@@ -110,8 +111,8 @@ impl<A: ShardRequest> Core<A> {
             .map_or_else(|| Arc::from(node.address.as_str()), |it| Arc::clone(&it.1))
     }
 
-    /// If `map`, which arrived on connection `from`, has exactly one node, returns that node's id and an address at
-    /// which the client is connected to it.
+    /// If `map`, which arrived on connection `from`, has exactly one node, returns that node's id
+    /// and an address at which the client is connected to it.
     fn find_lone_node(&self, map: &ClusterMap, from: LinkId) -> Option<(u32, Arc<str>)> {
         let id = *map.nodes.keys().next().filter(|_| map.nodes.len() == 1)?;
         let is_in_use =
@@ -121,8 +122,8 @@ impl<A: ShardRequest> Core<A> {
         Some((id, Arc::clone(&link.key.address)))
     }
 
-    /// Clears `lone_node`, the address used instead of a one-node cluster's advertised address, if a different node has
-    /// answered there. Routing then uses the advertised addresses again.
+    /// Clears `lone_node`, the address used instead of a one-node cluster's advertised address, if
+    /// a different node has answered there. Routing then uses the advertised addresses again.
     pub(in crate::core) fn check_lone_node(&mut self, address: &str, node: u32) {
         if self.lone_node.take_if(|(id, at)| **at == *address && *id != node).is_some() {
             self.routes.fill(None);
@@ -145,8 +146,8 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Records a node's engine count from its welcome. The node may have restarted with a different count, which the
-    /// topology shows only later.
+    /// Records a node's engine count from its welcome. The node may have restarted with a different
+    /// count, which the topology shows only later.
     pub(in crate::core) fn on_engine_count(&mut self, address: Arc<str>, welcome: &Welcome) {
         self.engine_counts.insert(address, (welcome.node, welcome.engines));
         if self.map.as_mut().is_some_and(|map| set_engines(map, welcome.node, welcome.engines)) {
@@ -233,7 +234,8 @@ impl<A: ShardRequest> Core<A> {
         addresses
     }
 
-    /// Delays the next topology fetch. The delay grows with each consecutive fetch that returns nothing new.
+    /// Delays the next topology fetch. The delay grows with each consecutive fetch that returns
+    /// nothing new.
     fn delay_fetch(&mut self, now: Moment, result: FetchResult) {
         // Restart the backoff if the previous delay ended more than `FETCH_PAUSE_MAX` ago.
         let calm = self.fetch.not_before.is_none_or(|at| now > at + FETCH_PAUSE_MAX);

@@ -1,5 +1,5 @@
-//! Checks the seeds, which are the client's configured addresses. Before the client uses any of them, all seeds that
-//! answer must belong to one cluster.
+//! Checks the seeds, which are the client's configured addresses. Before the client uses any of
+//! them, all seeds that answer must belong to one cluster.
 //!
 //! Two clusters behind one address list would each grant the same lock. So the client connects to
 //! all seeds at once, and fetches the topology only when each has answered, failed or timed out. A
@@ -21,8 +21,8 @@ use wire::Code;
 
 /// The maximum time to wait for the remaining seeds after the first seed has answered.
 pub(in crate::core) const WAIT: Duration = Duration::from_secs(1);
-/// The limit that replaces `WAIT` once a majority of the seeds (the configured addresses) has answered. It is shorter,
-/// so that one dead host does not slow every start of a client.
+/// The limit that replaces `WAIT` once a majority of the seeds (the configured addresses) has
+/// answered. It is shorter, so that one dead host does not slow every start of a client.
 pub(in crate::core) const WAIT_AFTER_MAJORITY: Duration = Duration::from_millis(100);
 
 /// The state of the startup check that all seed addresses belong to one cluster.
@@ -30,8 +30,8 @@ pub(in crate::core) struct SeedCheck {
     /// Maps each seed address to the cluster id that it reported, or to `None` until it answers.
     seeds: BTreeMap<Arc<str>, Option<[u8; 16]>>,
     first_answer_at: Option<Moment>,
-    /// True once the seeds' answers have been compared. If they named different clusters, this `SeedCheck` stays in
-    /// `Core::seeds` forever, which prevents any topology fetch.
+    /// True once the seeds' answers have been compared. If they named different clusters, this
+    /// `SeedCheck` stays in `Core::seeds` forever, which prevents any topology fetch.
     is_over: bool,
 }
 
@@ -55,7 +55,8 @@ impl SeedCheck {
     }
 }
 
-/// Returns an error for each address if the addresses report more than one cluster id, and otherwise `None`.
+/// Returns an error for each address if the addresses report more than one cluster id, and
+/// otherwise `None`.
 pub(crate) fn conflict<'a>(
     answers: impl Iterator<Item = (&'a str, [u8; 16])> + Clone,
 ) -> Option<Vec<(Arc<str>, ConnectionError)>> {
@@ -94,8 +95,8 @@ impl<A: ShardRequest> Core<A> {
         check.is_over = true;
         let answers: Vec<_> = check.answers().map(|(at, cluster)| (&**at, cluster)).collect();
         let conflict = conflict(answers.into_iter());
-        // Keep one seed connection to fetch the topology, and close the rest. If left open, they would count towards
-        // the connection limits of nodes that the client may never use.
+        // Keep one seed connection to fetch the topology, and close the rest. If left open, they
+        // would count towards the connection limits of nodes that the client may never use.
         let links = self.seed_links();
         let kept = links.iter().find(|link| self.links[link.0].up && conflict.is_none());
         for link in links.iter().filter(|link| Some(*link) != kept) {

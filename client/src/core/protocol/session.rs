@@ -1,13 +1,15 @@
-//! The client's state of a session. In each shard, a session has a *window*, which assigns sequence numbers to its
-//! calls, and a *lease*: the time until which the shard is certain to keep the session alive.
+//! The client's state of a session. In each shard, a session has a *window*, which assigns sequence
+//! numbers to its calls, and a *lease*: the time until which the shard is certain to keep the
+//! session alive.
 //!
 //! # Invariants
-//! - A session id is never reopened in a shard that has confirmed it, and never reused after it has ended in any shard.
-//! - Each sequence number belongs to one call. `answered_below`, which tells the shard that all lower numbers are
-//!   answered, never passes an open call.
-//! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts from when that
-//!   heartbeat was sent. Once it has expired, it is extended only within the client's *patience*, which is zero if the
-//!   client has ever asked for a lock.
+//! - A session id is never reopened in a shard that has confirmed it, and never reused after it has
+//!   ended in any shard.
+//! - Each sequence number belongs to one call. `answered_below`, which tells the shard that all
+//!   lower numbers are answered, never passes an open call.
+//! - A lease is extended only by a heartbeat that the shard's confirmed leader answered. It counts
+//!   from when that heartbeat was sent. Once it has expired, it is extended only within the
+//!   client's *patience*, which is zero if the client has ever asked for a lock.
 
 use super::window::Window;
 use crate::core::base::time::Moment;
@@ -50,16 +52,16 @@ impl Opening {
     }
 }
 
-/// The class of a call. It determines which window of in-flight calls the call uses, and where it is queued while that
-/// window is full.
+/// The class of a call. It determines which window of in-flight calls the call uses, and where it
+/// is queued while that window is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::core) enum CallClass {
     /// An ordinary call.
     Call,
     /// A call that releases a lock, a message or another resource that the session holds.
     GiveBack,
-    /// A call that may wait for a long time. It takes its sequence number from a separate *wait window*, so that it
-    /// does not keep the window of ordinary calls from advancing.
+    /// A call that may wait for a long time. It takes its sequence number from a separate *wait
+    /// window*, so that it does not keep the window of ordinary calls from advancing.
     LongWait,
 }
 
@@ -102,18 +104,18 @@ pub(in crate::core) struct ShardSession {
     pub window: Window,
     /// The separate window for long-waiting calls. It is created for the first such call.
     wait_window: Option<Window>,
-    /// The sequence number from which a new window counts. It is 1 by default, `Resume::sequence` in a resumed session,
-    /// and `run` in a session that gateways share.
+    /// The sequence number from which a new window counts. It is 1 by default, `Resume::sequence`
+    /// in a resumed session, and `run` in a session that gateways share.
     first: u64,
-    /// The number at which this gateway's next run (block of sequence numbers) would start, as of the last `catch_up`.
-    /// `None` unless gateways share the session; see `proxied.rs`.
+    /// The number at which this gateway's next run (block of sequence numbers) would start, as of
+    /// the last `catch_up`. `None` unless gateways share the session; see `proxied.rs`.
     run: Option<u64>,
     /// Ordinary calls that are queued for a window slot, oldest first.
     pub waiting: VecDeque<CallId>,
     /// Long-waiting calls that are queued for a window slot.
     pub waiting_long: VecDeque<CallId>,
-    /// Release calls that wait for a slot in the window of in-flight calls. They are sent before other calls, and have
-    /// reserved slots.
+    /// Release calls that wait for a slot in the window of in-flight calls. They are sent before
+    /// other calls, and have reserved slots.
     pub releases: VecDeque<CallId>,
     /// The parent shard from which a split copied this state.
     pub parent: Option<u32>,
@@ -124,9 +126,9 @@ pub(in crate::core) struct ShardSession {
 impl ShardSession {
     fn new(origin: Origin, now: Moment) -> ShardSession {
         let (opening, until, beat_at, first) = match origin {
-            // The lease end, `until`, starts at `Moment::MAX`. A lock or message can be granted before the reply to
-            // `SessionOpen` arrives, and must not look expired then. `holds_until` limits such a grant to one lease
-            // period.
+            // The lease end, `until`, starts at `Moment::MAX`. A lock or message can be granted
+            // before the reply to `SessionOpen` arrives, and must not look expired then.
+            // `holds_until` limits such a grant to one lease period.
             Origin::Own => (Opening::Due { since: None }, Moment::MAX, Moment::MAX, 1),
             // The remaining lease of a resumed session is unknown, so a heartbeat is due now.
             Origin::Resumed(first) => (Opening::Resumed { since: now }, Moment(0), now, first),
@@ -149,9 +151,10 @@ impl ShardSession {
         }
     }
 
-    /// In a session that gateways share, moves `window` and `wait_window` ahead to this gateway's block of sequence
-    /// numbers that starts at `run`. A window with open calls keeps its current block, unless the shard already refuses
-    /// that block because another gateway has used a later one.
+    /// In a session that gateways share, moves `window` and `wait_window` ahead to this gateway's
+    /// block of sequence numbers that starts at `run`. A window with open calls keeps its current
+    /// block, unless the shard already refuses that block because another gateway has used a later
+    /// one.
     pub fn catch_up(&mut self, run: u64) {
         (self.run, self.first) = (Some(run), run);
         self.window.catch_up(run);
@@ -206,8 +209,9 @@ impl ShardSession {
         if class == CallClass::LongWait {
             let first = wire::Call::WAIT_WINDOW_START | self.first;
             let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first));
-            // Fall back to the ordinary window if `wait_window` is full. A single very long wait can fill it, because a
-            // window assigns only numbers within a fixed distance of its oldest open call.
+            // Fall back to the ordinary window if `wait_window` is full. A single very long wait
+            // can fill it, because a window assigns only numbers within a fixed distance of its
+            // oldest open call.
             return match wait_window.take(index, class.room()) {
                 None => self.window.take(index, CallClass::Call.room()),
                 sequence => sequence,
@@ -228,14 +232,15 @@ impl ShardSession {
     /// Returns the call's identity, which the shard uses to apply the call exactly once.
     #[inline]
     pub fn identity(&mut self, session: SessionId, sequence: u64) -> wire::Call {
-        // Cap `answered_below` at `sequence`, so that the call does not declare itself answered. A gateway's window can
-        // be past `sequence` if it skipped to a new block of numbers while this call was open.
+        // Cap `answered_below` at `sequence`, so that the call does not declare itself answered. A
+        // gateway's window can be past `sequence` if it skipped to a new block of numbers while
+        // this call was open.
         let answered_below = self.window_of(sequence).answered_below().min(sequence);
         wire::Call { session, sequence, answered_below }
     }
 
-    /// Frees the window slot of a sequence number that will not be sent again. Returns whether any calls are waiting
-    /// for a slot.
+    /// Frees the window slot of a sequence number that will not be sent again. Returns whether any
+    /// calls are waiting for a slot.
     #[inline]
     pub fn free(&mut self, sequence: u64) -> bool {
         self.window_of(sequence).free(sequence);
@@ -290,7 +295,8 @@ pub(in crate::core) struct Session {
     origin: Origin,
 }
 
-/// The opener of a session: this client, an earlier process whose session it resumes, or a gateway's caller.
+/// The opener of a session: this client, an earlier process whose session it resumes, or a
+/// gateway's caller.
 #[derive(Clone, Copy)]
 enum Origin {
     Own,
@@ -307,13 +313,14 @@ impl Session {
         Session { id, incarnation, by_shard: Vec::new(), origin: Origin::Own }
     }
 
-    /// Creates the state for a session that another process opened. Sequence numbers continue from `sequence`, which
-    /// must exceed every number that the other process used.
+    /// Creates the state for a session that another process opened. Sequence numbers continue from
+    /// `sequence`, which must exceed every number that the other process used.
     pub fn resumed(id: SessionId, sequence: u64) -> Session {
         Session { origin: Origin::Resumed(sequence), ..Session::new(id, 0) }
     }
 
-    /// Creates a session that this client uses on behalf of another. The session's owner opens and renews it.
+    /// Creates a session that this client uses on behalf of another. The session's owner opens and
+    /// renews it.
     pub fn proxied(id: SessionId, incarnation: u32) -> Session {
         Session { origin: Origin::Proxied, ..Session::new(id, incarnation) }
     }
@@ -351,17 +358,18 @@ impl Session {
         by_shard.filter_map(|(shard, in_shard)| Some((shard, in_shard.as_deref_mut()?)))
     }
 
-    /// After a shard split, copies the session's state from shard `parent` to shard `child`. Does nothing if `parent`
-    /// has no such state.
+    /// After a shard split, copies the session's state from shard `parent` to shard `child`. Does
+    /// nothing if `parent` has no such state.
     pub fn inherit(&mut self, now: Moment, parent: u32, child: u32) {
         let Some(in_shard) = self.in_shard_mut(parent) else { return };
         let mut inherited =
             ShardSession { parent: Some(parent), children: Vec::new(), ..in_shard.clone() };
         if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = in_shard.opening
         {
-            // The session is not confirmed yet, so both parent and child need a `SessionOpen`. That request is normally
-            // resent with the next call, but one of the shards may get no further call. So make a heartbeat due in
-            // both: for an unconfirmed session, `beat_for` sends `SessionOpen` instead of the heartbeat.
+            // The session is not confirmed yet, so both parent and child need a `SessionOpen`. That
+            // request is normally resent with the next call, but one of the shards may get no
+            // further call. So make a heartbeat due in both: for an unconfirmed session, `beat_for`
+            // sends `SessionOpen` instead of the heartbeat.
             inherited.opening = Opening::Due { since: Some(since) };
             (in_shard.beat_at, inherited.beat_at) = (now, now);
         }
@@ -369,8 +377,8 @@ impl Session {
         *self.in_shard_or_insert(child, now) = inherited;
     }
 
-    /// After a split has copied the parent's call queues to the child, removes each queued call from the shard to which
-    /// it does not belong.
+    /// After a split has copied the parent's call queues to the child, removes each queued call
+    /// from the shard to which it does not belong.
     pub fn divide_queues(&mut self, parent: u32, child: u32, has_moved: impl Fn(&CallId) -> bool) {
         for shard in [parent, child] {
             let Some(in_shard) = self.in_shard_mut(shard) else { return };
@@ -380,8 +388,9 @@ impl Session {
         }
     }
 
-    /// Caps `until` at the end of the session's lease in each shard that has split off from `in_shard`. A lock or
-    /// message that was granted before a split may now belong to any of those shards.
+    /// Caps `until` at the end of the session's lease in each shard that has split off from
+    /// `in_shard`. A lock or message that was granted before a split may now belong to any of those
+    /// shards.
     #[inline]
     pub fn capped_by_children(
         &self,
@@ -407,12 +416,14 @@ impl Session {
             .collect()
     }
 
-    /// Returns a shard in which the session's lease expired at least `patience` ago, if there is one.
+    /// Returns a shard in which the session's lease expired at least `patience` ago, if there is
+    /// one.
     pub fn expired_shard(&self, now: Moment, lease: Duration, patience: Duration) -> Option<u32> {
         let out = |in_shard: &ShardSession| match in_shard.opening {
             Opening::Confirmed => now >= in_shard.until + patience,
-            // The shard has not confirmed the session, but may have opened it, so its TTL may be running. Count the
-            // lease from `since`: when `SessionOpen` was first sent, or when the session was resumed.
+            // The shard has not confirmed the session, but may have opened it, so its TTL may be
+            // running. Count the lease from `since`: when `SessionOpen` was first sent, or when the
+            // session was resumed.
             Opening::Due { since: Some(since) }
             | Opening::Sent { since, .. }
             | Opening::Resumed { since } => now >= since + lease + patience,

@@ -58,8 +58,8 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn stop_calls(&mut self, now: Moment) {
-        // First clear the queues of calls that wait for a sequence number. Otherwise each call that is failed below
-        // would make room for a queued call, which would then be sent.
+        // First clear the queues of calls that wait for a sequence number. Otherwise each call that
+        // is failed below would make room for a queued call, which would then be sent.
         for session in &mut self.sessions {
             for (_, in_shard) in session.by_shard_mut() {
                 in_shard.waiting.clear();

@@ -1,22 +1,27 @@
-//! The client's handling of shard splits. A split moves half of a *parent* shard's names to a new *child* shard. The
-//! *layout* says which shard has which names.
+//! The client's handling of shard splits. A split moves half of a *parent* shard's names to a new
+//! *child* shard. The *layout* says which shard has which names.
 //!
-//! Every connection begins with a `LayoutFollow` request. The node then sends each new layout before any reply that
-//! depends on it. So when the core learns of a split, every reply that it has had from the parent shard predates the
-//! split, and also holds for the child. The core then does the following:
+//! Every connection begins with a `LayoutFollow` request. The node then sends each new layout
+//! before any reply that depends on it. So when the core learns of a split, every reply that it has
+//! had from the parent shard predates the split, and also holds for the child. The core then does
+//! the following:
 //!
-//! - It copies each session's state in the parent to the child, including the lease and the sequence numbers.
-//! - It assigns each open call to the shard that now has the call's name. The call keeps its sequence number. The child
-//!   inherits the parent's stored replies, so the call is still applied only once.
-//! - It leaves attempts in flight alone. If the name has moved, the parent either answered the attempt before the split
-//!   or refuses it.
-//! - As an exception, it resends a moved call whose request does not contain the name that routes it (`Call::anchor`).
-//!   The parent cannot tell that such a call has moved, and would report success without any effect.
+//! - It copies each session's state in the parent to the child, including the lease and the
+//!   sequence numbers.
+//! - It assigns each open call to the shard that now has the call's name. The call keeps its
+//!   sequence number. The child inherits the parent's stored replies, so the call is still applied
+//!   only once.
+//! - It leaves attempts in flight alone. If the name has moved, the parent either answered the
+//!   attempt before the split or refuses it.
+//! - As an exception, it resends a moved call whose request does not contain the name that routes
+//!   it (`Call::anchor`). The parent cannot tell that such a call has moved, and would report
+//!   success without any effect.
 //!
 //! # Invariants
 //! - The layout only grows, and the map has a placement row for each of its shards.
-//! - The lease reported for a shard never outlasts the session's leases in that shard's children. A driver can
-//!   therefore keep checking a grant against the lease of the shard that made it, even after the grant has moved.
+//! - The lease reported for a shard never outlasts the session's leases in that shard's children. A
+//!   driver can therefore keep checking a grant against the lease of the shard that made it, even
+//!   after the grant has moved.
 
 use super::calls::FreedEarly;
 use super::lifecycle::background;
@@ -42,8 +47,8 @@ impl<A: ShardRequest> Core<A> {
         self.bootstrap_shards.unwrap_or(self.layout.base())
     }
 
-    /// Like [`Core::submit`], but routes the request to the shard of `name`. The request itself need not contain that
-    /// name.
+    /// Like [`Core::submit`], but routes the request to the shard of `name`. The request itself
+    /// need not contain that name.
     pub fn submit_for(&mut self, now: Moment, order: Submission<A>, name: &[u8]) -> CallId {
         self.submit_for_hash(now, order, wire::name::hash(name))
     }
@@ -62,8 +67,8 @@ impl<A: ShardRequest> Core<A> {
         id
     }
 
-    /// Corrects a shard number that the caller may have chosen before a split. Returns the shard that now has `name` if
-    /// that is a descendant of `shard`, and `shard` otherwise.
+    /// Corrects a shard number that the caller may have chosen before a split. Returns the shard
+    /// that now has `name` if that is a descendant of `shard`, and `shard` otherwise.
     pub(in crate::core) fn present_shard(&self, shard: u32, name: &[u8]) -> u32 {
         let initial_shards = self.birth_shards();
         if self.layout.count() == initial_shards || name.is_empty() {
@@ -93,8 +98,8 @@ impl<A: ShardRequest> Core<A> {
         let announced = ShardLayout::decode(body)?;
         let layout = announced.layout().ok_or(WireError::Malformed)?;
         if self.map.is_none() {
-            // There is no topology yet. Remember the newest layout, because the first topology may come from a node
-            // that knows of fewer splits.
+            // There is no topology yet. Remember the newest layout, because the first topology may
+            // come from a node that knows of fewer splits.
             self.layout = self.layout.max(layout);
         } else if self.is_related(layout) {
             self.grow(now, layout);
@@ -149,9 +154,9 @@ impl<A: ShardRequest> Core<A> {
         self.session_due(now);
     }
 
-    /// After `parent` has split, assigns one of its open calls to the half that now has the call's name. The split
-    /// copied the session's window of sequence numbers to both halves, so this also frees the call's number in the
-    /// other half.
+    /// After `parent` has split, assigns one of its open calls to the half that now has the call's
+    /// name. The split copied the session's window of sequence numbers to both halves, so this also
+    /// frees the call's number in the other half.
     fn assign(&mut self, id: CallId, parent: u32, child: Range) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let name = Some(call.ask.name()).filter(|name| !name.is_empty());
@@ -169,8 +174,8 @@ impl<A: ShardRequest> Core<A> {
     }
 }
 
-/// Adds the shards of a later layout to a cluster map. Each new shard starts on the nodes of the shard that it was
-/// split from.
+/// Adds the shards of a later layout to a cluster map. Each new shard starts on the nodes of the
+/// shard that it was split from.
 pub(super) fn extend(map: &mut ClusterMap, layout: Layout) {
     let mut known = map.layout();
     while known.count() < layout.count() {

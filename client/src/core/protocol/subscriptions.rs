@@ -1,10 +1,11 @@
 //! Subscriptions to notifications that a node sends when something changes.
 //!
 //! # How it works
-//! [`Core::subscribe`] requests a [`Feed`], a stream of notifications of one kind, from a node. Each notification
-//! becomes an [`Event::Pushed`] with a *cursor*, its position in the feed. The reader acknowledges it with
-//! [`Core::ack_notifications`], which lets the node send another: the subscription's *credit* limits how many may be
-//! unacknowledged. A slow reader is therefore notified less often, and nothing is buffered for it.
+//! [`Core::subscribe`] requests a [`Feed`], a stream of notifications of one kind, from a node.
+//! Each notification becomes an [`Event::Pushed`] with a *cursor*, its position in the feed. The
+//! reader acknowledges it with [`Core::ack_notifications`], which lets the node send another: the
+//! subscription's *credit* limits how many may be unacknowledged. A slow reader is therefore
+//! notified less often, and nothing is buffered for it.
 //!
 //! If the connection breaks, falls silent or is refused, or the node ends the subscription, the
 //! core subscribes at the next node from the last cursor that it delivered. It first waits until
@@ -59,8 +60,8 @@ impl Feed {
         }
     }
 
-    /// Validates a notification and returns its cursor. Returns `None` if this feed does not send messages of that
-    /// kind.
+    /// Validates a notification and returns its cursor. Returns `None` if this feed does not send
+    /// messages of that kind.
     fn cursor(self, kind: Kind, body: &[u8]) -> Result<Option<u64>, WireError> {
         match self {
             Feed::Topology { .. } if kind == TopologyPush::KIND => {
@@ -95,11 +96,13 @@ struct Flow {
 enum Place {
     /// Backing off until this time.
     Backoff(Moment),
-    /// The subscription was interrupted. The core subscribes again once all delivered notifications are acknowledged.
+    /// The subscription was interrupted. The core subscribes again once all delivered notifications
+    /// are acknowledged.
     Unread,
     /// The connection is being made.
     Connecting(LinkId),
-    /// The subscription was requested on this connection with this request id. Its notifications carry the same id.
+    /// The subscription was requested on this connection with this request id. Its notifications
+    /// carry the same id.
     On(LinkId, u64),
 }
 
@@ -201,8 +204,8 @@ impl<A: ShardRequest> Core<A> {
         self.due(again);
         let flow = &mut self.subscriptions.flows[id.0];
         flow.place = Place::Backoff(again);
-        // Report an outage only if an attempt to subscribe has failed. This point is also reached without any attempt,
-        // when every address is in reconnection backoff.
+        // Report an outage only if an attempt to subscribe has failed. This point is also reached
+        // without any attempt, when every address is in reconnection backoff.
         let has_failed = core::mem::take(&mut flow.failures) > 0;
         if let Outage::Since(since) = flow.outage
             && has_failed

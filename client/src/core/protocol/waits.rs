@@ -1,14 +1,16 @@
 //! A gateway's *wait sessions*: the short-lived sessions in which it makes calls that wait.
 //!
-//! A gateway's ordinary calls use a session with a long TTL, so that they survive an election. Its waiting calls must
-//! end soon after the gateway dies, so they use sessions with a TTL of [`WAIT_SESSION_TTL`].
+//! A gateway's ordinary calls use a session with a long TTL, so that they survive an election. Its
+//! waiting calls must end soon after the gateway dies, so they use sessions with a TTL of
+//! [`WAIT_SESSION_TTL`].
 //!
-//! A wait session owns no lock or message. If it is lost, its calls are resent in the session that replaces it. Each
-//! resent call takes over the wait or grant that the shard has recorded under its idempotency key.
+//! A wait session owns no lock or message. If it is lost, its calls are resent in the session that
+//! replaces it. Each resent call takes over the wait or grant that the shard has recorded under its
+//! idempotency key.
 //!
-//! There are several wait sessions, because one long wait can block further calls in its session: a session's sequence
-//! numbers may run only a fixed distance ahead of its oldest open call. Each wait session is opened on first use, and
-//! closed when idle.
+//! There are several wait sessions, because one long wait can block further calls in its session: a
+//! session's sequence numbers may run only a fixed distance ahead of its oldest open call. Each
+//! wait session is opened on first use, and closed when idle.
 
 use super::calls::Call;
 use crate::core::base::time::{Moment, millis, minus_drift};
@@ -20,7 +22,8 @@ use crate::limits::{WAIT_SESSION_IDLE, WAIT_SESSION_TTL, WAIT_SESSIONS};
 use alloc::vec::Vec;
 use core::time::Duration;
 
-/// The short-TTL sessions in which a gateway makes calls that wait. Empty unless the core belongs to a gateway.
+/// The short-TTL sessions in which a gateway makes calls that wait. Empty unless the core belongs
+/// to a gateway.
 #[derive(Default)]
 pub(in crate::core) struct WaitSessions {
     /// The `SessionKey` of the first wait session. The remaining ones have the keys that follow it.
@@ -42,8 +45,9 @@ impl WaitSessions {
 
     /// Returns whether a call is resent when its session is lost, even if it may have been applied.
     ///
-    /// This is true for a gateway's call that waits for a lock or a message. Resending is safe: the shard recognizes an
-    /// acquire by its idempotency key, and a gateway's waiting receive takes no message.
+    /// This is true for a gateway's call that waits for a lock or a message. Resending is safe: the
+    /// shard recognizes an acquire by its idempotency key, and a gateway's waiting receive takes no
+    /// message.
     pub fn repeats<A: ShardRequest>(&self, call: &Call<A>) -> bool {
         self.contains(call.session) && call.ask.facts().grants
     }
@@ -54,11 +58,11 @@ impl WaitSessions {
 }
 
 impl<A: ShardRequest> Core<A> {
-    /// Puts this core in gateway mode. From now on, calls that wait use separate sessions with a short TTL, so that
-    /// they end soon after the gateway dies.
+    /// Puts this core in gateway mode. From now on, calls that wait use separate sessions with a
+    /// short TTL, so that they end soon after the gateway dies.
     ///
-    /// Those sessions must never own a lock or a message. The requests that [`gateway`](crate::core::gateway) builds
-    /// ensure this.
+    /// Those sessions must never own a lock or a message. The requests that
+    /// [`gateway`](crate::core::gateway) builds ensure this.
     pub fn use_wait_sessions(&mut self, now: Moment) {
         if self.waits.are_used() {
             return;
@@ -84,13 +88,14 @@ impl<A: ShardRequest> Core<A> {
         if self.waits.contains(key) { WAIT_SESSION_TTL } else { self.settings.session_ttl }
     }
 
-    /// Returns how long a session is guaranteed to stay alive, counted from when a heartbeat was sent.
+    /// Returns how long a session is guaranteed to stay alive, counted from when a heartbeat was
+    /// sent.
     pub(in crate::core) fn lease_of(&self, key: SessionKey) -> Duration {
         if self.waits.contains(key) { minus_drift(WAIT_SESSION_TTL) } else { self.lease }
     }
 
-    /// Chooses the session for a gateway's waiting call: the first wait session that has room in its window for
-    /// `shard`.
+    /// Chooses the session for a gateway's waiting call: the first wait session that has room in
+    /// its window for `shard`.
     #[cold]
     pub(in crate::core) fn wait_session(&mut self, now: Moment, shard: u32) -> SessionKey {
         let has_room = |key: &SessionKey| {
@@ -103,8 +108,8 @@ impl<A: ShardRequest> Core<A> {
         key
     }
 
-    /// Closes the idle sessions among those reserved for waiting calls, so that an idle gateway sends no session
-    /// renewals.
+    /// Closes the idle sessions among those reserved for waiting calls, so that an idle gateway
+    /// sends no session renewals.
     pub(in crate::core) fn close_idle_wait_sessions(&mut self, now: Moment) {
         for (at, key) in self.waits.keys().enumerate() {
             let session = &self.sessions[key.0 as usize];
@@ -117,16 +122,16 @@ impl<A: ShardRequest> Core<A> {
         }
     }
 
-    /// Resends a waiting call whose session was lost. The call uses the replacement session, and waits for its
-    /// remaining time.
+    /// Resends a waiting call whose session was lost. The call uses the replacement session, and
+    /// waits for its remaining time.
     pub(in crate::core) fn repeat_wait(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.ambiguous |= call.may_be_applied();
         if call.ask.wait_ms() > 0 {
             let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
             let all = call.ask.wait_ms() + core::mem::take(&mut call.rest_ms);
-            // Wait at least 1 ms. The earlier attempt may still be waiting in the shard, and only a retry with a
-            // nonzero wait replaces it.
+            // Wait at least 1 ms. The earlier attempt may still be waiting in the shard, and only a
+            // retry with a nonzero wait replaces it.
             call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
         }
         call.slot = None;

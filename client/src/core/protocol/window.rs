@@ -1,13 +1,14 @@
-//! Assigns the sequence numbers by which a shard deduplicates a session's calls. A *window* is the span of numbers from
-//! the session's oldest unanswered call in that shard to its newest call. It is stored as a ring that maps each number
-//! to its open call.
+//! Assigns the sequence numbers by which a shard deduplicates a session's calls. A *window* is the
+//! span of numbers from the session's oldest unanswered call in that shard to its newest call. It
+//! is stored as a ring that maps each number to its open call.
 
 use super::proxied::{RUN_CALLS, RUN_STEP};
 use alloc::vec;
 use alloc::vec::Vec;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
-/// The initial number of slots. The ring grows when the open calls' sequence numbers span a wider range.
+/// The initial number of slots. The ring grows when the open calls' sequence numbers span a wider
+/// range.
 const SLOTS: usize = WINDOW_REPLIES_MAX as usize;
 /// The marker of a free slot. No call has this index.
 const FREE: u32 = u32::MAX;
@@ -18,11 +19,11 @@ const _: () = assert!(SLOTS.is_power_of_two() && WINDOW_WAITS_MAX.is_power_of_tw
 /// because a shard remembers only a limited number of replies.
 #[derive(Clone)]
 pub struct Window {
-    /// The window's first sequence number. In a session that gateways share, this is the start of the current *run*: a
-    /// block of numbers that only this gateway uses. See `proxied.rs`.
+    /// The window's first sequence number. In a session that gateways share, this is the start of
+    /// the current *run*: a block of numbers that only this gateway uses. See `proxied.rs`.
     first: u64,
-    /// True if another gateway has claimed a later block of sequence numbers. The shard then refuses this window's
-    /// numbers.
+    /// True if another gateway has claimed a later block of sequence numbers. The shard then
+    /// refuses this window's numbers.
     is_superseded: bool,
     /// The sequence number of the oldest open call, or `next` if no call is open.
     answered_below: u64,
@@ -49,19 +50,21 @@ impl Window {
         self.is_superseded |= sequence >= self.first;
     }
 
-    /// In a session that gateways share, skips ahead to the block of sequence numbers that starts at `first`, if
-    /// `first` is ahead of the window.
+    /// In a session that gateways share, skips ahead to the block of sequence numbers that starts
+    /// at `first`, if `first` is ahead of the window.
     ///
-    /// Once the shard sees a number from the new block, it refuses all earlier numbers, including those of open calls.
-    /// So a window with open calls skips only if the shard refuses their numbers already (`is_superseded`).
+    /// Once the shard sees a number from the new block, it refuses all earlier numbers, including
+    /// those of open calls. So a window with open calls skips only if the shard refuses their
+    /// numbers already (`is_superseded`).
     pub(in crate::core) fn catch_up(&mut self, first: u64) {
         if first > self.next && (self.is_superseded || self.answered_below == self.next) {
             self.begin_run(first);
         }
     }
 
-    /// Starts a new run (a block of sequence numbers) if the current run has used all of its `RUN_CALLS` numbers. The
-    /// new run starts at `first` or at this node's next block, whichever is later.
+    /// Starts a new run (a block of sequence numbers) if the current run has used all of its
+    /// `RUN_CALLS` numbers. The new run starts at `first` or at this node's next block, whichever
+    /// is later.
     pub(in crate::core) fn renew_exhausted_run(&mut self, first: u64) {
         if self.next - self.first >= RUN_CALLS {
             self.begin_run(first.max(self.first + RUN_STEP));
@@ -84,7 +87,8 @@ impl Window {
         self.answered_below
     }
 
-    /// Returns whether the next sequence number is less than `room` ahead of the oldest open call's.
+    /// Returns whether the next sequence number is less than `room` ahead of the oldest open
+    /// call's.
     #[inline]
     pub fn has_room(&self, room: u64) -> bool {
         self.next - self.answered_below < room

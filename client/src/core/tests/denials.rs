@@ -4,8 +4,8 @@ use super::*;
 use crate::limits::{CREDENTIAL_GRACE, REST_MAX};
 
 impl World {
-    /// Advances the clock by `time`, and refuses every connection attempt with `CredentialRevoked`. Returns the number
-    /// of attempts, and all events other than `Event::Connect`.
+    /// Advances the clock by `time`, and refuses every connection attempt with `CredentialRevoked`.
+    /// Returns the number of attempts, and all events other than `Event::Connect`.
     fn refuse_hellos(&mut self, time: Duration) -> (u32, Vec<Event>) {
         let (until, mut hellos, mut others) = (self.now + time, 0, Vec::new());
         while self.now < until {

@@ -24,7 +24,8 @@ fn ms(n: u64) -> Duration {
     Duration::from_millis(n)
 }
 
-/// A client core in a scripted cluster. Nodes 1 and 2 replicate two shards, and node 1 leads both shards.
+/// A client core in a scripted cluster. Nodes 1 and 2 replicate two shards, and node 1 leads both
+/// shards.
 struct World {
     core: Core<CallRequest>,
     now: Moment,
@@ -147,8 +148,8 @@ impl World {
         self.sent().iter().map(|frame| frame.header.kind).collect()
     }
 
-    /// Returns the frame that the core has sent since the last check. Panics unless there is exactly one, and it has
-    /// this kind.
+    /// Returns the frame that the core has sent since the last check. Panics unless there is
+    /// exactly one, and it has this kind.
     fn only(&mut self, kind: Kind) -> Frame {
         let mut sent = self.sent();
         assert_eq!(sent.iter().map(|frame| frame.header.kind).collect::<Vec<_>>(), [kind]);
@@ -442,7 +443,8 @@ fn a_wait_that_nobody_wants_any_more_is_cancelled_at_once() {
     world.core.abandon(world.now, waits);
     let cancel = world.only(CallCancel::KIND);
     assert_eq!(CallCancel::decode(&cancel.body).unwrap().waits, Call::WAIT_WINDOW_START + 1);
-    // Answer as if the lock had been granted just before the cancellation arrived. The core must release it.
+    // Answer as if the lock had been granted just before the cancellation arrived. The core must
+    // release it.
     assert_eq!(world.done(&acquire, 7), None);
     assert_eq!(LockRelease::decode(&world.only(LockRelease::KIND).body).unwrap().fence, 7);
 }
@@ -455,8 +457,9 @@ fn an_acquire_that_nobody_wants_any_more_is_not_asked_again() {
     let acquire = world.only(LockAcquireFor::KIND);
     world.core.abandon(world.now, waits);
     world.only(CallCancel::KIND);
-    // Refuse the abandoned acquire with `Busy`, which normally causes a retry. The core must not retry it: an acquire
-    // with a minimum hold time would block the lock, although no caller wants it.
+    // Refuse the abandoned acquire with `Busy`, which normally causes a retry. The core must not
+    // retry it: an acquire with a minimum hold time would block the lock, although no caller wants
+    // it.
     assert_eq!(world.refuse(&acquire, Code::Busy, 0), None);
     world.pass(ms(500));
     assert!(!world.kinds().contains(&LockAcquireFor::KIND));
@@ -510,9 +513,9 @@ fn a_call_that_waits_and_was_sent_twice_leaves_nothing_unanswered() {
     let sent = world.sent();
     let unanswered = |world: &World| world.core.links[sent[0].link.0].unanswered;
     assert_eq!((sent.len(), unanswered(&world)), (6, 6));
-    // Each call was sent three times: `call` in the even frames, and the put in the odd ones. A shard answers only the
-    // latest attempt of a waiting call, so the reply to frame 4 must count for all three frames of `call`. The put's
-    // three frames each need their own reply.
+    // Each call was sent three times: `call` in the even frames, and the put in the odd ones. A
+    // shard answers only the latest attempt of a waiting call, so the reply to frame 4 must count
+    // for all three frames of `call`. The put's three frames each need their own reply.
     assert!(world.done(&sent[4], 7).is_some());
     assert_eq!(unanswered(&world), 3);
     for (put, left) in [(&sent[1], 2), (&sent[3], 1), (&sent[5], 0)] {
@@ -535,8 +538,8 @@ fn timers_of_calls_that_were_answered_leave_nothing() {
         world.now = world.now + Duration::from_micros(10);
     }
     assert!(world.core.timers.len() <= 8, "{}", world.core.timers.len());
-    // An unanswered call must end at its own deadline, although it reuses a slot of the call table for which an earlier
-    // call's timer is still set.
+    // An unanswered call must end at its own deadline, although it reuses a slot of the call table
+    // for which an earlier call's timer is still set.
     world.now = world.now + ms(100);
     let call = world.put(ONE, 0);
     world.sent();

@@ -1,4 +1,5 @@
-//! Tests gateways that share a session against a reference model of the shard's deduplication window.
+//! Tests gateways that share a session against a reference model of the shard's deduplication
+//! window.
 
 use super::*;
 use crate::core::protocol::proxied::RUN_CALLS;
@@ -140,8 +141,9 @@ struct ReferenceModel {
 }
 
 impl ReferenceModel {
-    /// Applies a put, unless its sequence number was seen before. These tests identify a put by its `version` field.
-    /// Returns the `version` of the first put that had this sequence number, or `None` if the number is stale.
+    /// Applies a put, unless its sequence number was seen before. These tests identify a put by its
+    /// `version` field. Returns the `version` of the first put that had this sequence number, or
+    /// `None` if the number is stale.
     fn apply(&mut self, frame: &Frame) -> Option<u64> {
         let CachePut { call, version, .. } = CachePut::decode(&frame.body).unwrap();
         call.validate().unwrap();
@@ -155,8 +157,9 @@ impl ReferenceModel {
     }
 }
 
-/// Runs three gateways that send puts in one session, and adds the outcomes to `counts`. Calls are delayed and
-/// reordered, and some replies are lost. For odd seeds, the gateways' wall clocks are skewed.
+/// Runs three gateways that send puts in one session, and adds the outcomes to `counts`. Calls are
+/// delayed and reordered, and some replies are lost. For odd seeds, the gateways' wall clocks are
+/// skewed.
 fn share(seed: u64, counts: &mut BTreeMap<&str, u32>) {
     let mut random = Random::new(seed);
     let mut all =

@@ -1,4 +1,5 @@
-//! Tests of the client core during shard splits. In a cluster of 2 shards, shard 0 splits into shards 0 and 2.
+//! Tests of the client core during shard splits. In a cluster of 2 shards, shard 0 splits into
+//! shards 0 and 2.
 
 use super::*;
 use wire::layout::Layout;
@@ -37,8 +38,8 @@ impl World {
         self.sent().into_iter().filter(|frame| frame.header.kind == kind).collect()
     }
 
-    /// Answers each sent heartbeat, confirming the session in `shards`. Returns the end of the last lease that the core
-    /// then reports for shard 0.
+    /// Answers each sent heartbeat, confirming the session in `shards`. Returns the end of the last
+    /// lease that the core then reports for shard 0.
     fn confirm(&mut self, shards: &[u32]) -> Option<Moment> {
         let shards: Vec<u8> = shards.iter().flat_map(|shard| shard.to_le_bytes()).collect();
         let mut body = Vec::new();
@@ -76,8 +77,8 @@ fn a_moved_call_keeps_its_sequence_and_each_half_goes_on_numbering() {
         places
     };
     assert_eq!(places(world.sent_of(CachePut::KIND)), [(0, (2, 2)), (CHILD, (3, 3))]);
-    // Submit both puts to shard 0, as a caller that is unaware of the split would. The second put's name has moved, so
-    // the core must send that put to `CHILD`.
+    // Submit both puts to shard 0, as a caller that is unaware of the split would. The second put's
+    // name has moved, so the core must send that put to `CHILD`.
     for shard in [0, CHILD] {
         world.ask(ONE, 0, put(&name_in(shard)));
     }

@@ -1,5 +1,5 @@
-//! Tests that subscriptions deliver each notification once, in order and within the flow-control credit, even when they
-//! move between nodes.
+//! Tests that subscriptions deliver each notification once, in order and within the flow-control
+//! credit, even when they move between nodes.
 
 use super::*;
 use wire::message::{PushesRead, TopologyPush, Watch, Watching};

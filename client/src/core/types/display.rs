@@ -1,5 +1,5 @@
-//! Error messages for the core's failures. A message is formatted only when it is displayed, not on each failed
-//! attempt.
+//! Error messages for the core's failures. A message is formatted only when it is displayed, not on
+//! each failed attempt.
 
 use super::outcome::{
     AfterDeadline, ConnectionError, NodeError, Obstacle, SessionEnd, SessionLoss, UnknownReason,

@@ -13,8 +13,8 @@ pub struct ClusterMap {
     pub epoch: u64,
     /// The cluster's id.
     pub cluster: [u8; 16],
-    /// The number of shards. While splits are doubling that number, this is the count before the doubling. See
-    /// [`ClusterMap::layout`].
+    /// The number of shards. While splits are doubling that number, this is the count before the
+    /// doubling. See [`ClusterMap::layout`].
     pub shards: u32,
     /// The nodes, by id.
     pub nodes: BTreeMap<u32, Node>,
@@ -23,8 +23,8 @@ pub struct ClusterMap {
 }
 
 impl ClusterMap {
-    /// Returns the shard layout. While splits are doubling the shard count, `placement.len() - shards` is the number of
-    /// shards that have already split.
+    /// Returns the shard layout. While splits are doubling the shard count,
+    /// `placement.len() - shards` is the number of shards that have already split.
     pub fn layout(&self) -> Layout {
         let count = u32::try_from(self.placement.len()).unwrap_or(0);
         let even = Layout::even(self.shards.max(1));

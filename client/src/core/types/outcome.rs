@@ -1,5 +1,5 @@
-//! The core's outputs: the outcomes of calls, and events for the driver. They are plain data; the `display` module
-//! formats them as text.
+//! The core's outputs: the outcomes of calls, and events for the driver. They are plain data; the
+//! `display` module formats them as text.
 
 use super::request::Reply;
 use crate::core::base::time::Moment;
@@ -281,7 +281,8 @@ pub enum Event {
         /// The encoded notification. The feed determines its message type.
         body: Box<[u8]>,
     },
-    /// A subscription cannot reach any node that serves it. The core keeps retrying, and reports this once per outage.
+    /// A subscription cannot reach any node that serves it. The core keeps retrying, and reports
+    /// this once per outage.
     Untold {
         /// The subscription's id.
         subscription: SubscriptionId,

@@ -1,5 +1,5 @@
-//! The requests that the client core sends to shards, and their decoded replies. These types do not dictate where their
-//! bytes are stored.
+//! The requests that the client core sends to shards, and their decoded replies. These types do not
+//! dictate where their bytes are stored.
 
 use crate::core::SessionId;
 use alloc::vec::Vec;
@@ -13,8 +13,9 @@ use wire::{Call, Kind, cache, locks};
 
 /// A request to a shard, kept until it is answered.
 ///
-/// The core knows how each kind affects windows, retries and routing. The driver decides where names and payloads are
-/// stored: the client library owns them, the load generator has tables, and the simulator derives them from a number.
+/// The core knows how each kind affects windows, retries and routing. The driver decides where
+/// names and payloads are stored: the client library owns them, the load generator has tables, and
+/// the simulator derives them from a number.
 pub trait ShardRequest: Clone {
     /// Returns the static properties of the request's kind.
     fn facts(&self) -> &'static Facts;
@@ -28,16 +29,17 @@ pub trait ShardRequest: Clone {
     fn bytes(&self) -> usize;
     /// Appends the message body to `out`. A request without a sequence number ignores `call`.
     fn encode(&self, call: Call, out: &mut Vec<u8>);
-    /// Returns a request that releases whatever `reply` granted: a lock or messages. Returns `None` if it granted
-    /// nothing.
+    /// Returns a request that releases whatever `reply` granted: a lock or messages. Returns `None`
+    /// if it granted nothing.
     fn undo(&self, reply: &Reply<'_>) -> Option<Self>;
-    /// Builds a request that cancels a waiting call. `sequence` is that call's sequence number in the session.
+    /// Builds a request that cancels a waiting call. `sequence` is that call's sequence number in
+    /// the session.
     fn cancel_call(sequence: u64) -> Self;
     /// Returns the request that closes a session in a shard.
     fn close_session(session: SessionId) -> Self;
 
-    /// Returns a request whose reply is the grant that this one may have obtained. Only gateways need it: see
-    /// [`grant_lookup`](crate::core::gateway::grant_lookup).
+    /// Returns a request whose reply is the grant that this one may have obtained. Only gateways
+    /// need it: see [`grant_lookup`](crate::core::gateway::grant_lookup).
     fn grant_lookup(&self) -> Option<Self> {
         None
     }
@@ -60,14 +62,14 @@ pub trait ShardRequest: Clone {
         [0; 16]
     }
 
-    /// True if the client should keep retrying this request for a while when the cluster's feature level is too low for
-    /// it.
+    /// True if the client should keep retrying this request for a while when the cluster's feature
+    /// level is too low for it.
     fn awaits_level(&self) -> bool {
         true
     }
 
-    /// Returns whether the request releases a lock or a message, or cancels a wait. The core retries these requests
-    /// even after their deadline, or after the caller has abandoned them.
+    /// Returns whether the request releases a lock or a message, or cancels a wait. The core
+    /// retries these requests even after their deadline, or after the caller has abandoned them.
     #[inline]
     fn is_owed(&self) -> bool {
         self.facts().gives_back && self.facts().is_call
@@ -85,7 +87,8 @@ pub trait ShardRequest: Clone {
 pub enum Reply<'f> {
     /// A write was applied.
     Done {
-        /// The result: a lock's fencing token, a pushed message's id or a cache entry's version; 0 = none.
+        /// The result: a lock's fencing token, a pushed message's id or a cache entry's version; 0
+        /// = none.
         token: u64,
         /// The shard's applied log index.
         index: u64,
@@ -101,8 +104,8 @@ pub enum Reply<'f> {
         /// The message's payload.
         payload: &'f [u8],
     },
-    /// A cache entry. This variant also carries an [`AuthIdentity`] reply: `version` is then the principal's number,
-    /// and `value` its encoded policy.
+    /// A cache entry. This variant also carries an [`AuthIdentity`] reply: `version` is then the
+    /// principal's number, and `value` its encoded policy.
     Value {
         /// The entry's version.
         version: u64,

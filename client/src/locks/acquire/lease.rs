@@ -1,8 +1,9 @@
 //! A lock guard's estimate of when its lease ends, after which the cluster releases the lock.
 //!
-//! The reply to an acquire does not say when the lock was granted, so a guard counts its lease from when the request
-//! was sent. The estimated end is thus never later than the real one. This module corrects the two cases in which it is
-//! much too early: the acquire waited, or the transaction acquired the lock again with a longer lease.
+//! The reply to an acquire does not say when the lock was granted, so a guard counts its lease from
+//! when the request was sent. The estimated end is thus never later than the real one. This module
+//! corrects the two cases in which it is much too early: the acquire waited, or the transaction
+//! acquired the lock again with a longer lease.
 
 use super::{Lock, LockGuard};
 use crate::core::minus_drift;
@@ -16,8 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use wire::message::LockShow;
 
-/// The guards of one transaction, by fencing token. A transaction that acquires a lock again gets another guard with
-/// the same token. The cluster keeps the longest of the leases, so all those guards use that lease.
+/// The guards of one transaction, by fencing token. A transaction that acquires a lock again gets
+/// another guard with the same token. The cluster keeps the longest of the leases, so all those
+/// guards use that lease.
 #[derive(Default)]
 pub(super) struct Grants(Mutex<BTreeMap<u64, Vec<Arc<Held>>>>);
 
@@ -47,8 +49,9 @@ impl Grants {
     }
 }
 
-/// Corrects the guard's estimate of its lease end by asking the cluster, if the acquire took more than a tenth of the
-/// lease. `asked` is the original request with its owner set, so that the same owner can acquire the lock again.
+/// Corrects the guard's estimate of its lease end by asking the cluster, if the acquire took more
+/// than a tenth of the lease. `asked` is the original request with its owner set, so that the same
+/// owner can acquire the lock again.
 pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> LockGuard {
     let has_waited = guard.held.until().since(Moment::now()) < minus_drift(lease) * 9 / 10;
     // Without a reply, the guard keeps its conservative estimate.
@@ -58,7 +61,8 @@ pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> L
     guard
 }
 
-/// Returns the time until which the guard's lease certainly lasts, or `None` if the grant has ended.
+/// Returns the time until which the guard's lease certainly lasts, or `None` if the grant has
+/// ended.
 async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Error> {
     let (sent, show) = (Moment::now(), Op::new(LockShow { name: guard.name() }).at_present_level());
     let seen = guard
@@ -74,8 +78,8 @@ async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Err
     if seen.held.len() == seen.holders as usize {
         return Ok(None);
     }
-    // `LockShow` lists only the first holders, and this guard is not among them. Acquire the lock again instead, which
-    // restarts the lease at a known time.
+    // `LockShow` lists only the first holders, and this guard is not among them. Acquire the lock
+    // again instead, which restarts the lease at a known time.
     let again = Lock { permits: seen.permits, ..asked }.try_once().acquire().await?;
     let until = (again.fence() == guard.fence()).then(|| again.held.until());
     again.release().await?;

@@ -1,11 +1,11 @@
 //! Plain locks on a cluster below feature level 6, which knows only [`LockAcquire`].
 //!
-//! That request grants a lock to the whole session, so two threads of one client could both acquire the same exclusive
-//! lock. The client therefore keeps a wait queue of its own for each name, and asks the cluster only when no earlier
-//! guard conflicts.
+//! That request grants a lock to the whole session, so two threads of one client could both acquire
+//! the same exclusive lock. The client therefore keeps a wait queue of its own for each name, and
+//! asks the cluster only when no earlier guard conflicts.
 //!
-//! One guard's release may reach the cluster after the next guard's acquire. That is safe, because the cluster counts a
-//! session's acquires, and frees the lock only after as many releases.
+//! One guard's release may reach the cluster after the next guard's acquire. That is safe, because
+//! the cluster counts a session's acquires, and frees the lock only after as many releases.
 
 use super::LockGuard;
 use crate::core::Mode;
@@ -28,7 +28,8 @@ use wire::{Call, Code};
 /// The interval at which an acquire in the client's local wait queue checks whether it may proceed.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
-/// The options of an acquire that uses no feature above level 1, and so can fall back to `LockAcquire`.
+/// The options of an acquire that uses no feature above level 1, and so can fall back to
+/// `LockAcquire`.
 pub(crate) struct Plain {
     pub name: Vec<u8>,
     pub mode: Mode,
@@ -36,7 +37,8 @@ pub(crate) struct Plain {
     pub lease: Option<Duration>,
 }
 
-/// The client's local wait queues, which make its own guards exclude each other below feature level 6.
+/// The client's local wait queues, which make its own guards exclude each other below feature
+/// level 6.
 #[derive(Default)]
 struct WaitQueues {
     /// The guards and waiting acquires of each name, oldest first.
@@ -46,15 +48,15 @@ struct WaitQueues {
 /// An acquire's position in a wait queue. Dropping the `Place` lets the next acquire proceed.
 pub(crate) struct Place {
     is_exclusive: AtomicBool,
-    /// The session that holds the lock, and the time by which the lease has certainly expired. Set when the lock is
-    /// granted.
+    /// The session that holds the lock, and the time by which the lease has certainly expired. Set
+    /// when the lock is granted.
     granted: OnceLock<(Arc<SessionState>, Moment)>,
 }
 
 impl Place {
-    /// Marks this place in the client's own wait queue as exclusive, so that it blocks all later acquires of the lock
-    /// by this client. Called before a guard is upgraded or downgraded. That needs only feature level 5, so it can
-    /// happen on a cluster that needs this module.
+    /// Marks this place in the client's own wait queue as exclusive, so that it blocks all later
+    /// acquires of the lock by this client. Called before a guard is upgraded or downgraded. That
+    /// needs only feature level 5, so it can happen on a cluster that needs this module.
     pub fn make_exclusive(&self) {
         self.is_exclusive.store(true, Ordering::SeqCst);
     }
@@ -84,12 +86,12 @@ impl WaitQueues {
 }
 
 impl Plain {
-    /// Sends `op`, which is this acquire as a `LockAcquireFor` request. Falls back to `LockAcquire` if the cluster's
-    /// feature level is too low for it.
+    /// Sends `op`, which is this acquire as a `LockAcquireFor` request. Falls back to `LockAcquire`
+    /// if the cluster's feature level is too low for it.
     pub fn acquire(self, handle: &Arc<Handle>, op: Op) -> Pending<LockGuard> {
-        // `LevelTooLow` is normally retried for a while, because a new cluster raises its feature level shortly after
-        // it starts. Skip those retries if this client has fallen back before, or if the deadline leaves no time for
-        // them.
+        // `LevelTooLow` is normally retried for a while, because a new cluster raises its feature
+        // level shortly after it starts. Skip those retries if this client has fallen back before,
+        // or if the deadline leaves no time for them.
         let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
         let at_once = is_short || handle.has_fallen_back.load(Ordering::Relaxed);
         let op = if at_once { op.at_present_level() } else { op };
@@ -126,8 +128,9 @@ impl Plain {
             Ok(LockGuard::new(handle, outcome?, name, lease, mode, true))
         });
         let mut guard = granted.await?;
-        // Add 10 % and 1 s, so that the lease has certainly ended before the next local acquire proceeds. The cluster's
-        // clock may be 5 % slower, and the cluster may end a lease up to a second late.
+        // Add 10 % and 1 s, so that the lease has certainly ended before the next local acquire
+        // proceeds. The cluster's clock may be 5 % slower, and the cluster may end a lease up to a
+        // second late.
         let over = |lease: Duration| Moment::now() + lease * 11 / 10 + Duration::from_secs(1);
         let session = Arc::clone(&guard.held.session_lease.session_state);
         place.granted.get_or_init(|| (session, lease.map_or(Moment::MAX, over)));

@@ -161,11 +161,12 @@ impl Lock {
         self
     }
 
-    /// Sets a minimum hold time of up to 30 days. The lock is not granted again for this long after the grant, even if
-    /// it is released earlier or its holder crashes. Use it for a job that must run at most once per period. It
-    /// requires exclusive mode.
+    /// Sets a minimum hold time of up to 30 days. The lock is not granted again for this long after
+    /// the grant, even if it is released earlier or its holder crashes. Use it for a job that must
+    /// run at most once per period. It requires exclusive mode.
     ///
-    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::Locks::reopen) ends the period early.
+    /// More than 12 hours needs feature level 14. [`Locks::reopen`](super::Locks::reopen) ends the
+    /// period early.
     pub fn hold_at_least(mut self, hold_min: Duration) -> Lock {
         self.hold_min = hold_min;
         self
@@ -178,14 +179,16 @@ impl Lock {
         self
     }
 
-    /// Shows `holder` in place of this host's name and process id, for a gateway that acts for another program.
+    /// Shows `holder` in place of this host's name and process id, for a gateway that acts for
+    /// another program.
     #[doc(hidden)]
     pub fn on_behalf_of(self, holder: String) -> Lock {
         Lock { holder: Some(holder), ..self }
     }
 
-    /// Declares that other clients cannot release their locks before this request ends, as with a nested `lock run`.
-    /// `outer` has their owner numbers, outermost first. [`Lock::acquire_within`] then gives up if that breaks a deadlock.
+    /// Declares that other clients cannot release their locks before this request ends, as with a
+    /// nested `lock run`. `outer` has their owner numbers, outermost first.
+    /// [`Lock::acquire_within`] then gives up if that breaks a deadlock.
     #[doc(hidden)]
     pub fn inside(self, outer: Vec<u64>) -> Lock {
         Lock { outer, ..self }
@@ -228,11 +231,13 @@ impl Lock {
 
     /// Waits for the lock for up to `wait`, which has no upper limit and replaces [`Lock::wait`].
     ///
-    /// The wait survives outages: if the session ends, the request joins the end of the wait queue in a new session.
-    /// The request also moves to the end of the queue every 10 min, the longest wait of a single request. If the queue
-    /// is full, the request waits for a place in it, unless [`Lock::max_waiters_ahead`] is set.
+    /// The wait survives outages: if the session ends, the request joins the end of the wait queue
+    /// in a new session. The request also moves to the end of the queue every 10 min, the longest
+    /// wait of a single request. If the queue is full, the request waits for a place in it, unless
+    /// [`Lock::max_waiters_ahead`] is set.
     ///
-    /// In a [`Transaction`], the call fails when the session ends, because the transaction's other locks are lost.
+    /// In a [`Transaction`], the call fails when the session ends, because the transaction's other
+    /// locks are lost.
     pub fn acquire_within(self, wait: Duration) -> Operation<LockGuard> {
         if self.outer.is_empty() {
             return Operation::new(waiting::acquire_within(self, wait));
@@ -292,13 +297,15 @@ impl Lock {
         })
     }
 
-    /// Takes over a lock from an earlier session, ahead of all waiters, for example after a restart. `token` comes from
-    /// [`LockGuard::resume_token`]. The new guard has a new fencing token, and calls that use the old one fail with the
-    /// code `Taken`. Of this builder's options, only the lease, the note and the transaction apply.
+    /// Takes over a lock from an earlier session, ahead of all waiters, for example after a
+    /// restart. `token` comes from [`LockGuard::resume_token`]. The new guard has a new fencing
+    /// token, and calls that use the old one fail with the code `Taken`. Of this builder's options,
+    /// only the lease, the note and the transaction apply.
     ///
-    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` if the earlier session no longer
-    /// holds the lock. In that case, or if this call misses its deadline, acquire the lock normally. If the cluster
-    /// applies the takeover after the deadline, the client releases the lock to the next waiter.
+    /// Fails with [`Error::Refused`] and the code `NotHolder`, `StaleFence` or `Taken` if the
+    /// earlier session no longer holds the lock. In that case, or if this call misses its deadline,
+    /// acquire the lock normally. If the cluster applies the takeover after the deadline, the
+    /// client releases the lock to the next waiter.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, lease, .. } = self;
         let subject = || format!("resume lock \"{}\"", name.readable());
@@ -331,7 +338,8 @@ impl Lock {
     }
 }
 
-/// Creates the lock owner for a guard that belongs to no transaction. The owner gets a transaction id of its own.
+/// Creates the lock owner for a guard that belongs to no transaction. The owner gets a transaction
+/// id of its own.
 fn standalone_owner(handle: &Handle) -> Owner {
     let transaction = handle.shared().with(|inner, _| inner.core.new_transaction());
     Owner { transaction, begun_ms: 0 }
@@ -372,11 +380,12 @@ pub struct LockGuard {
     release_op: Option<Op>,
     /// The guards of the owning [`Transaction`], including this one.
     grants: Option<Arc<Grants>>,
-    /// The call id of this guard's upgrade or downgrade in flight. If the guard is dropped, its release is sent after
-    /// that call. The id is tracked only in a transaction, where other guards can share the grant.
+    /// The call id of this guard's upgrade or downgrade in flight. If the guard is dropped, its
+    /// release is sent after that call. The id is tracked only in a transaction, where other guards
+    /// can share the grant.
     converting: Option<Arc<OnceLock<CallId>>>,
-    /// Below feature level 6: the guard's place in the client's own wait queue. It is dropped after the release is
-    /// sent.
+    /// Below feature level 6: the guard's place in the client's own wait queue. It is dropped after
+    /// the release is sent.
     place: Option<Arc<legacy::Place>>,
 }
 
@@ -562,8 +571,9 @@ impl LockGuard {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
-            // `grant.undo` is set if the fencing token has changed, and has the request that releases the new grant.
-            // In that case, replace `held` and `release_op`. Otherwise they stay valid, as do the guard's watchers.
+            // `grant.undo` is set if the fencing token has changed, and has the request that
+            // releases the new grant. In that case, replace `held` and `release_op`. Otherwise they
+            // stay valid, as do the guard's watchers.
             if let Some((release_op, _)) = answer.grant.and_then(|grant| grant.undo) {
                 let Held { name, session_lease, .. } = &*self.held;
                 let held =
@@ -586,12 +596,12 @@ impl LockGuard {
         pending
     }
 
-    /// Releases the lock. Success means that it was held until now. If the lock was lost earlier, the error is
-    /// [`Error::SessionLost`], or [`Error::Refused`] with the code `NotHolder`, `StaleFence` or `Taken`. A `Taken`
-    /// error includes the reason why the lock was revoked.
+    /// Releases the lock. Success means that it was held until now. If the lock was lost earlier,
+    /// the error is [`Error::SessionLost`], or [`Error::Refused`] with the code `NotHolder`,
+    /// `StaleFence` or `Taken`. A `Taken` error includes the reason why the lock was revoked.
     ///
-    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps retrying for as long as its
-    /// session lasts.
+    /// After [`Error::OutcomeUnknown`], or if the pending call is dropped, the client keeps
+    /// retrying for as long as its session lasts.
     pub fn release(mut self) -> Pending<()> {
         let op = self.release_op.take().expect("a guard is released once");
         let bound = Some(self.held.session_lease.session_state.id);
@@ -656,12 +666,13 @@ impl LockGuard {
         let op = Op::new(LockReleaseWith { call, fence, name: &self.held.name, value });
         let (handle, bound) =
             (Arc::clone(&self.handle), Some(self.held.session_lease.session_state.id));
-        // Disable the plain release on drop, which could overtake this call and lose the value. The lock is still
-        // released, because the client retries this call even if nobody waits for its result.
+        // Disable the plain release on drop, which could overtake this call and lose the value. The
+        // lock is still released, because the client retries this call even if nobody waits for its
+        // result.
         let release_op = self.release_op.take();
         if self.mode != Mode::Exclusive {
-            // Refuse the value in the client, and send only a plain release. A node would wrongly accept the value if
-            // another guard of the transaction holds the lock exclusively.
+            // Refuse the value in the client, and send only a plain release. A node would wrongly
+            // accept the value if another guard of the transaction holds the lock exclusively.
             let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
             let (subject, node) = (op.to_string(), String::from("this client"));
             let text = String::from(code.advice());
@@ -684,7 +695,8 @@ impl LockGuard {
         })
     }
 
-    /// Re-enables the release of the lock on drop. Called after `release_with` was definitely refused.
+    /// Re-enables the release of the lock on drop. Called after `release_with` was definitely
+    /// refused.
     fn release_when_dropped(&mut self, release_op: Option<Op>) {
         self.release_op = self.release_op.take().or(release_op);
     }
@@ -709,11 +721,14 @@ impl Drop for LockGuard {
         else {
             return;
         };
-        // If this guard has an upgrade or downgrade in flight, send the release after it. Otherwise this could happen:
-        // 1. Guards A and B share a grant. A's upgrade request is lost with its connection, and A is dropped.
+        // If this guard has an upgrade or downgrade in flight, send the release after it. Otherwise
+        // this could happen:
+        // 1. Guards A and B share a grant. A's upgrade request is lost with its connection, and A
+        //    is dropped.
         // 2. A's release arrives, and only B holds the grant.
         // 3. The upgrade is resent, and converts B's grant.
-        // 4. Nobody awaits the upgrade, so the client releases the converted grant, and B loses the lock.
+        // 4. Nobody awaits the upgrade, so the client releases the converted grant, and B loses the
+        //    lock.
         match self.converting.as_ref().and_then(|call| call.get()) {
             Some(call) => self.handle.send_release_after(*call, release_op, session.id),
             None => self.handle.send_release(release_op, session.id),

@@ -22,10 +22,12 @@ use std::task::Poll;
 use std::time::Duration;
 use wire::text::Readable;
 
-/// The time limit for trying the locks one by one. The remaining locks are then requested concurrently.
+/// The time limit for trying the locks one by one. The remaining locks are then requested
+/// concurrently.
 const TRIES_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// Acquires all of `locks` for one transaction within `wait`. The guards are in the order of `locks`.
+/// Acquires all of `locks` for one transaction within `wait`. The guards are in the order of
+/// `locks`.
 pub(crate) fn all(
     transaction: Transaction,
     locks: Vec<Lock>,
@@ -45,7 +47,8 @@ pub(crate) fn all(
                 }
             }
         }
-        // Check that all guards are still valid. If the session ended during a later wait, the earlier locks are lost.
+        // Check that all guards are still valid. If the session ended during a later wait, the
+        // earlier locks are lost.
         match together.held().iter().find_map(LockGuard::lost) {
             Some(lost) => Err(lost),
             None => Ok(together.finish()),
@@ -78,7 +81,8 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
         if wait.is_zero() {
             open.extend(tries);
         } else {
-            // Wait at least 1 ms, so that the error is a timeout even if the earlier attempts used all the time.
+            // Wait at least 1 ms, so that the error is a timeout even if the earlier attempts used
+            // all the time.
             let wait = until.since(Moment::now()).max(Duration::from_millis(1));
             open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
         }

@@ -3,7 +3,8 @@
 use crate::core::{Mode, SessionId};
 use std::fmt;
 
-/// A grant's session, fencing token and mode. The text form is `SESSION.FENCE.MODE`, with the session in hex.
+/// A grant's session, fencing token and mode. The text form is `SESSION.FENCE.MODE`, with the
+/// session in hex.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Token {
     pub session: SessionId,

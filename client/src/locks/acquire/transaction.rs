@@ -38,7 +38,8 @@ pub struct Transaction {
 pub(crate) struct Owner {
     /// The transaction's number.
     pub transaction: u64,
-    /// The transaction's start time in Unix milliseconds, or 0 for an owner that holds at most one lock.
+    /// The transaction's start time in Unix milliseconds, or 0 for an owner that holds at most one
+    /// lock.
     pub begun_ms: u64,
 }
 

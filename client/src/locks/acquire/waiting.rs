@@ -1,4 +1,5 @@
-//! Long waits for a lock: going on through outages and full wait queues, and finding out why a wait does not end.
+//! Long waits for a lock: going on through outages and full wait queues, and finding out why a wait
+//! does not end.
 
 use super::{Lock, LockGuard};
 use crate::limits::BACKOFF_MAX;
@@ -26,15 +27,17 @@ const LAST_ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The shortest wait whose timeout names a cycle.
 pub(super) const EXPLAINED_WAIT_MIN: Duration = Duration::from_millis(500);
-/// The longest time before its timeout at which a wait looks for a cycle. After the timeout the cycle would be gone.
+/// The longest time before its timeout at which a wait looks for a cycle. After the timeout the
+/// cycle would be gone.
 const SEARCH_LEAD_MAX: Duration = Duration::from_secs(1);
 /// The shortest interval between two such searches of one client.
 const SEARCHES_APART: Duration = Duration::from_millis(100);
 
-/// The pauses between a nested request's searches for a deadlock. They double from the first to the second.
+/// The pauses between a nested request's searches for a deadlock. They double from the first to the
+/// second.
 const NESTED_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(2)];
-/// The number of searches after which a nested request ends a deadlock that another one should have ended. That one may
-/// be suspended, or may not be allowed to see the whole cycle.
+/// The number of searches after which a nested request ends a deadlock that another one should have
+/// ended. That one may be suspended, or may not be allowed to see the whole cycle.
 const NESTED_SEARCHES_MAX: u32 = 5;
 
 type Acquired = Result<LockGuard, Error>;
@@ -67,7 +70,8 @@ pub(super) async fn acquire_within(lock: Lock, wait: Duration) -> Acquired {
         if left.is_zero() {
             return match result {
                 Err(error) if is_full(&error) => Err(as_timeout(error)),
-                // The outage may be over, and then one more request tells whether the lock is still taken.
+                // The outage may be over, and then one more request tells whether the lock is still
+                // taken.
                 Err(error @ (Error::OutcomeUnknown { .. } | Error::SessionLost { .. })) => {
                     let timer = lock.handle.sleep(Moment::now() + LAST_ANSWER_MAX);
                     let last = during(&mut lock.wait(WAIT_MIN).acquire(), timer).await;
@@ -89,7 +93,8 @@ fn as_timeout(mut error: Error) -> Error {
     error
 }
 
-/// Awaits `acquire`, which waits for up to `wait`. If it times out in a cycle of clients, the error names that cycle.
+/// Awaits `acquire`, which waits for up to `wait`. If it times out in a cycle of clients, the error
+/// names that cycle.
 pub(super) async fn explain_timeout(
     handle: Arc<Handle>,
     name: Vec<u8>,
@@ -123,7 +128,8 @@ pub(super) async fn explain_timeout(
     acquired
 }
 
-/// Returns the time at which a search for the cause of a timeout may begin, or `None` if too many are due already.
+/// Returns the time at which a search for the cause of a timeout may begin, or `None` if too many
+/// are due already.
 fn take_turn(handle: &Handle) -> Option<Moment> {
     let now = Moment::now();
     handle.with_extension(|next: &mut NextSearch| {
@@ -136,7 +142,8 @@ fn take_turn(handle: &Handle) -> Option<Moment> {
     })
 }
 
-/// Awaits `acquire`, the wait of a nested request, but ends it as a timeout if that breaks a deadlock.
+/// Awaits `acquire`, the wait of a nested request, but ends it as a timeout if that breaks a
+/// deadlock.
 pub(super) async fn break_deadlocks(
     handle: Arc<Handle>,
     name: Vec<u8>,
@@ -155,8 +162,8 @@ pub(super) async fn break_deadlocks(
     }
 }
 
-/// Waits until this client's wait for `name` must end to break a deadlock, and returns the cycle. Returns `None` if the
-/// client may not inspect locks.
+/// Waits until this client's wait for `name` must end to break a deadlock, and returns the cycle.
+/// Returns `None` if the client may not inspect locks.
 async fn until_victim(handle: &Arc<Handle>, name: &[u8]) -> Option<Cycle> {
     let [mut pause, pause_max] = NESTED_PAUSES;
     let mut times_found = 0;

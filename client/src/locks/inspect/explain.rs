@@ -1,8 +1,10 @@
-//! The explanation of why a lock is unavailable: its holders and the locks that they wait for, across all shards.
+//! The explanation of why a lock is unavailable: its holders and the locks that they wait for,
+//! across all shards.
 //!
-//! Each lock is read separately, and locks can change between reads, so the search can find a cycle of waits that never
-//! existed. It therefore reads the locks of a cycle a second time. If all of the cycle's grants and waits still exist,
-//! they all existed at one instant between the two passes.
+//! Each lock is read separately, and locks can change between reads, so the search can find a cycle
+//! of waits that never existed. It therefore reads the locks of a cycle a second time. If all of
+//! the cycle's grants and waits still exist, they all existed at one instant between the two
+//! passes.
 
 use super::nesting::is_inside;
 use super::{Deadlock, Listed, LockInfo, Locks, Party};
@@ -18,11 +20,12 @@ use wire::text::Readable;
 const LOCKS_MAX: usize = 32;
 /// The number of holders per lock that the search reports even if they do not wait.
 const HOLDERS_MAX: usize = 8;
-/// The maximum number of waits per holder that the search follows in other transactions of the holder's client. It
-/// follows them only if the transaction that holds the lock is not itself waiting.
+/// The maximum number of waits per holder that the search follows in other transactions of the
+/// holder's client. It follows them only if the transaction that holds the lock is not itself
+/// waiting.
 const OTHER_WAITS_MAX: usize = 4;
-/// The maximum number of waits that the search lists at its start. If there are more, it lists each holder's own waits
-/// separately, and may miss those of nested requests.
+/// The maximum number of waits that the search lists at its start. If there are more, it lists each
+/// holder's own waits separately, and may miss those of nested requests.
 const WAITS_LISTED_MAX: usize = 4_096;
 
 /// The waits that a search follows.
@@ -74,7 +77,8 @@ pub enum Finding {
     TooFar(Vec<u8>),
     /// The wait closes a deadlock cycle, which a second read confirmed.
     Circle(Cycle),
-    /// The wait appeared to complete a deadlock cycle, but the cycle no longer existed when its locks were read again.
+    /// The wait appeared to complete a deadlock cycle, but the cycle no longer existed when its
+    /// locks were read again.
     CircleGone,
 }
 
@@ -158,7 +162,8 @@ impl Explanation {
 
 impl Hop {
     /// Returns true if the holder and the waiter are the same transaction. Otherwise the waiter is
-    /// [nested](Hop::is_nested), or another transaction of the same client, which may or may not run on the same thread.
+    /// [nested](Hop::is_nested), or another transaction of the same client, which may or may not
+    /// run on the same thread.
     pub fn is_same_transaction(&self) -> bool {
         self.holder.id() == self.wait.party.id()
     }
@@ -168,7 +173,8 @@ impl Hop {
         self.holder.owner != self.wait.party.owner
     }
 
-    /// True if the holder keeps its lock until all holders of the awaited lock have released that one.
+    /// True if the holder keeps its lock until all holders of the awaited lock have released that
+    /// one.
     fn is_certain(&self) -> bool {
         (self.is_same_transaction() || self.is_nested()) && !self.is_for_permits()
     }
@@ -195,13 +201,15 @@ impl Cycle {
         }
     }
 
-    /// Returns true if the cycle lasts until one of its waits fails. Otherwise it is only a probable deadlock, because
-    /// another thread of a client, or another holder of a semaphore, may still end it.
+    /// Returns true if the cycle lasts until one of its waits fails. Otherwise it is only a
+    /// probable deadlock, because another thread of a client, or another holder of a semaphore, may
+    /// still end it.
     pub fn is_certain(&self) -> bool {
         self.hops.iter().all(Hop::is_certain)
     }
 
-    /// The owner number of the nested request that gives up to break the cycle. All who see the cycle choose the same.
+    /// The owner number of the nested request that gives up to break the cycle. All who see the
+    /// cycle choose the same.
     pub(crate) fn victim(&self) -> Option<u64> {
         self.hops.iter().filter(|hop| hop.is_nested()).map(|hop| hop.wait.party.owner).max()
     }
@@ -254,7 +262,8 @@ impl Search {
         self.steps.push(Step { depth: self.path.len(), found });
     }
 
-    /// Records a lock's holders and follows their waits. The future is boxed because it is recursive.
+    /// Records a lock's holders and follows their waits. The future is boxed because it is
+    /// recursive.
     fn follow(
         &mut self,
         lock: Vec<u8>,
@@ -309,7 +318,8 @@ impl Search {
         Ok(())
     }
 
-    /// Lists the waits of a holder's client, at most one per lock and transaction, and those of the requests inside it.
+    /// Lists the waits of a holder's client, at most one per lock and transaction, and those of the
+    /// requests inside it.
     async fn waits_for(&mut self, holder: &Party) -> Result<Vec<Listed>, Error> {
         let listed = match self.waits.take() {
             Some(listed) => listed,

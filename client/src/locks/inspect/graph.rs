@@ -54,9 +54,10 @@ impl Locks {
 }
 
 impl Graph {
-    /// Merges each client's transactions into one party. This can reveal a cycle that exists only between clients, and
-    /// not between transactions. The cluster does not break such a cycle, because another thread in one of those
-    /// clients may still release its lock. If no thread does, the cycle lasts until a wait times out.
+    /// Merges each client's transactions into one party. This can reveal a cycle that exists only
+    /// between clients, and not between transactions. The cluster does not break such a cycle,
+    /// because another thread in one of those clients may still release its lock. If no thread
+    /// does, the cycle lasts until a wait times out.
     #[must_use]
     pub fn by_client(mut self) -> Graph {
         let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
@@ -92,8 +93,8 @@ impl Graph {
     pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
         let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
-        // Each round makes a waiter's depth exceed that of the holders it waits for. Edges in a cycle are skipped,
-        // because the depths would never converge.
+        // Each round makes a waiter's depth exceed that of the holders it waits for. Edges in a
+        // cycle are skipped, because the depths would never converge.
         for _ in 0..depths.len().min(16) {
             let before = depths.clone();
             for (waits, holds, _) in
@@ -138,8 +139,9 @@ impl Graph {
     }
 }
 
-/// Completes the wait queue in `seen` with the later waiters in `listed`. `seen` comes from `Locks::show`, which
-/// returns only the first waiters. `listed` has the same lock's waiters from `Locks::list`.
+/// Completes the wait queue in `seen` with the later waiters in `listed`. `seen` comes from
+/// `Locks::show`, which returns only the first waiters. `listed` has the same lock's waiters from
+/// `Locks::list`.
 fn with_all_waiters(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     let last = seen.line.last().map_or(0, |last| last.number);
     listed.retain(|party| party.number > last);
@@ -149,13 +151,14 @@ fn with_all_waiters(mut seen: LockInfo, mut listed: Vec<Party>) -> LockInfo {
     seen
 }
 
-/// Returns whether the waiter `waits` cannot proceed until the holder `holds` releases. This is false for a semaphore,
-/// where any holder may return enough permits.
+/// Returns whether the waiter `waits` cannot proceed until the holder `holds` releases. This is
+/// false for a semaphore, where any holder may return enough permits.
 fn is_needed(waits: &Party, holds: &Party) -> bool {
     waits.weight == 0 || holds.weight == 0
 }
 
-/// Maps each waiter to the holders that it waits for, and each holder to the waiters that run inside it.
+/// Maps each waiter to the holders that it waits for, and each holder to the waiters that run
+/// inside it.
 fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<PartyId>> {
     let mut edges: BTreeMap<PartyId, BTreeSet<PartyId>> = BTreeMap::new();
     for lock in locks.values() {
@@ -176,8 +179,8 @@ fn edges(locks: &BTreeMap<Vec<u8>, LockInfo>) -> BTreeMap<PartyId, BTreeSet<Part
     edges
 }
 
-/// Returns the parties that are on a cycle. Parties without an outgoing or an incoming edge are pruned repeatedly, and
-/// the rest are checked one by one.
+/// Returns the parties that are on a cycle. Parties without an outgoing or an incoming edge are
+/// pruned repeatedly, and the rest are checked one by one.
 fn cycles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
     let mut left: BTreeSet<PartyId> = edges.keys().copied().collect();
     loop {
@@ -187,7 +190,8 @@ fn cycles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
         let still: BTreeSet<PartyId> =
             left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
         if still.len() == left.len() {
-            // Check each remaining party, because one on a path between two cycles also survives the pruning.
+            // Check each remaining party, because one on a path between two cycles also survives
+            // the pruning.
             return left.iter().copied().filter(|node| is_on_cycle(edges, &left, *node)).collect();
         }
         left = still;

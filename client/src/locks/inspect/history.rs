@@ -29,7 +29,8 @@ impl History {
     pub fn expected_wait(&self, place: u32) -> Option<Duration> {
         let grants = self.stays.iter().filter(|record| !record.end.is_of_wait());
         let spans = grants.filter_map(|record| Some((record.ended, record.ended + record.lasted?)));
-        // Times are measured backwards from now, so ascending order puts the most recent grant first.
+        // Times are measured backwards from now, so ascending order puts the most recent grant
+        // first.
         let mut spans: Vec<(Duration, Duration)> = spans.collect();
         spans.sort_unstable();
         let (mut held, mut back_to) = (Duration::ZERO, Duration::ZERO);
@@ -99,8 +100,8 @@ pub struct Revocation {
     pub name: Vec<u8>,
     /// The fencing token of the revoked grant.
     pub fence: u64,
-    /// The [`owner`](super::owner) number of the former holder. It is 0 if the revocation only ended the minimum hold
-    /// time of a released lock.
+    /// The [`owner`](super::owner) number of the former holder. It is 0 if the revocation only
+    /// ended the minimum hold time of a released lock.
     pub owner: u64,
     /// The owner number of the session that revoked the lock.
     pub by: u64,
@@ -128,8 +129,8 @@ impl Locks {
         })
     }
 
-    /// Reads recently broken deadlocks. A deadlock is broken by refusing one waiting request, and is recorded in that
-    /// request's shard. Returns one concurrent call per shard.
+    /// Reads recently broken deadlocks. A deadlock is broken by refusing one waiting request, and
+    /// is recorded in that request's shard. Returns one concurrent call per shard.
     pub fn deadlocks(&self) -> Vec<Pending<Vec<Deadlock>>> {
         self.read_all_histories(HistoryReport::Deadlocks, |rows| {
             let Rows::Broken(rows) = rows else { unreachable!("{ASKED}") };
@@ -243,7 +244,8 @@ impl Revocation {
 mod tests {
     use super::*;
 
-    /// Returns the record of a grant that began `began` milliseconds ago and ended `ended` milliseconds ago.
+    /// Returns the record of a grant that began `began` milliseconds ago and ended `ended`
+    /// milliseconds ago.
     fn held(began: u64, ended: u64) -> HistoryRecord {
         let ms = Duration::from_millis;
         let (ended, lasted) = (ms(ended), Some(ms(began - ended)));

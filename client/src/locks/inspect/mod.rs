@@ -42,7 +42,8 @@ pub struct LockInfo {
     pub permits: u32,
     /// The number of permits in use.
     pub taken: u32,
-    /// The time until a released lock's minimum hold time ends. The lock cannot be granted before then.
+    /// The time until a released lock's minimum hold time ends. The lock cannot be granted before
+    /// then.
     pub closed: Duration,
     /// The value stored with the lock.
     pub value: Vec<u8>,
@@ -61,7 +62,8 @@ pub struct Party {
     pub transaction: u64,
     /// A holder's fencing token, or a waiter's number, which increases in arrival order.
     pub number: u64,
-    /// The time for which this party has held or waited for the lock, or `None` if the cluster does not know it.
+    /// The time for which this party has held or waited for the lock, or `None` if the cluster does
+    /// not know it.
     pub since: Option<Duration>,
     /// The remaining time of the lease or wait, or `None` for a grant without a lease.
     pub left: Option<Duration>,
@@ -84,14 +86,15 @@ pub struct Listed {
     pub holders: u32,
     /// The number of waiters.
     pub waiters: u32,
-    /// The lock's oldest holder or, in a listing of waits, the waiter. If `party.owner` is 0, the lock has no holder
-    /// and is listed because its minimum hold time has not ended; see [`Listed::closed`].
+    /// The lock's oldest holder or, in a listing of waits, the waiter. If `party.owner` is 0, the
+    /// lock has no holder and is listed because its minimum hold time has not ended; see
+    /// [`Listed::closed`].
     pub party: Party,
 }
 
 impl Listed {
-    /// If a minimum hold time keeps this released lock closed, returns the time until the lock can be granted again.
-    /// Otherwise returns `None`.
+    /// If a minimum hold time keeps this released lock closed, returns the time until the lock can
+    /// be granted again. Otherwise returns `None`.
     pub fn closed(&self) -> Option<Duration> {
         self.party.left.filter(|_| self.party.owner == 0)
     }
@@ -198,7 +201,8 @@ impl Locks {
         })
     }
 
-    /// Begins a listing of the locks that are held, or that cannot be granted until a minimum hold time ends.
+    /// Begins a listing of the locks that are held, or that cannot be granted until a minimum hold
+    /// time ends.
     pub fn list(&self) -> List {
         let pages = Pages::new(Arc::clone(&self.handle));
         List { pages, listed: message::Listed::Held, owner: 0 }
@@ -224,8 +228,8 @@ impl List {
         self
     }
 
-    /// Lists only the locks whose oldest holder is this [`owner`]. In a listing of waits, lists only that owner's
-    /// waits.
+    /// Lists only the locks whose oldest holder is this [`owner`]. In a listing of waits, lists
+    /// only that owner's waits.
     pub fn owner(mut self, owner: u64) -> List {
         self.owner = owner;
         self
@@ -304,8 +308,8 @@ impl List {
 const VALIDATED: &str = "the core has validated the reply's rows";
 
 impl LockInfo {
-    /// Returns whether the lock has no holder and no minimum hold time in effect, so that any request is granted
-    /// immediately.
+    /// Returns whether the lock has no holder and no minimum hold time in effect, so that any
+    /// request is granted immediately.
     pub fn is_free(&self) -> bool {
         self.holders == 0 && self.closed.is_zero()
     }

@@ -1,8 +1,9 @@
-//! Nested holders: a request that declares the holders inside which it runs, as an inner `tercet lock run` does.
+//! Nested holders: a request that declares the holders inside which it runs, as an inner
+//! `tercet lock run` does.
 //!
-//! An outer holder cannot release its lock before the inner request ends, so the declaration is an edge of the wait-for
-//! graph. It is part of the request's note, where the cluster does not act on it. A false declaration can therefore end
-//! only the wait that makes it.
+//! An outer holder cannot release its lock before the inner request ends, so the declaration is an
+//! edge of the wait-for graph. It is part of the request's note, where the cluster does not act on
+//! it. A false declaration can therefore end only the wait that makes it.
 
 use super::Party;
 use wire::limits::NOTE_BYTES_MAX;
@@ -11,7 +12,8 @@ const OPENING: &str = " (inside ";
 /// The number of enclosing holders that fit into a note. The innermost ones are kept.
 const OUTER_MAX: usize = 6;
 
-/// Appends to a note that its request runs inside the holders with the owner numbers `outer`, outermost first.
+/// Appends to a note that its request runs inside the holders with the owner numbers `outer`,
+/// outermost first.
 pub(in crate::locks) fn declare(note: &mut String, outer: &[u64]) {
     if outer.is_empty() {
         return;

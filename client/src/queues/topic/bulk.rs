@@ -11,15 +11,16 @@ use wire::queues::Row;
 use wire::text::Readable;
 
 impl Topic {
-    /// Like [`Topic::send_all`], but for any number of messages. Returns one result per message, in order. If the
-    /// operation as a whole fails, for example because a message is invalid, nothing was sent.
+    /// Like [`Topic::send_all`], but for any number of messages. Returns one result per message, in
+    /// order. If the operation as a whole fails, for example because a message is invalid, nothing
+    /// was sent.
     ///
-    /// The messages go out in batches of up to 1,000 or 1 MiB, each to all of its partitions at once. A batch starts
-    /// when the previous one has ended, so messages of the same group keep their order. Messages without a key go to
-    /// another partition with each batch.
+    /// The messages go out in batches of up to 1,000 or 1 MiB, each to all of its partitions at
+    /// once. A batch starts when the previous one has ended, so messages of the same group keep
+    /// their order. Messages without a key go to another partition with each batch.
     ///
-    /// The client's deadline applies to each request. Once a request has timed out, later batches are not sent, and
-    /// their messages fail with [`Error::Deadline`].
+    /// The client's deadline applies to each request. Once a request has timed out, later batches
+    /// are not sent, and their messages fail with [`Error::Deadline`].
     pub fn send_many<M: Into<Outgoing>>(
         &self,
         messages: impl IntoIterator<Item = M>,

@@ -80,8 +80,8 @@ impl Topic {
         self.purge(Selection { states: which.states & !MessageState::InFlight.bit(), ..which })
     }
 
-    /// Reschedules the selected messages to become ready `delay` from now, and returns their number. Messages in flight
-    /// are skipped.
+    /// Reschedules the selected messages to become ready `delay` from now, and returns their
+    /// number. Messages in flight are skipped.
     pub fn reschedule(&self, which: Selection, delay: Duration) -> Operation<u64> {
         self.steps(|topic| topic.change(which, Action::Delay, millis(delay), None))
     }
@@ -116,8 +116,8 @@ impl Topic {
         let Selection { sub_queue, states, ref group, ref tag, id } = which;
         let (call, mut count) = (Call::NONE, 0_u64);
         for (partition, state) in (0..).zip(self.stats().await?.partitions) {
-            // In a topic created below feature level 14, a partition's name may belong to an unrelated queue. Skip that
-            // queue.
+            // In a topic created below feature level 14, a partition's name may belong to an
+            // unrelated queue. Skip that queue.
             if partition > 0 && state.partition != partition {
                 continue;
             }

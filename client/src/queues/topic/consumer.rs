@@ -15,15 +15,16 @@ use std::time::Duration;
 pub struct ConsumerOptions {
     /// The visibility timeout, 1 ms to 12 hours, counted from when the message reaches the client.
     pub visibility: Duration,
-    /// The number of messages fetched ahead of the application, divided equally among the partitions, with at most 256
-    /// per partition. If the number is lower than the partition count, each message is fetched on demand, which costs a
-    /// round trip.
+    /// The number of messages fetched ahead of the application, divided equally among the
+    /// partitions, with at most 256 per partition. If the number is lower than the partition count,
+    /// each message is fetched on demand, which costs a round trip.
     ///
     /// A prefetched message is given back instead of delivered once half of its visibility timeout
     /// has passed.
     pub prefetch: u32,
-    /// The way in which messages are chosen for a batch. With `Group`, a batch has messages of one group in order, and
-    /// nothing is prefetched. If processing one of those messages fails, give the later ones back to keep the order.
+    /// The way in which messages are chosen for a batch. With `Group`, a batch has messages of one
+    /// group in order, and nothing is prefetched. If processing one of those messages fails, give
+    /// the later ones back to keep the order.
     pub fill: Fill,
     /// True for an overflow consumer, which receives only messages that other consumers leave.
     /// Nothing is prefetched.
@@ -66,10 +67,11 @@ impl Topic {
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// Like `pop`, but receives a batch of up to `most` messages or 1 MiB. It waits only for the first message.
+    /// Like `pop`, but receives a batch of up to `most` messages or 1 MiB. It waits only for the
+    /// first message.
     ///
-    /// If `how` has the default `side`, `fill` and `overflow`, the batch has the most urgent messages of all
-    /// partitions. Otherwise the batch comes from one partition.
+    /// If `how` has the default `side`, `fill` and `overflow`, the batch has the most urgent
+    /// messages of all partitions. Otherwise the batch comes from one partition.
     pub fn pop_batch(
         &self,
         how: ConsumerOptions,
@@ -101,15 +103,17 @@ impl Topic {
 impl Consumer {
     /// Receives the next message, or returns `None` if none arrives within `wait`.
     ///
-    /// `None` means that every partition is empty. So while a partition does not answer, the call keeps waiting, even
-    /// beyond `wait`. Use [`Consumer::next_or_error`] to get an error during an outage instead.
+    /// `None` means that every partition is empty. So while a partition does not answer, the call
+    /// keeps waiting, even beyond `wait`. Use [`Consumer::next_or_error`] to get an error during an
+    /// outage instead.
     pub fn next(&mut self, wait: Duration) -> Operation<Option<Received>> {
         let batch = self.next_batch(1, wait);
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// Like `next`, but returns [transient](Error::is_transient) errors instead of retrying until the outage ends. It
-    /// returns within about `wait` plus the client's deadline. The consumer remains usable after such an error.
+    /// Like `next`, but returns [transient](Error::is_transient) errors instead of retrying until
+    /// the outage ends. It returns within about `wait` plus the client's deadline. The consumer
+    /// remains usable after such an error.
     pub fn next_or_error(&mut self, wait: Duration) -> Operation<Option<Received>> {
         let (lanes, demand) =
             (Arc::clone(&self.lanes), Demand { most: 1, until: Moment::now() + wait });
@@ -117,15 +121,17 @@ impl Consumer {
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
 
-    /// Like `next`, but receives up to `most` messages. It returns as soon as at least one is available.
+    /// Like `next`, but receives up to `most` messages. It returns as soon as at least one is
+    /// available.
     pub fn next_batch(&mut self, most: usize, wait: Duration) -> Operation<Vec<Received>> {
         let (lanes, demand) =
             (Arc::clone(&self.lanes), Demand { most, until: Moment::now() + wait });
         Operation::new(poll_fn(move |context| lock(&lanes).poll(context, demand)))
     }
 
-    /// Returns and clears the last transient error. The consumer keeps running after such errors, which include a
-    /// leaderless partition, a lost session, and a queue without memory for more deliveries.
+    /// Returns and clears the last transient error. The consumer keeps running after such errors,
+    /// which include a leaderless partition, a lost session, and a queue without memory for more
+    /// deliveries.
     pub fn take_error(&mut self) -> Option<Error> {
         lock(&self.lanes).last_error.take()
     }

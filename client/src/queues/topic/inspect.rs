@@ -25,8 +25,9 @@ pub struct Topics {
 pub struct Stats {
     /// The name of the topic or queue.
     pub name: Vec<u8>,
-    /// The statistics of all partitions combined. Counts are summed, `oldest_ms` is the maximum, `policy` is the first
-    /// partition's, and `halt` is that of the first partition whose delivery is halted.
+    /// The statistics of all partitions combined. Counts are summed, `oldest_ms` is the maximum,
+    /// `policy` is the first partition's, and `halt` is that of the first partition whose delivery
+    /// is halted.
     pub total: QueueState<'static>,
     /// The statistics of each partition. Their name fields are empty.
     pub partitions: Vec<QueueState<'static>>,
@@ -43,8 +44,8 @@ pub struct Breakdown {
     pub dwell: Duration,
 }
 
-/// A reader of the state transitions of a topic's messages. It sees only the transitions that the leaders still retain.
-/// Created by [`Topic::tail`].
+/// A reader of the state transitions of a topic's messages. It sees only the transitions that the
+/// leaders still retain. Created by [`Topic::tail`].
 pub struct Tail {
     topic: Topic,
     cursors: Arc<Mutex<Vec<u64>>>,
@@ -62,8 +63,9 @@ impl Topics {
         Operation::new(list(vec![pages], usize::MAX))
     }
 
-    /// Like `list`, but reads only `shards`, and requests no further page once it has found at least `partitions_max`
-    /// partitions. A topic's totals cover only the partitions that were found.
+    /// Like `list`, but reads only `shards`, and requests no further page once it has found at
+    /// least `partitions_max` partitions. A topic's totals cover only the partitions that were
+    /// found.
     pub fn list_some(
         &self,
         prefix: impl Into<Vec<u8>>,
@@ -103,7 +105,8 @@ impl Topics {
     }
 }
 
-/// Reads listings of queues until they end or `partitions_max` is reached, and sums the partitions of each topic.
+/// Reads listings of queues until they end or `partitions_max` is reached, and sums the partitions
+/// of each topic.
 async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>, Error> {
     let (mut found, mut partitions) = (BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new(), 0);
     for mut pages in listings {
@@ -150,7 +153,8 @@ pub(super) fn add(total: &mut QueueState<'static>, part: &QueueState<'static>) {
 }
 
 impl Topic {
-    /// Reads the statistics of the topic's own partitions, or of this handle's subscription. See also [`Topic::summary`].
+    /// Reads the statistics of the topic's own partitions, or of this handle's subscription. See
+    /// also [`Topic::summary`].
     pub fn stats(&self) -> Operation<Stats> {
         self.steps(|topic| async move {
             let partitions = topic.partition_states(topic.read().await?.policy.partitions).await?;
@@ -163,8 +167,9 @@ impl Topic {
         self.shares(QueueReport::Priorities, |tally| tally.number)
     }
 
-    /// Counts the messages in flight for each consumer. The map's key is the owner number of the consumer's session.
-    /// Counting many messages takes several reads, so the result is not a snapshot.
+    /// Counts the messages in flight for each consumer. The map's key is the owner number of the
+    /// consumer's session. Counting many messages takes several reads, so the result is not a
+    /// snapshot.
     pub fn consumers(&self) -> Operation<BTreeMap<u64, Breakdown>> {
         self.shares(QueueReport::Consumers, |tally| tally.number)
     }
@@ -174,9 +179,9 @@ impl Topic {
         self.shares(QueueReport::Groups, |tally| tally.name.to_vec())
     }
 
-    /// Reads a message's state transitions, as far as its shard's leader retains them. A message gets a new id when it
-    /// is dead-lettered, redriven or retained, and the trace follows it under those ids. The policy's `trace_one_in`
-    /// determines which messages are traced.
+    /// Reads a message's state transitions, as far as its shard's leader retains them. A message
+    /// gets a new id when it is dead-lettered, redriven or retained, and the trace follows it under
+    /// those ids. The policy's `trace_one_in` determines which messages are traced.
     pub fn trace(&self, message: MessageId) -> Operation<Vec<Transition>> {
         self.steps(|topic| async move {
             let (mut all, mut ids) =
@@ -221,8 +226,9 @@ impl Topic {
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
                     let share = shares.entry(key(&tally)).or_default();
-                    // For a message group, replace the count instead of adding to it. A group that emptied and refilled
-                    // between two page reads appears on both pages, and adding would count its old messages too.
+                    // For a message group, replace the count instead of adding to it. A group that
+                    // emptied and refilled between two page reads appears on both pages, and adding
+                    // would count its old messages too.
                     let before = if shown == QueueReport::Groups { 0 } else { share.messages };
                     share.messages = before + tally.messages;
                     share.oldest = share.oldest.max(Duration::from_millis(tally.oldest_ms));
@@ -233,9 +239,9 @@ impl Topic {
         })
     }
 
-    /// Returns all pages of a partition's message counts by priority, consumer or group, given the `first` page. After
-    /// a leader change, the new leader starts the report over and marks the restart with a `Tally::NONE` row. The pages
-    /// read before that row are discarded.
+    /// Returns all pages of a partition's message counts by priority, consumer or group, given the
+    /// `first` page. After a leader change, the new leader starts the report over and marks the
+    /// restart with a `Tally::NONE` row. The pages read before that row are discarded.
     async fn tallies(
         &self,
         partition: u32,

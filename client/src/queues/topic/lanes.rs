@@ -1,24 +1,24 @@
 //! A consumer's receive state, with one *lane* per partition.
 //!
 //! # How it works
-//! Each lane keeps one receive request open in its partition. The request asks for the lane's share of
-//! `ConsumerOptions::prefetch`. The lane sends the next request once it has handed all of its messages to the
-//! application.
+//! Each lane keeps one receive request open in its partition. The request asks for the lane's share
+//! of `ConsumerOptions::prefetch`. The lane sends the next request once it has handed all of its
+//! messages to the application.
 //!
-//! A successful reply without messages *signals* that a message is ready but was not prefetched. Either the lane's
-//! share is 0, or the first message is a *suspect*. A suspect may have crashed an earlier consumer, and so must be
-//! delivered alone. A signalled lane fetches its messages with a separate request, a *take*. Lanes do this in
-//! round-robin order.
+//! A successful reply without messages *signals* that a message is ready but was not prefetched.
+//! Either the lane's share is 0, or the first message is a *suspect*. A suspect may have crashed an
+//! earlier consumer, and so must be delivered alone. A signalled lane fetches its messages with a
+//! separate request, a *take*. Lanes do this in round-robin order.
 //!
 //! Lanes advance only while the application waits for a message.
 //!
 //! # Invariants
-//! - The messages of a take are never mixed with others. They form their own batch or are given back, so a suspect
-//!   never shares a batch.
+//! - The messages of a take are never mixed with others. They form their own batch or are given
+//!   back, so a suspect never shares a batch.
 //! - A lane pauses after a failure. No lane waits for another for longer than [`TAKE_TIMEOUT`].
-//! - The application gets an empty result only after each partition has replied that it is empty. That reply must still
-//!   be current: either it arrived after the application's wait ended, or the lane has had an uninterrupted long poll
-//!   open since.
+//! - The application gets an empty result only after each partition has replied that it is empty.
+//!   That reply must still be current: either it arrived after the application's wait ended, or the
+//!   lane has had an uninterrupted long poll open since.
 
 use super::receive::{Deliveries, Demand};
 use super::{AckKind, ConsumerOptions, Fill, Received, Topic};
@@ -41,15 +41,15 @@ pub(super) struct Lanes {
     lanes: Vec<Lane>,
     /// The round-robin position, modulo the number of lanes.
     rotation: usize,
-    /// The `Topic::reconcile` call in progress, which refreshes the topic's policy. The next one is due at
-    /// `reconcile_at`.
+    /// The `Topic::reconcile` call in progress, which refreshes the topic's policy. The next one is
+    /// due at `reconcile_at`.
     reconciling: Option<Operation<u64>>,
     reconcile_at: Moment,
     /// The last policy version that needed no reconciliation.
     reconciled: u64,
-    /// The deadline of the application's most recent receive. If `poll` is given a different deadline, a new receive
-    /// has started. Lanes are not polled between receives, so a reply found then may have arrived long ago, and does
-    /// not prove that its partition is still empty.
+    /// The deadline of the application's most recent receive. If `poll` is given a different
+    /// deadline, a new receive has started. Lanes are not polled between receives, so a reply found
+    /// then may have arrived long ago, and does not prove that its partition is still empty.
     polled_until: Moment,
     alarm: Option<(Moment, Sleep)>,
     pub last_error: Option<Error>,
@@ -67,17 +67,18 @@ enum Lane {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ReceiveKind {
-    /// A receive request that returns at once, with up to the lane's share of the prefetch limit. The application is
-    /// not told that the topic is empty while a probe is unanswered.
+    /// A receive request that returns at once, with up to the lane's share of the prefetch limit.
+    /// The application is not told that the topic is empty while a probe is unanswered.
     Probe,
-    /// A receive request that waits for messages, and takes at most this partition's share of the prefetch limit.
-    /// `empty_at` is the time at which the lane's previous reply reported the partition empty. It is `None` if that
-    /// reply did not report this, or if it arrived at an unknown time between two receives of the application.
+    /// A receive request that waits for messages, and takes at most this partition's share of the
+    /// prefetch limit. `empty_at` is the time at which the lane's previous reply reported the
+    /// partition empty. It is `None` if that reply did not report this, or if it arrived at an
+    /// unknown time between two receives of the application.
     LongPoll { empty_at: Option<Moment> },
     /// A `LongPoll` that was cancelled at the given time. It may still return messages.
     Cancelled(Moment),
-    /// A receive request for up to `most` messages, which go straight to the waiting application. No other lane
-    /// delivers or takes messages until the reply arrives or the time `until` passes.
+    /// A receive request for up to `most` messages, which go straight to the waiting application.
+    /// No other lane delivers or takes messages until the reply arrives or the time `until` passes.
     Take { most: usize, until: Moment },
 }
 
@@ -145,10 +146,11 @@ impl Lanes {
         }
     }
 
-    /// Returns `Error::Deadline` if a cancelled long poll has gone unanswered for the client's call timeout. This
-    /// applies only after `until`, the end of the application's wait.
+    /// Returns `Error::Deadline` if a cancelled long poll has gone unanswered for the client's call
+    /// timeout. This applies only after `until`, the end of the application's wait.
     ///
-    /// An outage is thus reported without waiting for the long poll's own timeout, which is longer by [`RECEIVE_WAIT`].
+    /// An outage is thus reported without waiting for the long poll's own timeout, which is longer
+    /// by [`RECEIVE_WAIT`].
     fn overdue(&self, until: Moment) -> Option<Error> {
         self.lanes.iter().enumerate().find_map(|(partition, lane)| {
             let Lane::Receiving(ReceiveKind::Cancelled(at), _) = lane else { return None };
@@ -183,7 +185,8 @@ impl Lanes {
                 }
             }
             let results = Received::ack_all_with(&left, AckKind::GiveBack).await?;
-            // Report only unknown outcomes. Any other error means that this consumer no longer holds the message.
+            // Report only unknown outcomes. Any other error means that this consumer no longer
+            // holds the message.
             results
                 .into_iter()
                 .filter_map(Result::err)
@@ -229,7 +232,8 @@ impl Lanes {
         Ok(())
     }
 
-    /// Advances a lane by one state if a reply or a timer allows it. Returns whether the state changed.
+    /// Advances a lane by one state if a reply or a timer allows it. Returns whether the state
+    /// changed.
     fn advance(
         &mut self,
         now: Moment,
@@ -237,9 +241,10 @@ impl Lanes {
         was_waiting: bool,
         context: &mut Context<'_>,
     ) -> Result<bool, Error> {
-        // Do not probe if the backoff ends after the deadline of the application's receive. That receive can return
-        // empty only while no probe is in flight, so failing lanes that probe in turn could block it forever. While a
-        // partition is unreachable, the receive cannot return empty anyway, so probing continues.
+        // Do not probe if the backoff ends after the deadline of the application's receive. That
+        // receive can return empty only while no probe is in flight, so failing lanes that probe in
+        // turn could block it forever. While a partition is unreachable, the receive cannot return
+        // empty anyway, so probing continues.
         if matches!(self.lanes[at], Lane::Backoff(until) if until > self.polled_until)
             && !self.lanes.iter().any(|it| matches!(it, Lane::Unreachable(_)))
         {
@@ -257,7 +262,8 @@ impl Lanes {
                 (kind, Poll::Ready(Ok(deliveries))) if !deliveries.messages.is_empty() => {
                     self.lanes[at] = Lane::Holding(kind, deliveries)
                 }
-                // Other consumers were signalled too. An overflow consumer lets them take the message first.
+                // Other consumers were signalled too. An overflow consumer lets them take the
+                // message first.
                 (ReceiveKind::LongPoll { .. }, Poll::Ready(Ok(_))) if self.how.overflow => {
                     self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE)
                 }
@@ -290,7 +296,8 @@ impl Lanes {
     }
 
     fn ask(&mut self, at: usize, kind: ReceiveKind) {
-        // Dropping the lane's old state returns its messages to the queue before the new request is sent.
+        // Dropping the lane's old state returns its messages to the queue before the new request is
+        // sent.
         self.lanes[at] = Lane::Signalled;
         let (most, ahead) = match kind {
             ReceiveKind::Take { most, .. } => (most, false),
@@ -305,8 +312,8 @@ impl Lanes {
         self.lanes[at] = Lane::Receiving(kind, call);
     }
 
-    /// Returns the index of the lane that should next deliver its messages to the application, or fetch messages from
-    /// its partition.
+    /// Returns the index of the lane that should next deliver its messages to the application, or
+    /// fetch messages from its partition.
     fn next_lane(&self, now: Moment) -> Option<usize> {
         let has_taken = |lane: &Lane| matches!(lane, Lane::Holding(ReceiveKind::Take { .. }, _));
         let takes = |lane: &Lane| matches!(lane, Lane::Receiving(ReceiveKind::Take { until, .. }, _) if now < *until);
@@ -324,7 +331,8 @@ impl Lanes {
         for at in (first..first + count).map(|at| at % count) {
             let (kind, deliveries) = match &mut self.lanes[at] {
                 Lane::Holding(kind, deliveries) => (*kind, &mut deliveries.messages),
-                // This lane is next in round-robin order but has not fetched its messages yet, so end the batch here.
+                // This lane is next in round-robin order but has not fetched its messages yet, so
+                // end the batch here.
                 Lane::Signalled => break,
                 Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Receiving(..) => continue,
             };
@@ -345,8 +353,8 @@ impl Lanes {
         batch
     }
 
-    /// Abandons the remaining `Take` requests once the application has its batch. Their messages are given back, and
-    /// their lanes return to long polling.
+    /// Abandons the remaining `Take` requests once the application has its batch. Their messages
+    /// are given back, and their lanes return to long polling.
     fn end_takes(&mut self) {
         for at in 0..self.lanes.len() {
             if let Lane::Receiving(ReceiveKind::Take { .. }, _)
@@ -357,8 +365,9 @@ impl Lanes {
         }
     }
 
-    /// Returns whether all partitions are known to be empty after a wait that ended at `until`. Cancels each long poll
-    /// that does not prove its partition empty, so that its lane probes again.
+    /// Returns whether all partitions are known to be empty after a wait that ended at `until`.
+    /// Cancels each long poll that does not prove its partition empty, so that its lane probes
+    /// again.
     fn confirm_empty(&mut self, now: Moment, until: Moment) -> bool {
         let mut is_empty = !self.lanes.is_empty();
         for lane in &mut self.lanes {
@@ -376,8 +385,8 @@ impl Lanes {
         is_empty
     }
 
-    /// Sleeps until the earliest of: the end of a lane's backoff, the timeout of a `Take`, the end of the application's
-    /// wait, and the next policy refresh. One timer is reused across receives.
+    /// Sleeps until the earliest of: the end of a lane's backoff, the timeout of a `Take`, the end
+    /// of the application's wait, and the next policy refresh. One timer is reused across receives.
     fn sleep(&mut self, now: Moment, demand: Demand, context: &mut Context<'_>) -> Poll<()> {
         let lanes = self.lanes.iter().filter_map(|lane| match lane {
             Lane::Backoff(until)

@@ -92,8 +92,8 @@ pub enum AckKind {
     GiveBack,
     /// Restarts the visibility timeout with this duration.
     Extend(Duration),
-    /// Moves the message to the dead-letter queue immediately. Only topics have a dead-letter queue; plain queues do
-    /// not.
+    /// Moves the message to the dead-letter queue immediately. Only topics have a dead-letter
+    /// queue; plain queues do not.
     Reject,
 }
 
@@ -163,9 +163,10 @@ impl Received {
         self.topic.handle.owner().unwrap_or(self.session_lease.session_state.id)
     }
 
-    /// Returns how much longer the session that received this message is certain to last if no further heartbeat is
-    /// confirmed. At zero the session may have ended, which returns its messages to their queues in all shards. Another
-    /// consumer may then have this message, even if its visibility timeout has not expired.
+    /// Returns how much longer the session that received this message is certain to last if no
+    /// further heartbeat is confirmed. At zero the session may have ended, which returns its
+    /// messages to their queues in all shards. Another consumer may then have this message, even if
+    /// its visibility timeout has not expired.
     pub fn session_remaining(&self) -> Duration {
         let now = Moment::now();
         if self.session_lease.lost(now).is_some() {
@@ -200,14 +201,15 @@ impl Received {
         self.ack_with(AckKind::Extend(visibility))
     }
 
-    /// Moves the message to the dead-letter queue immediately. Only topics have a dead-letter queue; plain queues do
-    /// not.
+    /// Moves the message to the dead-letter queue immediately. Only topics have a dead-letter
+    /// queue; plain queues do not.
     pub fn reject(&self) -> Pending<()> {
         self.ack_with(AckKind::Reject)
     }
 
-    /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout, the call fails with
-    /// `StaleDelivery`, or with `MessageUnknown` if the message has been removed or dead-lettered.
+    /// Acks, nacks or otherwise ends or extends the delivery. After the visibility timeout, the
+    /// call fails with `StaleDelivery`, or with `MessageUnknown` if the message has been removed or
+    /// dead-lettered.
     pub fn ack_with(&self, verdict: AckKind) -> Pending<()> {
         self.topic.ack_with(self.id, self.delivery, verdict)
     }
@@ -247,8 +249,8 @@ impl Received {
 }
 
 impl Topic {
-    /// Like [`Received::ack_with`], but takes the message id and delivery number. The message must have been delivered
-    /// to this session.
+    /// Like [`Received::ack_with`], but takes the message id and delivery number. The message must
+    /// have been delivered to this session.
     pub fn ack_with(&self, id: MessageId, delivery: u32, verdict: AckKind) -> Pending<()> {
         self.ack_in_partition(&[(id, delivery)], verdict, |mut results| results.remove(0))
     }

@@ -1,5 +1,6 @@
 //! Topics: partitioned work queues with a policy for retries, dead letters and retention. Each
-//! message goes to one consumer of each subscription. `docs/guide/queues.md` describes their use and guarantees.
+//! message goes to one consumer of each subscription. `docs/guide/queues.md` describes their use
+//! and guarantees.
 //!
 //! # How it works
 //! The client chooses each message's partition, and a consumer receives from all partitions. Below
@@ -74,8 +75,9 @@ use wire::queues::{QueueReport, Row, partition};
 use wire::text::Readable;
 use wire::{Code, Request};
 
-/// A handle to a topic, or to one of its subscriptions. Created by [`Client::topic`](crate::Client::topic) and
-/// [`Topic::subscription`]. Reuse it, because the handle and its clones cache the policy.
+/// A handle to a topic, or to one of its subscriptions. Created by
+/// [`Client::topic`](crate::Client::topic) and [`Topic::subscription`]. Reuse it, because the
+/// handle and its clones cache the policy.
 #[derive(Clone)]
 pub struct Topic {
     handle: Arc<Handle>,
@@ -109,8 +111,8 @@ impl Topic {
         Topic { creates: false, ..self }
     }
 
-    /// Returns a handle whose sends are retried for `deadline`, if that is longer than the client's. However often one send
-    /// is retried, its messages are queued once.
+    /// Returns a handle whose sends are retried for `deadline`, if that is longer than the
+    /// client's. However often one send is retried, its messages are queued once.
     #[must_use]
     pub fn with_deadline(self, deadline: Duration) -> Topic {
         let extra_time = deadline.saturating_sub(self.handle.shared().config.deadline);
@@ -205,8 +207,8 @@ fn unreadable() -> Error {
     Error::OutcomeUnknown { subject: "a call to a queue".into(), why }
 }
 
-/// Wraps `error` in `Error::OutcomeUnknown`, for an operation that failed after the steps described by `done` had
-/// succeeded. Any other kind of error would tell the caller that nothing was applied.
+/// Wraps `error` in `Error::OutcomeUnknown`, for an operation that failed after the steps described
+/// by `done` had succeeded. Any other kind of error would tell the caller that nothing was applied.
 fn partly(subject: String, done: &str, error: &Error) -> Error {
     Error::OutcomeUnknown { subject, why: format!("{done}; then {error}") }
 }

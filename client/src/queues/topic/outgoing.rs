@@ -103,9 +103,10 @@ impl Outgoing {
         self
     }
 
-    /// Sets the deduplication id. Within the policy's `dedup_ms`, another message with this id and group is not queued.
-    /// Use each id with only one group: ids are compared per partition, so a message of another group would count as a
-    /// duplicate if both groups are in the same partition.
+    /// Sets the deduplication id. Within the policy's `dedup_ms`, another message with this id and
+    /// group is not queued. Use each id with only one group: ids are compared per partition, so a
+    /// message of another group would count as a duplicate if both groups are in the same
+    /// partition.
     pub fn dedup(mut self, id: impl Into<Vec<u8>>) -> Self {
         self.dedup = id.into();
         self
@@ -117,8 +118,8 @@ impl Outgoing {
         self
     }
 
-    /// Sets what happens if the message's group already has a queued message. The message must have a group to use this
-    /// option.
+    /// Sets what happens if the message's group already has a queued message. The message must have
+    /// a group to use this option.
     pub fn unique(mut self, unique: Unique) -> Self {
         self.unique = unique;
         self

@@ -1,8 +1,9 @@
 //! Reading, caching and changing a topic's policy, and propagating it to the partitions.
 //!
-//! Partition 0 has the authoritative policy. After changing or deleting it, the client sends a `QueueConfigure` request
-//! to each other partition. Below feature level 14, that request copies or deletes the partition's policy. From level
-//! 14 on the servers do that themselves, and the same request only waits until they have finished.
+//! Partition 0 has the authoritative policy. After changing or deleting it, the client sends a
+//! `QueueConfigure` request to each other partition. Below feature level 14, that request copies or
+//! deletes the partition's policy. From level 14 on the servers do that themselves, and the same
+//! request only waits until they have finished.
 
 use super::{Page, Policy, QueueState, Quota, Selection, SubQueue, Topic, all, partly};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX, POLICY_READ_EVERY};
@@ -35,16 +36,18 @@ pub(super) struct KnownPolicy {
 pub(super) struct TopicCache {
     pub known: Option<KnownPolicy>,
     read_at: Moment,
-    /// The policy refresh in flight, which reads partition 0. No call waits for the refresh, so the other partitions
-    /// stay usable while partition 0 has no leader.
+    /// The policy refresh in flight, which reads partition 0. No call waits for the refresh, so the
+    /// other partitions stay usable while partition 0 has no leader.
     reading: Option<Pending<Page>>,
-    /// The policy lookups in flight, which concurrent calls share. The lookup at index 1 may create the topic, and the
-    /// one at index 0 may not.
+    /// The policy lookups in flight, which concurrent calls share. The lookup at index 1 may create
+    /// the topic, and the one at index 0 may not.
     lookups: [Weak<Joint<KnownPolicy>>; 2],
-    /// The number of sends so far. It is used to spread keyless messages over the partitions round-robin.
+    /// The number of sends so far. It is used to spread keyless messages over the partitions
+    /// round-robin.
     pub rotation: u64,
-    /// The number of pops so far. It selects the partition that a pop serves first. It is separate from `rotation`,
-    /// because with one shared counter, a caller that alternates sends and pops would skip every other partition.
+    /// The number of pops so far. It selects the partition that a pop serves first. It is separate
+    /// from `rotation`, because with one shared counter, a caller that alternates sends and pops
+    /// would skip every other partition.
     pub pops: u64,
 }
 
@@ -122,9 +125,10 @@ impl Topic {
         })
     }
 
-    /// Creates the topic with `change` applied to its namespace's default policy, or applies `change` to the existing topic.
-    /// Returns the policy. A service can call this at every start: settings that `change` leaves alone keep their values, and
-    /// a topic that already has more partitions keeps them.
+    /// Creates the topic with `change` applied to its namespace's default policy, or applies
+    /// `change` to the existing topic. Returns the policy. A service can call this at every start:
+    /// settings that `change` leaves alone keep their values, and a topic that already has more
+    /// partitions keeps them.
     pub fn declare(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
         self.steps(|topic| async move {
             topic.check_not_subscription("configure topic")?;
@@ -146,11 +150,13 @@ impl Topic {
         })
     }
 
-    /// Applies `change` to the policy in all partitions, and returns the new policy. If another client updates the
-    /// policy concurrently, `change` is called again on the updated policy. Changes to the field `settled` are ignored.
+    /// Applies `change` to the policy in all partitions, and returns the new policy. If another
+    /// client updates the policy concurrently, `change` is called again on the updated policy.
+    /// Changes to the field `settled` are ignored.
     ///
-    /// On a handle from [`Topic::without_creating`], this still turns an existing plain queue into a topic. It fails
-    /// with the code `TopicUnknown` if the name is not a topic and has no messages or consumers.
+    /// On a handle from [`Topic::without_creating`], this still turns an existing plain queue into
+    /// a topic. It fails with the code `TopicUnknown` if the name is not a topic and has no
+    /// messages or consumers.
     pub fn configure(&self, change: impl Fn(&mut Policy) + Send + 'static) -> Operation<Policy> {
         if self.named_subscription().is_some() {
             return self.configure_subscription(change);
@@ -175,8 +181,8 @@ impl Topic {
         })
     }
 
-    /// Increases the number of partitions to `partitions`. Fails with the code `PolicyUnfit` if the topic already has
-    /// more partitions, or if another queue has the name of a new partition.
+    /// Increases the number of partitions to `partitions`. Fails with the code `PolicyUnfit` if the
+    /// topic already has more partitions, or if another queue has the name of a new partition.
     pub fn grow(&self, partitions: u32) -> Operation<Policy> {
         self.configure(move |policy| policy.partitions = partitions)
     }
@@ -191,10 +197,12 @@ impl Topic {
         self.configure(|policy| policy.paused = false)
     }
 
-    /// Deletes the topic, with its subscriptions, its schedules and its live, dead-letter and retained messages. With
-    /// an active producer it can fail with the code `TopicInUse`. After any failure, some of those may already be gone.
+    /// Deletes the topic, with its subscriptions, its schedules and its live, dead-letter and
+    /// retained messages. With an active producer it can fail with the code `TopicInUse`. After any
+    /// failure, some of those may already be gone.
     ///
-    /// On a handle from [`Topic::subscription`], it deletes only that subscription and its messages.
+    /// On a handle from [`Topic::subscription`], it deletes only that subscription and its
+    /// messages.
     pub fn delete(&self) -> Operation<()> {
         if self.subscription.is_some() {
             return self.steps(Topic::unsubscribe);
@@ -219,9 +227,9 @@ impl Topic {
             all(later.iter().copied().map(delete)).await?;
             delete(0).await?;
             topic.cache().known = None;
-            // Delete the partitions after 0 a second time: below feature level 14, a producer may have recreated one of
-            // them meanwhile. If this second deletion fails, recreate the topic, so that consumers can still reach the
-            // messages in the remaining partitions.
+            // Delete the partitions after 0 a second time: below feature level 14, a producer may
+            // have recreated one of them meanwhile. If this second deletion fails, recreate the
+            // topic, so that consumers can still reach the messages in the remaining partitions.
             let swept = all(later.iter().copied().map(delete)).await;
             if swept.is_err() {
                 topic.recreate(known.policy).await?;
@@ -230,8 +238,9 @@ impl Topic {
         })
     }
 
-    /// Fails if a partition in `added` would have a name that is too long or belongs to another queue. From feature
-    /// level 14 on the servers also check this, atomically, but their error does not identify the name.
+    /// Fails if a partition in `added` would have a name that is too long or belongs to another
+    /// queue. From feature level 14 on the servers also check this, atomically, but their error
+    /// does not identify the name.
     async fn validate_names(&self, added: Range<u32>) -> Result<(), Error> {
         if added.is_empty() || added.end > wire::limits::PARTITIONS_MAX {
             return Ok(());
@@ -261,7 +270,8 @@ impl Topic {
         Ok(())
     }
 
-    /// Fails if this name is a partition of another topic, because a partition must not be deleted on its own.
+    /// Fails if this name is a partition of another topic, because a partition must not be deleted
+    /// on its own.
     async fn check_not_partition(&self) -> Result<(), Error> {
         let at = self.show(0, QueueReport::Standing, 0).await?.only::<QueueState<'_>>()?.partition;
         let owner = Topic::new(self.handle.clone(), partition::topic(&self.name, at));
@@ -295,8 +305,8 @@ impl Topic {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the cached policy, or looks it up. A stale policy is harmless, because partitions redirect misrouted
-    /// messages.
+    /// Returns the cached policy, or looks it up. A stale policy is harmless, because partitions
+    /// redirect misrouted messages.
     pub(super) async fn known(&self) -> Result<KnownPolicy, Error> {
         match self.cached().filter(|known| known.version > 0 || !self.creates) {
             Some(known) => Ok(known),
@@ -329,8 +339,8 @@ impl Topic {
                 cache.known = match read {
                     // A subscription's version stays the same when its topic grows.
                     Some(read) if read.version >= known.version => Some(read),
-                    // Either the topic was deleted or this reply is stale. Clear the cache, so that a new lookup finds
-                    // out which.
+                    // Either the topic was deleted or this reply is stale. Clear the cache, so that
+                    // a new lookup finds out which.
                     Some(read) if read.version == 0 && known.version > 0 => None,
                     _ => Some(known),
                 };
@@ -342,7 +352,8 @@ impl Topic {
         cache.known
     }
 
-    /// Caches the policy. A missing subscription is not cached, because it would then act as an empty plain queue.
+    /// Caches the policy. A missing subscription is not cached, because it would then act as an
+    /// empty plain queue.
     fn remember(&self, page: &Page) -> Result<KnownPolicy, Error> {
         let (known, mut cache) = (KnownPolicy::of(page)?, self.cache());
         cache.known = (!self.is_missing_subscription(known)).then_some(known);
@@ -378,13 +389,15 @@ impl Topic {
         self.propagate().await
     }
 
-    /// Refreshes the policy, and copies it to `partitions`, which have reported an outdated policy version.
+    /// Refreshes the policy, and copies it to `partitions`, which have reported an outdated policy
+    /// version.
     pub(super) async fn repair(&self, partitions: &[u32]) -> Result<KnownPolicy, Error> {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.adopt(*partition, known))).await?;
-        // The topic may have been deleted between the read above and the copies. The partitions would then accept
-        // messages that no consumer reads. Calling `open` again recreates the topic in that case.
+        // The topic may have been deleted between the read above and the copies. The partitions
+        // would then accept messages that no consumer reads. Calling `open` again recreates the
+        // topic in that case.
         self.open().await
     }
 
@@ -406,11 +419,11 @@ impl Topic {
     /// Reads the policy, and finishes any work that a policy change has left:
     ///
     /// - If a partition has a different policy version, copies the policy to all partitions again.
-    /// - If partitions were added, and no partition still holds a key that belongs in a new one, marks the growth as
-    ///   complete by setting `settled`.
+    /// - If partitions were added, and no partition still holds a key that belongs in a new one,
+    ///   marks the growth as complete by setting `settled`.
     ///
-    /// Returns the latest policy version that is known to need no such work. Pass it as `done` to the next call, which
-    /// skips the checks if the version is unchanged.
+    /// Returns the latest policy version that is known to need no such work. Pass it as `done` to
+    /// the next call, which skips the checks if the version is unchanged.
     pub(super) async fn reconcile(&self, done: u64) -> Result<u64, Error> {
         if self.named_subscription().is_none() {
             return self.reconcile_topic(done).await;
@@ -419,7 +432,8 @@ impl Topic {
         if policy.settled == policy.partitions {
             return Ok(done);
         }
-        // The topic may have no other consumer to complete its growth. This one may lack the permission to do so.
+        // The topic may have no other consumer to complete its growth. This one may lack the
+        // permission to do so.
         Ok(self.whole_topic().reconcile_topic(done).await.unwrap_or(done))
     }
 
@@ -436,8 +450,8 @@ impl Topic {
         } else if partition_states.iter().all(|it| !it.has_strays) {
             let policy = Policy { settled: policy.partitions, ..policy };
             let set = self.set(KnownPolicy { version, policy }).await;
-            // This client is not allowed to change the policy, so leave `settled` to a consumer that is. The topic
-            // works correctly in the meantime.
+            // This client is not allowed to change the policy, so leave `settled` to a consumer
+            // that is. The topic works correctly in the meantime.
             if is_denied(&set) {
                 return Ok(version);
             }
@@ -449,9 +463,10 @@ impl Topic {
         Ok(done)
     }
 
-    /// Copies the policy `known` to a partition. If the client lacks the permission for that, this waits briefly for
-    /// the servers to copy it instead. After that wait it returns `Ok` even if the partition's policy is still
-    /// outdated. The caller finds that out from its next request to the partition, and retries.
+    /// Copies the policy `known` to a partition. If the client lacks the permission for that, this
+    /// waits briefly for the servers to copy it instead. After that wait it returns `Ok` even if
+    /// the partition's policy is still outdated. The caller finds that out from its next request to
+    /// the partition, and retries.
     fn adopt(&self, partition: u32, known: KnownPolicy) -> Operation<()> {
         let adopted = self.order(partition, PolicyAction::Adopt, known);
         self.steps(move |topic| async move {

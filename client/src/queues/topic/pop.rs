@@ -1,17 +1,21 @@
-//! A pop: a one-off receive of the most urgent messages across a topic's partitions, without a `Consumer`.
+//! A pop: a one-off receive of the most urgent messages across a topic's partitions, without a
+//! `Consumer`.
 //!
 //! # How it works
-//! A pop first reads the topic's policy, and each partition's number of deliverable messages per priority. [`plan`]
-//! then decides how many messages to take from each partition. A queue with one partition needs no such reads. If no
-//! message is ready, the pop waits in every partition, and takes from the first one that reports a message.
+//! A pop first reads the topic's policy, and each partition's number of deliverable messages per
+//! priority. [`plan`] then decides how many messages to take from each partition. A queue with one
+//! partition needs no such reads. If no message is ready, the pop waits in every partition, and
+//! takes from the first one that reports a message.
 //!
 //! # Invariants
 //! - A receive request that waits takes no message. It only reports that one is ready.
-//! - A pop returns an empty batch only after it has read the current policy and each partition has replied. A cached
-//!   policy could omit partitions that were added since.
-//! - A *suspect*, a message that may have crashed an earlier consumer, is delivered alone. So if a receive request
-//!   is allowed to return a suspect, its messages are never combined with those of another request.
-//! - Messages that are taken but not returned to the caller are given back, also if the pop is dropped.
+//! - A pop returns an empty batch only after it has read the current policy and each partition has
+//!   replied. A cached policy could omit partitions that were added since.
+//! - A *suspect*, a message that may have crashed an earlier consumer, is delivered alone. So if a
+//!   receive request is allowed to return a suspect, its messages are never combined with those of
+//!   another request.
+//! - Messages that are taken but not returned to the caller are given back, also if the pop is
+//!   dropped.
 
 use super::pop_plan::{Backlog, Take, plan};
 use super::receive::{Deliveries, Demand};
@@ -36,8 +40,8 @@ struct Pop {
     how: ConsumerOptions,
     demand: Demand,
     batch: Deliveries,
-    /// The size of the batch's payloads and headers, in bytes. If a reply overflows the batch, its first message that
-    /// did not fit is counted too.
+    /// The size of the batch's payloads and headers, in bytes. If a reply overflows the batch, its
+    /// first message that did not fit is counted too.
     bytes: usize,
     /// The last transient error.
     last_error: Option<Error>,
@@ -80,8 +84,9 @@ impl Pop {
             self.wait().await?;
             self.last_error = None;
         }
-        // Check all partitions before returning an empty batch. The first attempt skips partitions that do not reply
-        // within `TAKE_TIMEOUT`. If it timed out and found no message, try again without a time limit.
+        // Check all partitions before returning an empty batch. The first attempt skips partitions
+        // that do not reply within `TAKE_TIMEOUT`. If it timed out and found no message, try again
+        // without a time limit.
         if self.is_empty() && !self.take_ready(Some(TAKE_TIMEOUT)).await? && self.is_empty() {
             self.take_ready(None).await?;
         }
@@ -100,8 +105,8 @@ impl Pop {
         Timeout::At(self.topic.handle.sleep(at))
     }
 
-    /// Returns `Some` on success, and `None` if the partition is empty or the error is transient. A transient error is
-    /// saved in `last_error`. Any other error is returned.
+    /// Returns `Some` on success, and `None` if the partition is empty or the error is transient. A
+    /// transient error is saved in `last_error`. Any other error is returned.
     fn tolerate<T>(&mut self, result: Result<T, Error>) -> Result<Option<T>, Error> {
         match result {
             Ok(it) => return Ok(Some(it)),
@@ -155,16 +160,16 @@ impl Pop {
         Ok(backlogs)
     }
 
-    /// Fills the batch with the most urgent messages. The loop terminates, because each iteration receives a message or
-    /// rules out a partition.
+    /// Fills the batch with the most urgent messages. The loop terminates, because each iteration
+    /// receives a message or rules out a partition.
     async fn take_most_urgent(&mut self, mut backlogs: Vec<Backlog>) -> Result<(), Error> {
         let rotation = {
             let mut cache = self.topic.cache();
             cache.pops = cache.pops.wrapping_add(1);
             cache.pops
         };
-        // Send the first receive on its own. It may return a message that must be delivered alone, and it gives an
-        // estimate of the message size.
+        // Send the first receive on its own. It may return a message that must be delivered alone,
+        // and it gives an estimate of the message size.
         while self.is_empty() {
             let Some(&Take { partition, most }) =
                 plan(&backlogs, self.demand.most, rotation).first()
@@ -189,8 +194,9 @@ impl Pop {
         self.take_more(backlogs, rotation).await
     }
 
-    /// Adds more messages to a non-empty batch. The visibility timeout of the batch's messages is already running, so
-    /// this function stops after a quarter of that timeout or after `TAKE_TIMEOUT`, whichever is longer.
+    /// Adds more messages to a non-empty batch. The visibility timeout of the batch's messages is
+    /// already running, so this function stops after a quarter of that timeout or after
+    /// `TAKE_TIMEOUT`, whichever is longer.
     async fn take_more(&mut self, mut backlogs: Vec<Backlog>, rotation: u64) -> Result<(), Error> {
         let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
         loop {
@@ -212,7 +218,8 @@ impl Pop {
         }
     }
 
-    /// Estimates how many more messages fit in the batch, from the average size of the messages already in it.
+    /// Estimates how many more messages fit in the batch, from the average size of the messages
+    /// already in it.
     fn room(&self) -> usize {
         let count = self.batch.messages.len();
         let fitting = VALUE_BYTES_MAX.saturating_sub(self.bytes) * count / self.bytes.max(1);
@@ -229,7 +236,8 @@ impl Pop {
         self.add_to_batch(reply, &mut Backlog::default())
     }
 
-    /// Adds a reply's messages to the batch, and gives back those that exceed the batch's size limit.
+    /// Adds a reply's messages to the batch, and gives back those that exceed the batch's size
+    /// limit.
     fn add_to_batch(
         &mut self,
         reply: Result<Deliveries, Error>,
@@ -285,7 +293,8 @@ impl Pop {
         Ok(())
     }
 
-    /// Waits for a partition to have a message. No request is sent until the returned operation is polled.
+    /// Waits for a partition to have a message. No request is sent until the returned operation is
+    /// polled.
     fn watch(&self, partition: u32, backs_off: bool) -> Operation<Wake> {
         let how = self.how;
         self.topic.steps(|topic| async move {
@@ -335,7 +344,8 @@ fn poll_any<F: Future + Unpin>(calls: &mut Vec<F>, context: &mut Context<'_>) ->
     Poll::Pending
 }
 
-/// Sorts a batch by priority, but keeps the order within each partition, so that message groups stay in order.
+/// Sorts a batch by priority, but keeps the order within each partition, so that message groups
+/// stay in order.
 fn by_priority(batch: VecDeque<Received>) -> Vec<Received> {
     let mut least_urgent = BTreeMap::<u32, u8>::new();
     let rank = |message: Received| {

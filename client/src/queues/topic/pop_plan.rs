@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use wire::queues::Tally;
 
-/// Maps a rank (a priority adjusted for ageing) to a partition's number of deliverable messages with that rank. The
-/// lowest rank is the most urgent.
+/// Maps a rank (a priority adjusted for ageing) to a partition's number of deliverable messages
+/// with that rank. The lowest rank is the most urgent.
 #[derive(Clone, Default, Debug)]
 pub(super) struct Backlog(BTreeMap<i64, usize>);
 
@@ -16,8 +16,8 @@ pub(super) struct Take {
 }
 
 impl Backlog {
-    /// Builds a backlog from a partition's message counts by priority. With ageing, messages gain one priority level
-    /// per `ageing_ms` of waiting, as they do within a partition.
+    /// Builds a backlog from a partition's message counts by priority. With ageing, messages gain
+    /// one priority level per `ageing_ms` of waiting, as they do within a partition.
     pub fn of(tallies: &[Tally<'_>], ageing_ms: u32) -> Backlog {
         let mut ranks = BTreeMap::new();
         for tally in tallies.iter().filter(|it| it.messages > 0) {
@@ -42,12 +42,13 @@ impl Backlog {
     }
 }
 
-/// Plans the receives that fetch the most urgent messages, up to `most` in total. The first `Take` includes the most
-/// urgent message.
+/// Plans the receives that fetch the most urgent messages, up to `most` in total. The first `Take`
+/// includes the most urgent message.
 ///
-/// If several partitions have equally urgent messages, `rotation` selects the partition to start with. The plan takes
-/// all of these messages from one partition before it uses the next, because each additional receive costs a log write.
-/// Successive values of `rotation` serve the partitions equally.
+/// If several partitions have equally urgent messages, `rotation` selects the partition to start
+/// with. The plan takes all of these messages from one partition before it uses the next, because
+/// each additional receive costs a log write. Successive values of `rotation` serve the partitions
+/// equally.
 pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<Take> {
     let mut ranks = BTreeMap::<i64, Vec<(u32, usize)>>::new();
     for (partition, backlog) in (0..).zip(backlogs) {
@@ -94,8 +95,8 @@ mod tests {
         backlog.0.iter().flat_map(|(rank, messages)| std::iter::repeat_n(*rank, *messages))
     }
 
-    /// Checks a planner on random backlogs against a reference model that sorts all messages. Returns the first rule
-    /// that the planner breaks.
+    /// Checks a planner on random backlogs against a reference model that sorts all messages.
+    /// Returns the first rule that the planner breaks.
     fn check(planner: Planner) -> Result<(), &'static str> {
         let mut random = Random::new(36);
         for _ in 0..500 {

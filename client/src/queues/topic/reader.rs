@@ -52,7 +52,8 @@ impl Topic {
 }
 
 impl Reader {
-    /// Sets the reader's name. The replay then starts after the position last committed under that name.
+    /// Sets the reader's name. The replay then starts after the position last committed under that
+    /// name.
     pub fn named(mut self, name: impl Into<Vec<u8>>) -> Self {
         self.source.name = name.into();
         self
@@ -64,7 +65,8 @@ impl Reader {
         self
     }
 
-    /// Makes reading start at the message `first` in that message's partition. Other partitions are not affected.
+    /// Makes reading start at the message `first` in that message's partition. Other partitions are
+    /// not affected.
     pub fn from(self, first: MessageId) -> Self {
         self.source.place().passed.insert(first.partition, first.id.saturating_sub(1));
         self
@@ -88,8 +90,8 @@ impl Reader {
         })
     }
 
-    /// Durably stores a named replay's position, so that a later replay with this name starts after the messages
-    /// returned so far.
+    /// Durably stores a named replay's position, so that a later replay with this name starts after
+    /// the messages returned so far.
     pub fn commit(&self) -> Operation<()> {
         let Source { topic, name: reader, which, .. } = self.source.clone();
         let passed = self.source.place().passed.clone();

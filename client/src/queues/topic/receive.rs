@@ -20,8 +20,8 @@ pub(super) struct Demand {
     pub until: Moment,
 }
 
-/// The messages of one receive reply. When it is dropped, the messages not yet handed to the application are given back
-/// to the queue.
+/// The messages of one receive reply. When it is dropped, the messages not yet handed to the
+/// application are given back to the queue.
 pub(super) struct Deliveries {
     pub messages: VecDeque<Received>,
     /// The time at which half of the messages' visibility timeout has passed.
@@ -52,9 +52,9 @@ impl Topic {
 
     /// Receives up to `most` messages from a partition.
     ///
-    /// `ahead` marks a prefetch. A prefetch never returns a message that may have crashed an earlier consumer, because
-    /// such a message must be delivered alone. A successful reply without messages means that a message is ready but
-    /// was not taken.
+    /// `ahead` marks a prefetch. A prefetch never returns a message that may have crashed an
+    /// earlier consumer, because such a message must be delivered alone. A successful reply without
+    /// messages means that a message is ready but was not taken.
     pub(super) fn receive(
         &self,
         partition: u32,
@@ -81,11 +81,12 @@ impl Topic {
             let grant = answer.grant.as_ref().expect("a grant has a session lease");
             let (came_at, session_lease) = (grant.received_at, Arc::clone(&grant.session_lease));
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
-            // Use the remaining visibility timeout that the reply reports, not the requested one. If the call was
-            // retried, the timeout may have been running since an earlier attempt.
+            // Use the remaining visibility timeout that the reply reports, not the requested one.
+            // If the call was retried, the timeout may have been running since an earlier attempt.
             let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
-            // Messages are given back unless the application takes them within half of `left`. With a very short
-            // visibility timeout it would never get one, so use `TAKE_TIMEOUT` instead, except for a prefetch.
+            // Messages are given back unless the application takes them within half of `left`. With
+            // a very short visibility timeout it would never get one, so use `TAKE_TIMEOUT`
+            // instead, except for a prefetch.
             let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
             let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),

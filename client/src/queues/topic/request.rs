@@ -1,7 +1,8 @@
 //! The request-reply pattern on top of topics.
 //!
-//! A request is a message whose headers give its reply queue, correlation id and timeout. Each request has its own
-//! plain queue for the reply. Requests and replies both have a TTL, so unread ones expire.
+//! A request is a message whose headers give its reply queue, correlation id and timeout. Each
+//! request has its own plain queue for the reply. Requests and replies both have a TTL, so unread
+//! ones expire.
 
 use super::{ConsumerOptions, NewMessage, Outgoing, Received, Topic, partly};
 use crate::runtime::background::Promise;
@@ -18,7 +19,8 @@ use wire::auth::Verb;
 pub const REPLY_TO: &str = "reply-to";
 /// The name of the message header that links a reply to its request.
 pub const CORRELATION: &str = "correlation-id";
-/// The name of the message header that carries a request's timeout, in milliseconds from the time the request was sent.
+/// The name of the message header that carries a request's timeout, in milliseconds from the time
+/// the request was sent.
 pub const DEADLINE: &str = "deadline-ms";
 
 /// The namespace of reply queues.
@@ -36,8 +38,8 @@ impl Topic {
         let correlation = format!("{:016x}{:016x}", self.handle.random(), self.handle.random());
         let request: Outgoing = request.into();
         let (topic, trace_id) = (self.clone(), trace::current());
-        // Run in the background, so that the request is sent after the permission lookup even if the caller is not
-        // polling.
+        // Run in the background, so that the request is sent after the permission lookup even if
+        // the caller is not polling.
         let begun = Promise::of(async move {
             let name = topic.reply_queue(&correlation).await?;
             let exchange =
@@ -51,8 +53,8 @@ impl Topic {
         })
     }
 
-    /// Chooses the name of a reply queue from which this client may pop. It uses the first namespace that the client's
-    /// permissions allow:
+    /// Chooses the name of a reply queue from which this client may pop. It uses the first
+    /// namespace that the client's permissions allow:
     ///
     /// - The shared `replies/`.
     /// - `TOPIC/.tercet/replies/`, which every responder's permissions cover.
@@ -88,7 +90,8 @@ impl Topic {
             sent.await?;
             let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
             let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
-            // Do not wait for the acknowledgement. If it fails, the reply is removed when its TTL expires.
+            // Do not wait for the acknowledgement. If it fails, the reply is removed when its TTL
+            // expires.
             Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.message))
         })
     }

@@ -1,4 +1,5 @@
-//! Schedules, which make the cluster send a recurring message to a topic. They are stored in the topic's partition 0.
+//! Schedules, which make the cluster send a recurring message to a topic. They are stored in the
+//! topic's partition 0.
 
 use super::{Missed, Topic};
 use crate::queues::PRIORITY;
@@ -21,12 +22,13 @@ const NEXT_TICK_PAUSE: Duration = Duration::from_millis(10);
 /// A schedule on which the cluster sends a recurring message. Each scheduled time is called a tick.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Schedule {
-    /// The times at which the schedule sends a message: five cron fields, a nickname such as `@daily`, or `@every` with
-    /// an interval such as `5m`. An interval without a unit is in milliseconds.
+    /// The times at which the schedule sends a message: five cron fields, a nickname such as
+    /// `@daily`, or `@every` with an interval such as `5m`. An interval without a unit is in
+    /// milliseconds.
     pub when: String,
-    /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes know every offset
-    /// change of a named zone. If the cluster's feature level is below 14, the client replaces a name with the zone's
-    /// latest rule from this host's time zone database.
+    /// A time zone name such as `Europe/Berlin`, a POSIX `TZ` rule, or empty for UTC. The nodes
+    /// know every offset change of a named zone. If the cluster's feature level is below 14, the
+    /// client replaces a name with the zone's latest rule from this host's time zone database.
     pub zone: String,
     /// The policy for scheduled sends whose time was missed.
     pub missed: Missed,
@@ -52,8 +54,8 @@ pub struct Scheduled {
 }
 
 impl Schedule {
-    /// Creates a schedule from five cron fields, in UTC. If ticks are missed, the schedule sends a single message in
-    /// place of all of them.
+    /// Creates a schedule from five cron fields, in UTC. If ticks are missed, the schedule sends a
+    /// single message in place of all of them.
     pub fn cron(expression: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
         let (when, payload) = (expression.into(), payload.into());
         Schedule { when, zone: String::new(), missed: Missed::Once, priority: PRIORITY, payload }
@@ -79,8 +81,8 @@ fn bare_interval(when: &str) -> Option<String> {
     ))
 }
 
-/// Returns a warning for zones such as `UTC+2`, `GMT-5` and `Etc/GMT+2`. POSIX inverts the usual sign, so `UTC+2` means
-/// two hours behind UTC.
+/// Returns a warning for zones such as `UTC+2`, `GMT-5` and `Etc/GMT+2`. POSIX inverts the usual
+/// sign, so `UTC+2` means two hours behind UTC.
 fn inverted_offset(zone: &str) -> Option<String> {
     let upper = zone.to_ascii_uppercase();
     let offset = ["UTC", "GMT", "ETC/GMT"].iter().find_map(|name| upper.strip_prefix(name))?;
@@ -96,7 +98,8 @@ fn inverted_offset(zone: &str) -> Option<String> {
 }
 
 impl Topic {
-    /// Stores a schedule, replacing any with the same label. Fails with `BadSchedule` if the schedule cannot be parsed.
+    /// Stores a schedule, replacing any with the same label. Fails with `BadSchedule` if the
+    /// schedule cannot be parsed.
     pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Operation<()> {
         let label = label.into();
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
@@ -111,8 +114,8 @@ impl Topic {
             }
             topic.known().await?;
             match (topic.set_schedule(&label, &schedule).await, rule) {
-                // Retry with this host's POSIX rule in place of the zone's name. The cluster's feature level may be too
-                // low for zone names, or the nodes may not know this name.
+                // Retry with this host's POSIX rule in place of the zone's name. The cluster's
+                // feature level may be too low for zone names, or the nodes may not know this name.
                 (Err(Error::Refused { code: Code::BadSchedule, .. }), Some(zone)) => {
                     topic.set_schedule(&label, &Schedule { zone, ..schedule }).await
                 }
@@ -174,8 +177,8 @@ fn scheduled(row: queues::Schedule<'_>) -> Scheduled {
     Scheduled { label: row.label.to_vec(), schedule, next, pushed, skipped }
 }
 
-/// Returns the POSIX `TZ` rule of a named time zone, from the last line of this host's zone file (RFC 8536, section
-/// 3.3).
+/// Returns the POSIX `TZ` rule of a named time zone, from the last line of this host's zone file
+/// (RFC 8536, section 3.3).
 fn rule_of(zone: &str) -> Option<String> {
     if zone.is_empty() || zone.starts_with('/') || zone.contains('.') {
         return None;

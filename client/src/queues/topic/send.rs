@@ -34,7 +34,8 @@ struct Sending {
     results: Vec<Option<Result<Sent, Error>>>,
     /// The shared routing key, or `None` if each message is routed by its own key.
     batch: Option<BatchKey>,
-    /// The maximum number of messages in one request. It shrinks if the topic has too many subscriptions for that many.
+    /// The maximum number of messages in one request. It shrinks if the topic has too many
+    /// subscriptions for that many.
     width: usize,
 }
 
@@ -42,15 +43,16 @@ struct Sending {
 struct BatchKey {
     /// The common prefix of the messages' deduplication ids.
     prefix: Vec<u8>,
-    /// The routing key, which is the first message's deduplication id. That message therefore goes to the same
-    /// partition as if it were sent alone.
+    /// The routing key, which is the first message's deduplication id. That message therefore goes
+    /// to the same partition as if it were sent alone.
     key: Vec<u8>,
 }
 
 /// The indexes of the messages to send to each partition.
 type Round = BTreeMap<u32, Vec<usize>>;
 
-/// A topic message in a [`Batch`](crate::Batch), with the partition to which the next attempt sends it.
+/// A topic message in a [`Batch`](crate::Batch), with the partition to which the next attempt sends
+/// it.
 pub(crate) struct Routed {
     topic: Topic,
     message: Outgoing,
@@ -59,7 +61,8 @@ pub(crate) struct Routed {
 }
 
 impl Topic {
-    /// Sends a message. Fails with the code `NotUnique` if the message violates its uniqueness option.
+    /// Sends a message. Fails with the code `NotUnique` if the message violates its uniqueness
+    /// option.
     ///
     /// Concurrent sends may be reordered. To preserve order, wait for each send or use
     /// [`Topic::send_all`].
@@ -68,11 +71,13 @@ impl Topic {
         Operation::new(async move { sent.await?.pop().expect("each message has a result") })
     }
 
-    /// Sends up to 1,000 messages or 1 MiB. It returns one result per message, because one partition may accept its
-    /// messages while another fails. If the call as a whole returns an error, nothing was sent.
+    /// Sends up to 1,000 messages or 1 MiB. It returns one result per message, because one
+    /// partition may accept its messages while another fails. If the call as a whole returns an
+    /// error, nothing was sent.
     ///
-    /// Messages of the same group keep their order. Messages without a key all go to the same partition. If the topic has
-    /// more than 32 subscriptions, a partition may get its messages in several requests.
+    /// Messages of the same group keep their order. Messages without a key all go to the same
+    /// partition. If the topic has more than 32 subscriptions, a partition may get its messages in
+    /// several requests.
     pub fn send_all<M: Into<Outgoing>>(
         &self,
         messages: impl IntoIterator<Item = M>,
@@ -80,12 +85,13 @@ impl Topic {
         self.send_batch(messages.into_iter().map(Into::into).collect(), None)
     }
 
-    /// Like `send_all`, but idempotent: repeating the call with the same `key` and messages within the policy's
-    /// `dedup_ms` queues nothing, and returns the same ids. The key has at most 124 bytes.
+    /// Like `send_all`, but idempotent: repeating the call with the same `key` and messages within
+    /// the policy's `dedup_ms` queues nothing, and returns the same ids. The key has at most 124
+    /// bytes.
     ///
-    /// Each message without a deduplication id gets one derived from `key` and the message's position. From feature
-    /// level 15 on, messages that have neither a group nor a deduplication id of their own all go to one partition, and
-    /// keep their order.
+    /// Each message without a deduplication id gets one derived from `key` and the message's
+    /// position. From feature level 15 on, messages that have neither a group nor a deduplication
+    /// id of their own all go to one partition, and keep their order.
     pub fn send_all_once<M: Into<Outgoing>>(
         &self,
         key: impl Into<Vec<u8>>,
@@ -174,7 +180,8 @@ impl Sending {
         Err(self.topic.refused(SEND, 0, Code::TopicChanged))
     }
 
-    /// Returns the batch's shared routing key, or `None` if the message at index `at` is routed by its own key.
+    /// Returns the batch's shared routing key, or `None` if the message at index `at` is routed by
+    /// its own key.
     fn batch_of(&self, at: usize) -> Option<&BatchKey> {
         self.batch.as_ref().filter(|it| self.messages[at].draft().follows_batch_key(&it.prefix))
     }
@@ -187,12 +194,13 @@ impl Sending {
         }
     }
 
-    /// Returns whether the reply `receipts` shows that each message must be routed by its own deduplication id, instead
-    /// of by the shared `BatchKey`. There are two cases:
+    /// Returns whether the reply `receipts` shows that each message must be routed by its own
+    /// deduplication id, instead of by the shared `BatchKey`. There are two cases:
     ///
     /// - The shard is below feature level 15, so it does not support batch keys.
-    /// - The batch's first message is a duplicate, so the batch was sent before. If that was below level 15, each
-    ///   message was routed by its own id, and only the partition that received it can detect it as a duplicate.
+    /// - The batch's first message is a duplicate, so the batch was sent before. If that was below
+    ///   level 15, each message was routed by its own id, and only the partition that received it
+    ///   can detect it as a duplicate.
     fn must_spread(&self, places: &[usize], receipts: &Result<Vec<Receipt>, Error>) -> bool {
         let Some(row) = places.iter().position(|at| self.batch_of(*at).is_some()) else {
             return false;
@@ -207,8 +215,8 @@ impl Sending {
         }
     }
 
-    /// Sends to several partitions at once. Returns the redirected messages, grouped by the partition to try next. Adds
-    /// partitions with an outdated policy to `behind`.
+    /// Sends to several partitions at once. Returns the redirected messages, grouped by the
+    /// partition to try next. Adds partitions with an outdated policy to `behind`.
     async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
         let width = self.width;
         let call = |(to, all): (&u32, &Vec<_>)| self.call(*to, &all[..all.len().min(width)], known);
@@ -306,8 +314,8 @@ impl Routed {
         Ok(())
     }
 
-    /// Reconciles the topic's policy after the partition has reported a different policy version. Routes the message
-    /// again if the policy has changed.
+    /// Reconciles the topic's policy after the partition has reported a different policy version.
+    /// Routes the message again if the policy has changed.
     pub async fn repair(&mut self) -> Result<(), Error> {
         if self.topic.repair(&[self.partition]).await? != self.known {
             self.begin().await?;

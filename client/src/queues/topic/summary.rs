@@ -13,7 +13,8 @@ use wire::message::{QueueList, SubscriptionList};
 use wire::queues::subscription::{Address, DEFAULT};
 use wire::queues::{Halt, SubscriptionState, partition};
 
-/// The backlog, or the age of its oldest message, from which a default subscription without a consumer counts as unread.
+/// The backlog, or the age of its oldest message, from which a default subscription without a
+/// consumer counts as unread.
 const UNREAD_MESSAGES: u64 = 1_000;
 const UNREAD_MS: u64 = 5 * 60 * 1_000;
 
@@ -23,10 +24,11 @@ const UNREAD_MS: u64 = 5 * 60 * 1_000;
 pub struct Summary {
     /// The name of the topic or queue.
     pub name: Vec<u8>,
-    /// The counts of the topic's own partitions, as in [`Stats::total`]. They are those of its default subscription.
+    /// The counts of the topic's own partitions, as in [`Stats::total`]. They are those of its
+    /// default subscription.
     pub own: QueueState<'static>,
-    /// The same, together with the other subscriptions. A message counts once in each, except that `totals.pushed` counts
-    /// each push once.
+    /// The same, together with the other subscriptions. A message counts once in each, except that
+    /// `totals.pushed` counts each push once.
     pub total: QueueState<'static>,
     /// The number of subscriptions besides the default one.
     pub subscriptions: u32,
@@ -44,8 +46,8 @@ impl Summary {
         summary
     }
 
-    /// True if the topic has other subscriptions, and messages pile up in the default one without a consumer. Once it is
-    /// full, it stops the producers.
+    /// True if the topic has other subscriptions, and messages pile up in the default one without a
+    /// consumer. Once it is full, it stops the producers.
     pub fn is_default_unread(&self) -> bool {
         let QueueState { ready, in_flight, waiters, oldest_ms, .. } = self.own;
         let piles_up = ready >= UNREAD_MESSAGES || ready > 0 && oldest_ms >= UNREAD_MS;
@@ -79,7 +81,8 @@ struct Summaries {
 }
 
 impl Summaries {
-    /// Returns a topic's summary, which starts without counts. Returns `None` if there is no room for another.
+    /// Returns a topic's summary, which starts without counts. Returns `None` if there is no room
+    /// for another.
     fn of(&mut self, topic: &[u8], like: &QueueState<'static>) -> Option<&mut Summary> {
         if !self.by_name.contains_key(topic) && self.by_name.len() < self.names_max {
             self.by_name.insert(topic.to_vec(), Summary::new(topic.to_vec(), without_counts(like)));
@@ -101,7 +104,8 @@ impl Summaries {
 
     fn add_subscriptions(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
         for row in page.rows::<SubscriptionState<'_>>()? {
-            // The rows of default subscriptions have the names of their topics' partitions, and are counted already.
+            // The rows of default subscriptions have the names of their topics' partitions, and are
+            // counted already.
             let Some(address) = Address::parse(row.state.name) else {
                 let topic = partition::topic(row.state.name, row.state.partition);
                 if self.by_name.contains_key(topic) {
@@ -151,14 +155,16 @@ impl Summaries {
 }
 
 impl Topics {
-    /// Lists the queues and topics whose names start with `prefix`, sorted by name, each with all its subscriptions.
+    /// Lists the queues and topics whose names start with `prefix`, sorted by name, each with all
+    /// its subscriptions.
     pub fn summaries(&self, prefix: impl Into<Vec<u8>>) -> Operation<Vec<Summary>> {
         let mut pages = Pages::new(Arc::clone(&self.handle));
         pages.prefix = prefix.into();
         Operation::new(summaries(vec![pages], usize::MAX))
     }
 
-    /// Like `summaries`, but reads only `shards`, and leaves out the names that it finds after the first `names_max`.
+    /// Like `summaries`, but reads only `shards`, and leaves out the names that it finds after the
+    /// first `names_max`.
     pub fn summaries_in(
         &self,
         prefix: impl Into<Vec<u8>>,
@@ -176,7 +182,8 @@ impl Topics {
 }
 
 impl Topic {
-    /// Reads the counts of the topic together with those of all its subscriptions that the caller may see.
+    /// Reads the counts of the topic together with those of all its subscriptions that the caller
+    /// may see.
     pub fn summary(&self) -> Operation<Summary> {
         let topic = self.whole_topic();
         Operation::new(async move {

@@ -38,8 +38,9 @@ pub(crate) enum OwnedReply {
         reaches_ms: u64,
         rows: Bytes,
     },
-    /// Validated rows of a listing or a read. For a listing, `cursor` is the position of the next page. For a read, it
-    /// is a watermark: a replica that has reached it has applied all writes that preceded the read.
+    /// Validated rows of a listing or a read. For a listing, `cursor` is the position of the next
+    /// page. For a read, it is a watermark: a replica that has reached it has applied all writes
+    /// that preceded the read.
     Rows {
         cursor: u64,
         rows: Bytes,
@@ -58,7 +59,8 @@ pub(crate) enum OwnedReply {
         keys: Bytes,
     },
     KeyState(Box<CacheState>),
-    /// The result of a wait that has no reply data: the client has received its first topology, or a timer has fired.
+    /// The result of a wait that has no reply data: the client has received its first topology, or
+    /// a timer has fired.
     Ready,
 }
 
@@ -88,7 +90,8 @@ impl OwnedReply {
                 OwnedReply::Rows { cursor, rows: keep(rows) }
             }
             Reply::Copy(CacheCopy { version, keep_ms, value }) => {
-                // A near cache counts only the value's own size, so the value must keep no other memory alive.
+                // A near cache counts only the value's own size, so the value must keep no other
+                // memory alive.
                 OwnedReply::Cacheable { version, keep_ms, value: Bytes::copy_from_slice(value) }
             }
             Reply::News(CacheNews { tenure, lease_ms, last, keys }) => {
@@ -107,11 +110,13 @@ impl OwnedReply {
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
     pub reply: OwnedReply,
-    /// Present if the call can grant a lock or messages. The box keeps the answers to all other calls small.
+    /// Present if the call can grant a lock or messages. The box keeps the answers to all other
+    /// calls small.
     pub grant: Option<Box<Grant>>,
 }
 
-/// The terms of the lock or the messages in a reply: how long they are valid, and how to release them.
+/// The terms of the lock or the messages in a reply: how long they are valid, and how to release
+/// them.
 #[derive(Clone, Debug)]
 pub(crate) struct Grant {
     /// The session's lease in the shard.
@@ -120,8 +125,8 @@ pub(crate) struct Grant {
     pub granted_at: Moment,
     /// The time at which the reply arrived.
     pub received_at: Moment,
-    /// A request that releases the grant, paired with the lease of the holding session. The request is sent if no
-    /// caller collects the answer.
+    /// A request that releases the grant, paired with the lease of the holding session. The request
+    /// is sent if no caller collects the answer.
     pub undo: Option<(Op, SessionLease)>,
 }
 

@@ -1,4 +1,5 @@
-//! Byte buffers for requests. Each thread reuses those that it has dropped, so a small request allocates nothing.
+//! Byte buffers for requests. Each thread reuses those that it has dropped, so a small request
+//! allocates nothing.
 
 use std::cell::RefCell;
 use std::ops::{Deref, DerefMut};

@@ -8,12 +8,14 @@ use wire::message::{self, LockGuarded, LockRequest};
 use wire::request::Facts;
 use wire::{Call, Kind, Request, batch};
 
-/// A request to a shard, encoded once. The session and sequence number are filled in for each attempt.
+/// A request to a shard, encoded once. The session and sequence number are filled in for each
+/// attempt.
 #[derive(Clone)]
 pub(crate) struct Op {
     facts: &'static Facts,
     pub(in crate::runtime) body: Buffer,
-    /// The byte range of the request's name in the body. It is stored, like `wait_ms`, to avoid decoding the body.
+    /// The byte range of the request's name in the body. It is stored, like `wait_ms`, to avoid
+    /// decoding the body.
     name: Option<Range<u32>>,
     pub(super) wait_ms: u32,
     pub(super) awaits_level: bool,
@@ -55,7 +57,8 @@ impl Op {
         Op { facts: request.facts(), body, name, wait_ms: request.wait_ms(), awaits_level: true }
     }
 
-    /// Makes the request fail without retries if it needs a higher feature level than the cluster has.
+    /// Makes the request fail without retries if it needs a higher feature level than the cluster
+    /// has.
     pub fn at_present_level(self) -> Op {
         Op { awaits_level: false, ..self }
     }
@@ -67,8 +70,9 @@ impl Op {
         Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
     }
 
-    /// Adds the owner or idempotency key in `behalf` to the request. A gateway, such as the HTTP API, uses this for
-    /// requests that it makes on behalf of its callers. A request that needs neither is returned unchanged.
+    /// Adds the owner or idempotency key in `behalf` to the request. A gateway, such as the HTTP
+    /// API, uses this for requests that it makes on behalf of its callers. A request that needs
+    /// neither is returned unchanged.
     pub fn on_behalf(self, behalf: Behalf) -> Op {
         let rewritten = behalf.rewrite(&self.request(), &mut Vec::new()).map(Op::new);
         rewritten.unwrap_or(self)
@@ -84,8 +88,8 @@ impl Op {
         self.facts
     }
 
-    /// Returns the request's static properties and body. For a `LockGuarded` request, returns those of the enclosed
-    /// write.
+    /// Returns the request's static properties and body. For a `LockGuarded` request, returns those
+    /// of the enclosed write.
     fn write(&self) -> (&'static Facts, &[u8]) {
         if self.facts.kind() != LockGuarded::KIND {
             return (self.facts, &self.body);
@@ -96,8 +100,8 @@ impl Op {
         (Request::facts_of(Kind(guarded.kind)).expect("it was encoded here"), guarded.request)
     }
 
-    /// Returns whether the request releases a lock or a message. For a `LockGuarded` request, checks the enclosed
-    /// write.
+    /// Returns whether the request releases a lock or a message. For a `LockGuarded` request,
+    /// checks the enclosed write.
     pub fn gives_back(&self) -> bool {
         self.write().0.gives_back
     }

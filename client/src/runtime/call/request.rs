@@ -38,7 +38,8 @@ pub(crate) enum Recipient {
     /// The outcome is discarded.
     Nobody,
     Caller(SlotId),
-    /// The outcome goes to the background task at index `task`, which chose `token` to identify the call.
+    /// The outcome goes to the background task at index `task`, which chose `token` to identify the
+    /// call.
     Task {
         task: u32,
         token: u64,
@@ -101,8 +102,8 @@ impl ShardRequest for CallRequest {
             return None;
         }
         let call = Call::NONE;
-        // There is nothing to undo for a lock conversion that keeps its fencing token. The caller's `LockGuard` still
-        // has that token, and will release the lock.
+        // There is nothing to undo for a lock conversion that keeps its fencing token. The caller's
+        // `LockGuard` still has that token, and will release the lock.
         if let (
             Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
             Reply::Done { token, .. },

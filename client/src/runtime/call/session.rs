@@ -1,5 +1,5 @@
-//! The session state that lock guards and received messages read without taking the client's mutex: whether the session
-//! has ended, and until when it is guaranteed to be alive in each shard.
+//! The session state that lock guards and received messages read without taking the client's mutex:
+//! whether the session has ended, and until when it is guaranteed to be alive in each shard.
 
 use crate::core::SessionId;
 use crate::runtime::clock::Moment;
@@ -20,7 +20,8 @@ impl SessionState {
     }
 }
 
-/// A session's lease in one shard, shared with the guards and messages that the session holds there.
+/// A session's lease in one shard, shared with the guards and messages that the session holds
+/// there.
 #[derive(Debug)]
 pub(crate) struct SharedLease {
     pub session_state: Arc<SessionState>,
@@ -42,13 +43,14 @@ impl SharedLease {
         self.until.store(until.0, Ordering::Release);
     }
 
-    /// Returns the reason why the session's locks and messages in this shard are lost: the session has ended, or its
-    /// lease has expired. Otherwise returns `None`.
+    /// Returns the reason why the session's locks and messages in this shard are lost: the session
+    /// has ended, or its lease has expired. Otherwise returns `None`.
     pub fn lost(&self, now: Moment) -> Option<String> {
         if let Some(why) = self.session_state.ended.get() {
             return Some(why.clone());
         }
-        // An `until` of 0 means that no heartbeat has been confirmed yet. Do not report that as an expired lease.
+        // An `until` of 0 means that no heartbeat has been confirmed yet. Do not report that as an
+        // expired lease.
         let until = self.until();
         (until > Moment(0) && now >= until)
             .then(|| String::from("no heartbeat was confirmed in time"))

@@ -1,7 +1,9 @@
-//! The slab of one-shot channels that pass outcomes from the thread that reads a reply to the caller.
+//! The slab of one-shot channels that pass outcomes from the thread that reads a reply to the
+//! caller.
 //!
-//! Each slot has a mutex of its own, which only those two threads take, and no reference count. The slab grows to the
-//! largest number of futures that existed at one time, and a call then allocates nothing.
+//! Each slot has a mutex of its own, which only those two threads take, and no reference count. The
+//! slab grows to the largest number of futures that existed at one time, and a call then allocates
+//! nothing.
 //!
 //! # Invariants
 //! - The caller frees its slot exactly once, by taking the outcome or by abandoning the slot.
@@ -41,7 +43,8 @@ pub(crate) struct Slots {
     chunks: [OnceLock<Box<[Slot]>>; 32],
     /// The highest index that was ever used.
     last_index: AtomicU32,
-    /// The head of the free list, a lock-free stack of `SlotId`s. Their generations prevent the ABA problem.
+    /// The head of the free list, a lock-free stack of `SlotId`s. Their generations prevent the ABA
+    /// problem.
     free: AtomicU64,
 }
 
@@ -80,7 +83,8 @@ impl Completion {
         Completion { slot, content: Content { outcome: outcome.map_err(Box::new), buffer: None } }
     }
 
-    /// Adds the request's buffer, so that the caller's thread drops it and reuses it for its next request.
+    /// Adds the request's buffer, so that the caller's thread drops it and reuses it for its next
+    /// request.
     #[inline]
     pub fn returning(mut self, buffer: Buffer) -> Completion {
         self.content.buffer = Some(buffer);
@@ -114,8 +118,8 @@ impl Slots {
         }
     }
 
-    /// Stores an outcome, and returns the waker of the caller if it has polled. If no caller waits, passes the outcome
-    /// to `on_abandoned` instead.
+    /// Stores an outcome, and returns the waker of the caller if it has polled. If no caller waits,
+    /// passes the outcome to `on_abandoned` instead.
     #[inline]
     pub fn complete(
         &self,

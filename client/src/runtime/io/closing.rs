@@ -27,9 +27,9 @@ pub(crate) fn close_blocking(
     buffers: &[Arc<dyn WriteBuffer>],
     limit: Duration,
 ) {
-    // Give the write buffers only half of `limit` to flush, and reserve the rest for closing the session. Otherwise a
-    // flush to one unresponsive shard could use up all of `limit`, and the session's locks would stay held even in
-    // healthy shards.
+    // Give the write buffers only half of `limit` to flush, and reserve the rest for closing the
+    // session. Otherwise a flush to one unresponsive shard could use up all of `limit`, and the
+    // session's locks would stay held even in healthy shards.
     let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
     buffers.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
     if !does_io() {
@@ -38,7 +38,8 @@ pub(crate) fn close_blocking(
     shared.end(until.since(Moment::now()));
 }
 
-/// Performs the same shutdown as [`close_blocking`], but in a background future, for callers that must not block.
+/// Performs the same shutdown as [`close_blocking`], but in a background future, for callers that
+/// must not block.
 pub(crate) fn close(
     shared: &Arc<Shared>,
     buffers: Vec<Arc<dyn WriteBuffer>>,

@@ -1,8 +1,8 @@
 //! Blocking on a future.
 //!
-//! If only one thread is blocked on a call, it reads the client's sockets itself. Its reply then reaches it without
-//! waking the I/O thread. Any further blocked threads are parked, because passing the sockets from thread to thread
-//! would cost more than it saves.
+//! If only one thread is blocked on a call, it reads the client's sockets itself. Its reply then
+//! reaches it without waking the I/O thread. Any further blocked threads are parked, because
+//! passing the sockets from thread to thread would cost more than it saves.
 
 use super::shared::Shared;
 use crate::limits::{SPIN_MAX, SPIN_PAUSE};
@@ -22,17 +22,19 @@ thread_local! {
     static AWAITED: Cell<Awaited> = const { Cell::new(Awaited::NotAsked) };
 }
 
-/// A thread-local record of which client the currently polled future waits for, so that a blocking caller can read that
-/// client's sockets.
+/// A thread-local record of which client the currently polled future waits for, so that a blocking
+/// caller can read that client's sockets.
 enum Awaited {
-    /// The future is polled by an async executor instead of a blocking call, so no client is recorded.
+    /// The future is polled by an async executor instead of a blocking call, so no client is
+    /// recorded.
     NotAsked,
     Unknown,
     Client(Arc<Shared>),
 }
 
-/// Polls `slot`, which receives the outcome of a call on the client `shared`. If the call is still pending, this
-/// records the client, so that a thread that blocks on the call can read that client's sockets itself.
+/// Polls `slot`, which receives the outcome of a call on the client `shared`. If the call is still
+/// pending, this records the client, so that a thread that blocks on the call can read that
+/// client's sockets itself.
 #[inline]
 pub(crate) fn poll_slot(
     slot: SlotId,
@@ -48,7 +50,8 @@ pub(crate) fn poll_slot(
 
 /// Records that the future being polled waits for a call of this client.
 fn note_awaited(shared: &Arc<Shared>) {
-    // `try_with` fails only while the thread is exiting. The thread then parks instead of reading the sockets.
+    // `try_with` fails only while the thread is exiting. The thread then parks instead of reading
+    // the sockets.
     let _exiting = AWAITED.try_with(|awaited| match awaited.replace(Awaited::NotAsked) {
         Awaited::NotAsked => {}
         Awaited::Unknown => awaited.set(Awaited::Client(Arc::clone(shared))),
@@ -61,8 +64,8 @@ fn swap_awaited(new: Awaited) -> Awaited {
     AWAITED.try_with(|awaited| awaited.replace(new)).unwrap_or(Awaited::NotAsked)
 }
 
-/// Blocks until a future of this library completes, or returns `None` after `timeout`. The future is
-/// not abandoned then, so a caller can check for a signal and wait again.
+/// Blocks until a future of this library completes, or returns `None` after `timeout`. The future
+/// is not abandoned then, so a caller can check for a signal and wait again.
 ///
 /// As in [`Pending::wait`](crate::Pending::wait), the blocked thread reads its own reply.
 ///
@@ -211,8 +214,8 @@ impl Parker {
 
 /// The state that decides whether a blocked thread busy-polls the sockets before it sleeps.
 ///
-/// If the reply arrives within [`SPIN_MAX`], busy-polling saves a thread wake-up, which costs as much as a read over
-/// loopback. Otherwise it only wastes CPU time.
+/// If the reply arrives within [`SPIN_MAX`], busy-polling saves a thread wake-up, which costs as
+/// much as a read over loopback. Otherwise it only wastes CPU time.
 #[derive(Default)]
 struct Spin {
     /// For each of the last two waits for a reply, true if it took less than twice `SPIN_MAX`.
@@ -227,16 +230,17 @@ impl Spin {
         if pays { now + SPIN_MAX } else { now }
     }
 
-    /// Records whether a wait was short enough for busy-polling to help. The threshold is twice `SPIN_MAX`, because
-    /// `length` includes the wake-up latency if the thread slept.
+    /// Records whether a wait was short enough for busy-polling to help. The threshold is twice
+    /// `SPIN_MAX`, because `length` includes the wake-up latency if the thread slept.
     fn on_wait(&mut self, length: Duration) {
         self.were_short = [length < 2 * SPIN_MAX, self.were_short[0]];
     }
 
-    /// Pauses busy-polling if a yield took long, which means that another busy thread shares this CPU.
+    /// Pauses busy-polling if a yield took long, which means that another busy thread shares this
+    /// CPU.
     ///
-    /// Sleeping is faster in that case. A thread that yields loses a whole time slice, whereas a sleeping thread
-    /// preempts the busy one when the reply arrives.
+    /// Sleeping is faster in that case. A thread that yields loses a whole time slice, whereas a
+    /// sleeping thread preempts the busy one when the reply arrives.
     fn on_yield(&mut self, before: Moment, after: Moment) {
         if after.since(before) > 20 * SPIN_MAX {
             self.paused_until = Some(after + SPIN_PAUSE);

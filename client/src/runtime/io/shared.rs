@@ -4,8 +4,8 @@
 //! thread exists only while a host name is being looked up.
 //!
 //! # Invariants
-//! - Outcomes are passed to callers, threads are started and sockets are read or written only after the mutex is
-//!   released.
+//! - Outcomes are passed to callers, threads are started and sockets are read or written only after
+//!   the mutex is released.
 //! - The I/O thread is awake while a connection waits for a flush.
 //! - A thread that does the client's I/O never waits for the client's shutdown.
 
@@ -28,8 +28,8 @@ use std::task::Waker;
 use std::time::Duration;
 use wire::layout::Layout;
 
-/// The maximum duration of one sleep of the I/O thread. The poll timeout does not advance while the host is suspended,
-/// so this cap limits how late a timer can fire after a suspend.
+/// The maximum duration of one sleep of the I/O thread. The poll timeout does not advance while the
+/// host is suspended, so this cap limits how late a timer can fire after a suspend.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 thread_local! {
@@ -41,7 +41,8 @@ thread_local! {
     static WAKERS: Cell<Vec<Waker>> = const { Cell::new(Vec::new()) };
 }
 
-/// Returns whether this thread is doing I/O for any client. Such a thread must not block on a client.
+/// Returns whether this thread is doing I/O for any client. Such a thread must not block on a
+/// client.
 pub(crate) fn does_io() -> bool {
     DOES_IO.get()
 }
@@ -64,15 +65,16 @@ impl Drop for DoingIo {
 /// The state that all threads of a client share.
 pub(crate) struct Shared {
     pub config: Config,
-    /// The host name and process id. They start the free-text note of each lock request, to identify the holder.
+    /// The host name and process id. They start the free-text note of each lock request, to
+    /// identify the holder.
     pub whoami: String,
     pub slots: Arc<Slots>,
     submissions: Arc<Submissions>,
     pub(in crate::runtime) poller: Poller,
     /// The number of threads that are blocked on a call.
     pub(super) blocked: AtomicUsize,
-    /// A copy of the core's shard layout that can be read without the mutex: `Layout::base` in the upper 32 bits, and
-    /// `Layout::split` in the lower.
+    /// A copy of the core's shard layout that can be read without the mutex: `Layout::base` in the
+    /// upper 32 bits, and `Layout::split` in the lower.
     layout: AtomicU64,
     inner: Mutex<Inner>,
     progress: Mutex<Progress>,
@@ -91,7 +93,8 @@ struct Progress {
 pub(in crate::runtime) enum Step {
     /// More work is waiting.
     Continue,
-    /// No work is due for this duration, so the I/O thread may sleep. It is woken if work arrives earlier.
+    /// No work is due for this duration, so the I/O thread may sleep. It is woken if work arrives
+    /// earlier.
     Sleep(Duration),
     /// The client has stopped.
     Exit,
@@ -132,7 +135,8 @@ impl Shared {
         })
     }
 
-    /// Returns the shard layout. The result reflects every reply that a caller has already received.
+    /// Returns the shard layout. The result reflects every reply that a caller has already
+    /// received.
     pub fn layout(&self) -> Layout {
         let packed = self.layout.load(Ordering::Acquire);
         let (base, split) = ((packed >> 32) as u32, packed as u32);
@@ -143,8 +147,8 @@ impl Shared {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs `f` on the client's state under the mutex, then releases the mutex and performs the deferred work in
-    /// `Todo`.
+    /// Runs `f` on the client's state under the mutex, then releases the mutex and performs the
+    /// deferred work in `Todo`.
     pub fn with<R>(self: &Arc<Shared>, f: impl FnOnce(&mut Inner, Moment) -> R) -> R {
         let (result, mut todo) = self.change(f);
         if !todo.is_empty() {
@@ -185,8 +189,8 @@ impl Shared {
         }
     }
 
-    /// Passes outcomes to their callers. All are stored before any caller is woken, so a caller with many calls wakes
-    /// once.
+    /// Passes outcomes to their callers. All are stored before any caller is woken, so a caller
+    /// with many calls wakes once.
     fn complete(self: &Arc<Shared>, done: &mut Vec<Completion>) {
         let mut wakers = WAKERS.try_with(Cell::take).unwrap_or_default();
         for completion in done.drain(..) {
@@ -207,7 +211,8 @@ impl Shared {
         }
     }
 
-    /// Releases any lock or message that an outcome grants, because no caller has taken the outcome.
+    /// Releases any lock or message that an outcome grants, because no caller has taken the
+    /// outcome.
     fn undo(self: &Arc<Shared>, outcome: Outcome) {
         if let Some(undo) = outcome.ok().and_then(|answer| answer.grant?.undo) {
             self.with(|inner, now| inner.undo(now, undo));
@@ -241,10 +246,11 @@ impl Shared {
         self.read(reader);
     }
 
-    /// Reads the sockets that `reader` found ready, and completes the calls whose replies have arrived.
+    /// Reads the sockets that `reader` found ready, and completes the calls whose replies have
+    /// arrived.
     ///
-    /// `reader` is released before the callers are woken, because a woken caller may preempt this thread and want to
-    /// read the sockets itself.
+    /// `reader` is released before the callers are woken, because a woken caller may preempt this
+    /// thread and want to read the sockets itself.
     pub(super) fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
         let (mut reads, done) = SPARE.try_with(Cell::take).unwrap_or_default();
         let (mut inner, now) = (self.lock(), Moment::now());
@@ -260,9 +266,9 @@ impl Shared {
         let _exiting = SPARE.try_with(|spare| spare.set((reads, todo.done)));
     }
 
-    /// Copies the core's shard layout to `self.layout`. It is called after each read, because only received frames
-    /// change the layout. An unchanged layout is not stored, because the store would cause CPU cache misses in other
-    /// threads.
+    /// Copies the core's shard layout to `self.layout`. It is called after each read, because only
+    /// received frames change the layout. An unchanged layout is not stored, because the store
+    /// would cause CPU cache misses in other threads.
     fn publish(&self, layout: Layout) {
         let packed = u64::from(layout.base()) << 32 | u64::from(layout.split());
         if self.layout.load(Ordering::Relaxed) != packed {
@@ -293,7 +299,8 @@ impl Shared {
             inner.tick(now);
         }
         let mut todo = inner.take_todo(now);
-        // The submission queue is still open if a timer has just closed the connection that had bytes waiting.
+        // The submission queue is still open if a timer has just closed the connection that had
+        // bytes waiting.
         if todo.is_empty() && inner.connections.unsent() == 0 && !inner.is_batching {
             let sleep = inner.wake_at().since(now).min(SLEEP_MAX);
             inner.io_sleeps_until = Some(now + sleep);
@@ -304,12 +311,14 @@ impl Shared {
         Step::Continue
     }
 
-    /// Records that the I/O thread has woken from [`Step::Sleep`], so new work does not need to wake it.
+    /// Records that the I/O thread has woken from [`Step::Sleep`], so new work does not need to
+    /// wake it.
     pub(in crate::runtime) fn on_awake(&self) {
         self.lock().io_sleeps_until = None;
     }
 
-    /// Reads the sockets that are ready, unless a blocked caller is reading them. Returns whether more may be ready.
+    /// Reads the sockets that are ready, unless a blocked caller is reading them. Returns whether
+    /// more may be ready.
     pub(in crate::runtime) fn read_ready(self: &Arc<Shared>) -> bool {
         let Some(mut reader) = self.poller.reader() else { return false };
         if !reader.wait(Some(Duration::ZERO)) {
@@ -344,7 +353,8 @@ impl Shared {
         run: impl FnOnce(&Arc<Shared>) + Send + 'static,
     ) -> Result<(), String> {
         self.advance(|progress| *counter(progress) += 1);
-        // If the thread cannot be started, this guard is dropped with the closure, which undoes the increment.
+        // If the thread cannot be started, this guard is dropped with the closure, which undoes the
+        // increment.
         let counted = Counted(Arc::clone(self), counter);
         let thread = std::thread::Builder::new().name(String::from(name)).spawn(move || {
             let (counted, _io) = (counted, DoingIo::begin());
@@ -358,8 +368,8 @@ impl Shared {
         self.progressed.notify_all();
     }
 
-    /// Waits until `holds` returns true, for at most `limit`. Does not wait if the calling thread is running a client's
-    /// I/O, because blocking would stall that I/O.
+    /// Waits until `holds` returns true, for at most `limit`. Does not wait if the calling thread
+    /// is running a client's I/O, because blocking would stall that I/O.
     fn wait_for(&self, limit: Duration, holds: impl Fn(&Progress) -> bool) {
         let limit = if does_io() { Duration::ZERO } else { limit };
         let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner);
@@ -379,7 +389,8 @@ impl Shared {
     pub(in crate::runtime) fn abort(self: &Arc<Shared>) {
         self.with(|inner, now| inner.abort(now));
         self.wait_for(THREADS_END_MAX, |it| it.io_threads == 0);
-        // A DNS lookup cannot be interrupted. If it outlasts this wait, its thread exits when the lookup returns.
+        // A DNS lookup cannot be interrupted. If it outlasts this wait, its thread exits when the
+        // lookup returns.
         self.wait_for(DIALS_END_MAX, |it| it.lookup_threads == 0);
     }
 }

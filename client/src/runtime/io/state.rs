@@ -34,11 +34,12 @@ use wire::Header;
 
 /// The main session, which makes the application's calls and holds its locks and messages.
 pub(crate) const SESSION: SessionKey = SessionKey(0);
-/// A second session, in which near caches write their buffered changes back to the cluster. It holds no locks or
-/// messages.
+/// A second session, in which near caches write their buffered changes back to the cluster. It
+/// holds no locks or messages.
 ///
-/// A session can have only a limited number of calls in flight. If write-backs used the main session, calls that wait
-/// for a write-back could use up that limit, and the write-back could not be sent.
+/// A session can have only a limited number of calls in flight. If write-backs used the main
+/// session, calls that wait for a write-back could use up that limit, and the write-back could not
+/// be sent.
 pub(crate) const BUFFER_SESSION: SessionKey = SessionKey(1);
 /// The number of sessions per client. Each is opened only in the shards where it is used.
 pub(crate) const SESSIONS: u32 = 2;
@@ -79,7 +80,8 @@ impl Todo {
 pub(crate) struct Inner {
     pub core: Core<CallRequest>,
     pub connections: Connections,
-    /// The time at which the I/O thread's sleep ends, or `None` if the thread is awake or being woken.
+    /// The time at which the I/O thread's sleep ends, or `None` if the thread is awake or being
+    /// woken.
     pub io_sleeps_until: Option<Moment>,
     pub(super) slots: Arc<Slots>,
     pub(super) submissions: Arc<Submissions>,
@@ -196,7 +198,8 @@ impl Inner {
     fn submit_batch(&mut self) -> Moment {
         let mut batch = std::mem::take(&mut self.batch);
         self.submissions.take(&mut batch, self.is_batching);
-        // The clock is read second, so that no call's deadline counts from before the call was made.
+        // The clock is read second, so that no call's deadline counts from before the call was
+        // made.
         let now = Moment::now();
         batch.drain(..).for_each(|call| self.submit(now, call));
         self.batch = batch;
@@ -283,7 +286,8 @@ impl Inner {
         let _gone = sender.send(event);
     }
 
-    /// Releases the lock or the messages that a reply granted, because no caller received that reply.
+    /// Releases the lock or the messages that a reply granted, because no caller received that
+    /// reply.
     pub fn undo(&mut self, now: Moment, (op, standing): (Op, SessionLease)) {
         let session = match self.core.is_gateway() {
             true => self.core.attach_session(now, standing.session, Numbering::Runs),
@@ -293,14 +297,15 @@ impl Inner {
         self.core.detach_session(now, session);
     }
 
-    /// Passes the wall-clock time to the core, together with the id of the node for which this client is the gateway.
+    /// Passes the wall-clock time to the core, together with the id of the node for which this
+    /// client is the gateway.
     pub fn read_wall_clock(&mut self, now: Moment, node: u32) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         self.core.on_wall_clock(now, node, u64::try_from(since.as_millis()).unwrap_or(0));
     }
 
-    /// Handles the frames from completed socket reads. `spare` is an empty vector, which is reused for the outcomes of
-    /// the calls that those frames complete.
+    /// Handles the frames from completed socket reads. `spare` is an empty vector, which is reused
+    /// for the outcomes of the calls that those frames complete.
     pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Vec<Completion>) {
         debug_assert!(self.todo.done.is_empty() && spare.is_empty());
         self.todo.done = spare;
@@ -327,8 +332,8 @@ impl Inner {
 
     fn on_frame(&mut self, now: Moment, link: LinkId, header: &Header, body: Body<'_, '_>) {
         let finished = self.core.on_frame(now, link, header, body.bytes());
-        // Handle the core's events before completing the call. The frame may have renewed or ended the session, and the
-        // call's `Answer` must reflect that.
+        // Handle the core's events before completing the call. The frame may have renewed or ended
+        // the session, and the call's `Answer` must reflect that.
         self.drain(now);
         if let Some(finished) = finished {
             self.complete(now, finished, |part| body.keep(part));
@@ -377,7 +382,8 @@ impl Inner {
         std::mem::take(&mut self.todo)
     }
 
-    /// Handles the core's events and finished calls, and the failed connections. Usually there are none.
+    /// Handles the core's events and finished calls, and the failed connections. Usually there are
+    /// none.
     #[inline]
     fn drain(&mut self, now: Moment) {
         if self.core.has_output() || self.connections.has_failed() {
@@ -395,7 +401,8 @@ impl Inner {
                 self.core.on_closed(now, link, why);
                 continue;
             }
-            // Complete one call per iteration, because its outcome may start another call and so cause further events.
+            // Complete one call per iteration, because its outcome may start another call and so
+            // cause further events.
             let Some(finished) = self.core.next_finished() else { return };
             self.complete(now, finished, Bytes::copy_from_slice);
         }
@@ -483,14 +490,14 @@ impl Inner {
         self.todo.done.push(Completion::new(slot, outcome).returning(finished.ask.op.body));
     }
 
-    /// Returns a handle to the session's lease in a shard. All lock guards and received messages from that shard share
-    /// the handle.
+    /// Returns a handle to the session's lease in a shard. All lock guards and received messages
+    /// from that shard share the handle.
     fn shared_lease(&mut self, standing: &SessionLease) -> Arc<SharedLease> {
         if standing.session != self.session_state.id {
-            // Only the main session's lease is tracked here, so for any other session, return a lease that never
-            // expires. This is safe for the extra sessions of a gateway. Either the session belongs to one of the
-            // gateway's callers, which tracks the expiry itself, or it is used only for waiting and holds no locks or
-            // messages.
+            // Only the main session's lease is tracked here, so for any other session, return a
+            // lease that never expires. This is safe for the extra sessions of a gateway. Either
+            // the session belongs to one of the gateway's callers, which tracks the expiry itself,
+            // or it is used only for waiting and holds no locks or messages.
             return SharedLease::new(SessionState::new(standing.session), Moment::MAX);
         }
         let shared_lease = self.leases.entry(standing.shard);

@@ -1,13 +1,15 @@
 //! The queue through which pipelined calls reach the core in batches.
 //!
-//! While the I/O thread is busy, the queue is *open*, and a caller only appends its call. The next thread that locks
-//! the client's state submits all queued calls, with one clock read and one check of the timers. While the queue is
-//! closed, a caller submits its call itself, so a lone call waits for no other thread.
+//! While the I/O thread is busy, the queue is *open*, and a caller only appends its call. The next
+//! thread that locks the client's state submits all queued calls, with one clock read and one check
+//! of the timers. While the queue is closed, a caller submits its call itself, so a lone call waits
+//! for no other thread.
 //!
 //! # Invariants
 //! - The queue is opened and closed only under the client's mutex. A closed queue is empty.
 //! - The I/O thread does not sleep while the queue is open.
-//! - Queued calls are submitted before any other change that a caller makes to the state, so calls keep their order.
+//! - Queued calls are submitted before any other change that a caller makes to the state, so calls
+//!   keep their order.
 
 use crate::core::{SessionId, SessionKey};
 use crate::runtime::call::CallRequest;
@@ -29,7 +31,8 @@ pub(crate) enum Target {
     Hash(u64),
 }
 
-/// A call that the core has not seen yet. See [`Submission`](crate::core::Submission) for its fields.
+/// A call that the core has not seen yet. See [`Submission`](crate::core::Submission) for its
+/// fields.
 pub(crate) struct NewCall {
     pub request: CallRequest,
     pub session: SessionKey,
@@ -75,7 +78,8 @@ impl Submissions {
         self.lock().is_open = true;
     }
 
-    /// Moves the queued calls to the empty vector `into`, and closes the queue unless it `stays_open`.
+    /// Moves the queued calls to the empty vector `into`, and closes the queue unless it
+    /// `stays_open`.
     pub fn take(&self, into: &mut Vec<NewCall>, stays_open: bool) {
         let mut queue = self.lock();
         queue.is_open = stays_open;

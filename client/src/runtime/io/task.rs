@@ -1,12 +1,14 @@
-//! Background tasks: state machines that run inside the client's state, such as the long polls that notify lock guards.
+//! Background tasks: state machines that run inside the client's state, such as the long polls that
+//! notify lock guards.
 //!
-//! A task makes calls of its own, and reacts to their outcomes, to time and to the end of the session, whether or not
-//! any future is polled. It runs under the client's mutex, so it must not block. A client has one instance of each task
-//! type, created on first use.
+//! A task makes calls of its own, and reacts to their outcomes, to time and to the end of the
+//! session, whether or not any future is polled. It runs under the client's mutex, so it must not
+//! block. A client has one instance of each task type, created on first use.
 //!
 //! # Invariants
-//! - A task is run only through [`Tasks`], which afterwards caches the earliest wake-up time of all tasks. The cached
-//!   time is therefore always current, and an application's call can read it without running any task's code.
+//! - A task is run only through [`Tasks`], which afterwards caches the earliest wake-up time of all
+//!   tasks. The cached time is therefore always current, and an application's call can read it
+//!   without running any task's code.
 
 use crate::core::{self, Caller, Core, SessionKey, Submission};
 use crate::runtime::call::{CallRequest, Completion, Op, Outcome, Recipient, SlotId, Slots};
@@ -58,8 +60,8 @@ impl<'a> Context<'a> {
             .submit(self.now, Submission { ask, session, shard: None, limit, bound: None, caller });
     }
 
-    /// Queues `outcome` for the caller that waits on `slot`. The outcome is delivered after the client's mutex is
-    /// released.
+    /// Queues `outcome` for the caller that waits on `slot`. The outcome is delivered after the
+    /// client's mutex is released.
     pub fn complete(&mut self, slot: SlotId, outcome: Outcome) {
         self.done.push(Completion::new(slot, outcome));
     }

@@ -1,18 +1,21 @@
 //! The I/O threads.
 //!
-//! The first thread, which other modules call *the* I/O thread, runs the timers, writes batches of requests, and reads
-//! its sockets while no blocked caller does. With `Config::io_threads`, the sockets are divided among further threads.
-//! Each of those reads its own sockets, and then helps to write the waiting requests.
+//! The first thread, which other modules call *the* I/O thread, runs the timers, writes batches of
+//! requests, and reads its sockets while no blocked caller does. With `Config::io_threads`, the
+//! sockets are divided among further threads. Each of those reads its own sockets, and then helps
+//! to write the waiting requests.
 //!
-//! The threads share one core, so their number changes neither the session nor the order of calls. System calls, TLS,
-//! the checksums of replies and the waking of callers run in parallel, outside the core's mutex.
+//! The threads share one core, so their number changes neither the session nor the order of calls.
+//! System calls, TLS, the checksums of replies and the waking of callers run in parallel, outside
+//! the core's mutex.
 
 use super::shared::{Shared, Step};
 use crate::runtime::net::poller::{Reader, Sleeper};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The signal that ends a further I/O thread. The thread shares it, because closing `interrupt` would discard its event.
+/// The signal that ends a further I/O thread. The thread shares it, because closing `interrupt`
+/// would discard its event.
 struct Stop {
     is_set: AtomicBool,
     interrupt: mio::Waker,
@@ -28,7 +31,8 @@ impl Drop for Running {
     }
 }
 
-/// Starts the first I/O thread, and a further one for each of `readers`. They end when the client stops.
+/// Starts the first I/O thread, and a further one for each of `readers`. They end when the client
+/// stops.
 pub(in crate::runtime) fn start(
     shared: &Arc<Shared>,
     sleeper: Sleeper,

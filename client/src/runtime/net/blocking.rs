@@ -15,8 +15,9 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Error as Refusal, Hello, Welcome};
 use wire::{Header, Kind};
 
-/// A reserved client name, which `Channel::ask_as_peer` puts in its `Hello`. It tells the node that this `Hello` only
-/// supplies credentials for the peer-protocol frame that follows. The node then sends no `Welcome`.
+/// A reserved client name, which `Channel::ask_as_peer` puts in its `Hello`. It tells the node that
+/// this `Hello` only supplies credentials for the peer-protocol frame that follows. The node then
+/// sends no `Welcome`.
 const PEER_QUESTION: &str = "reach";
 
 /// A blocking connection to a node.
@@ -48,7 +49,8 @@ impl Channel {
         Ok((channel, welcome(&header, &body).map_err(explain)?))
     }
 
-    /// Opens a new connection, sends one peer protocol frame, and returns the answer. The answer may be an error frame.
+    /// Opens a new connection, sends one peer protocol frame, and returns the answer. The answer
+    /// may be an error frame.
     pub fn ask_as_peer(
         transport: &Transport,
         address: &str,
@@ -156,7 +158,8 @@ impl Channel {
                 self.input.drain(..used);
                 return Ok((header, body));
             }
-            // Check the last read's error only now, because a failed read may still have delivered a complete frame.
+            // Check the last read's error only now, because a failed read may still have delivered
+            // a complete frame.
             match read {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
                     return Err(ConnectionError::NoAnswer(within));

@@ -1,7 +1,8 @@
 //! The client's connections: name lookup, connecting, the handshake, and buffered output.
 //!
-//! The table of connections is protected by the client's mutex, but socket reads and writes happen outside it. A thread
-//! takes a [`Read`] or a [`Write`] out of the table, makes the system call, and then returns it.
+//! The table of connections is protected by the client's mutex, but socket reads and writes happen
+//! outside it. A thread takes a [`Read`] or a [`Write`] out of the table, makes the system call,
+//! and then returns it.
 //!
 //! # Invariants
 //! - A connection has at most one `Read` and one `Write` at a time, so its bytes stay in order.
@@ -34,7 +35,8 @@ use wire::message::Hello;
 const OUTBOX_KEPT_BYTES: usize = 256 << 10;
 
 const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
-/// The maximum length of `Connections::unwelcomed`, the list of socket addresses that recently failed.
+/// The maximum length of `Connections::unwelcomed`, the list of socket addresses that recently
+/// failed.
 const UNWELCOMED_MAX: usize = 64;
 
 /// The connections of one client, by the index of their link.
@@ -47,8 +49,9 @@ pub(crate) struct Connections {
     unsent: VecDeque<LinkId>,
     /// The failed connections that have not been reported to the core yet, each with its error.
     failed: Vec<(LinkId, ConnectionError)>,
-    /// The socket addresses whose last connection attempt got no `Welcome`, oldest first. When a host name resolves to
-    /// several addresses, those in this list are tried last, so that one hung node does not hide the healthy ones.
+    /// The socket addresses whose last connection attempt got no `Welcome`, oldest first. When a
+    /// host name resolves to several addresses, those in this list are tried last, so that one hung
+    /// node does not hide the healthy ones.
     unwelcomed: VecDeque<SocketAddr>,
     /// The addresses whose DNS lookups are in progress.
     lookups: Vec<Arc<str>>,
@@ -57,7 +60,8 @@ pub(crate) struct Connections {
     wants_resolver: bool,
     /// A lower bound on the deadlines of all connections.
     wake_at: Moment,
-    /// True if a calling thread may write its request to the socket itself. See [`Connections::collect`].
+    /// True if a calling thread may write its request to the socket itself. See
+    /// [`Connections::collect`].
     pub allows_direct_writes: bool,
 }
 
@@ -72,7 +76,8 @@ struct Connection {
     target: Option<SocketAddr>,
     /// The receive buffer, or `None` while a thread has taken it for a `Read`.
     inbox: Option<Box<Inbox>>,
-    /// The receiving half of the TLS session. `None` without TLS, and while a thread has taken it for a `Read`.
+    /// The receiving half of the TLS session. `None` without TLS, and while a thread has taken it
+    /// for a `Read`.
     decryptor: Option<Box<Decryptor>>,
     /// True if the TLS session has protocol messages to send, as opposed to application data.
     has_tls_output: bool,
@@ -97,11 +102,13 @@ struct Outbox {
     bytes: Vec<u8>,
     sent: usize,
     encryptor: Option<Encryptor>,
-    /// True if `bytes` is left over from an unfinished write. With TLS, those bytes are already encrypted.
+    /// True if `bytes` is left over from an unfinished write. With TLS, those bytes are already
+    /// encrypted.
     is_begun: bool,
 }
 
-/// A socket write to run without holding the client's mutex. Afterwards, pass it to [`Connections::on_written`].
+/// A socket write to run without holding the client's mutex. Afterwards, pass it to
+/// [`Connections::on_written`].
 pub(crate) struct Write {
     link: LinkId,
     socket: Arc<TcpStream>,
@@ -134,7 +141,8 @@ impl Write {
     }
 }
 
-/// A socket read to run without holding the client's mutex. Afterwards, pass it to [`Connections::on_read`].
+/// A socket read to run without holding the client's mutex. Afterwards, pass it to
+/// [`Connections::on_read`].
 pub(crate) struct Read {
     pub link: LinkId,
     pub inbox: Box<Inbox>,
@@ -142,16 +150,18 @@ pub(crate) struct Read {
     pub is_greeting: bool,
     decryptor: Option<Box<Decryptor>>,
     socket: Arc<TcpStream>,
-    /// True if the socket's event reported a close or an error. A successful read must then be followed by another: the
-    /// first may return only buffered data, and the edge-triggered socket does not report the close again.
+    /// True if the socket's event reported a close or an error. A successful read must then be
+    /// followed by another: the first may return only buffered data, and the edge-triggered socket
+    /// does not report the close again.
     is_closing: bool,
-    /// The result of the read: `Ok(true)` if the socket may have more data, or an error that says why the connection
-    /// has ended.
+    /// The result of the read: `Ok(true)` if the socket may have more data, or an error that says
+    /// why the connection has ended.
     result: Result<bool, String>,
 }
 
 impl Read {
-    /// Reads from the socket once, decrypts the bytes if the connection uses TLS, and verifies the complete frames.
+    /// Reads from the socket once, decrypts the bytes if the connection uses TLS, and verifies the
+    /// complete frames.
     pub fn run(&mut self) {
         let read = match &mut self.decryptor {
             None => self.inbox.read(&*self.socket),
@@ -255,8 +265,8 @@ impl Connections {
         let place = self.table.get_mut(link.0.index());
         let closed = place.and_then(|place| place.take_if(|it| it.link == link));
         if let Some(socket) = closed.and_then(|it| it.socket) {
-            // Shut the socket down explicitly, because another thread or a forked child may keep it open. Ignore the
-            // error if it is already shut down.
+            // Shut the socket down explicitly, because another thread or a forked child may keep it
+            // open. Ignore the error if it is already shut down.
             let _shut = socket.shutdown(Shutdown::Both);
         }
     }
@@ -303,8 +313,8 @@ impl Connections {
                 Stage::Open => unreachable!("an open connection has no deadline"),
             }
         }
-        // Start another lookup thread if all are busy and a host name is still queued. A DNS lookup cannot be
-        // interrupted, so one slow name would otherwise delay all queued names.
+        // Start another lookup thread if all are busy and a host name is still queued. A DNS lookup
+        // cannot be interrupted, so one slow name would otherwise delay all queued names.
         if is_lookup_stuck && self.resolvers == self.lookups.len() && self.queued_name().is_some() {
             self.add_resolver();
         }
@@ -324,13 +334,14 @@ impl Connections {
         waiting.map(|it| &it.address).find(|address| !self.lookups.contains(address))
     }
 
-    /// Returns whether a DNS lookup thread must be started, and clears that request. The new thread must call
-    /// [`Connections::next_lookup`].
+    /// Returns whether a DNS lookup thread must be started, and clears that request. The new thread
+    /// must call [`Connections::next_lookup`].
     pub fn take_wants_resolver(&mut self) -> bool {
         std::mem::take(&mut self.wants_resolver)
     }
 
-    /// Returns the next address to resolve. If it returns `None`, the calling lookup thread must exit.
+    /// Returns the next address to resolve. If it returns `None`, the calling lookup thread must
+    /// exit.
     pub fn next_lookup(&mut self) -> Option<Arc<str>> {
         let address = self.queued_name().cloned();
         match &address {
@@ -365,7 +376,8 @@ impl Connections {
 
     // Connecting
 
-    /// Starts connecting to the last address in `targets`. If `targets` is empty, the connection fails.
+    /// Starts connecting to the last address in `targets`. If `targets` is empty, the connection
+    /// fails.
     fn connect(
         &mut self,
         now: Moment,
@@ -434,8 +446,8 @@ impl Connections {
 
     // Reading
 
-    /// Handles a socket's readiness event. Returns a `Read` if the socket is readable or closed, and no other thread is
-    /// reading it.
+    /// Handles a socket's readiness event. Returns a `Read` if the socket is readable or closed,
+    /// and no other thread is reading it.
     pub fn on_event(&mut self, now: Moment, event: &Event) -> Option<Read> {
         let connection = self.table.get_mut(event.token().0)?.as_mut()?;
         let (link, socket) = (connection.link, Arc::clone(connection.socket.as_ref()?));
@@ -459,7 +471,8 @@ impl Connections {
         Some(Read { link, inbox, is_greeting, decryptor, socket, is_closing, result: Ok(false) })
     }
 
-    /// Gives the buffers of a finished read back to the connection, after the received frames were handled.
+    /// Gives the buffers of a finished read back to the connection, after the received frames were
+    /// handled.
     pub fn on_read(&mut self, read: Read) {
         let Some(connection) = self.get(read.link) else { return };
         connection.inbox = Some(read.inbox);
@@ -489,9 +502,10 @@ impl Connections {
 
     /// Schedules a write for each connection on which the core has new output.
     ///
-    /// Connections are normally queued for [`Connections::next_write`], so that many requests share a system call. If
-    /// `allows_direct_writes` is set, one connection with at most `DIRECT_WRITES_MAX` replies due skips that queue. Its
-    /// `Write` is returned for the calling thread to run.
+    /// Connections are normally queued for [`Connections::next_write`], so that many requests share
+    /// a system call. If `allows_direct_writes` is set, one connection with at most
+    /// `DIRECT_WRITES_MAX` replies due skips that queue. Its `Write` is returned for the calling
+    /// thread to run.
     pub fn collect<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
         let mut direct = None;
         while let Some(link) = core.next_to_send() {
@@ -513,7 +527,8 @@ impl Connections {
         }
     }
 
-    /// Returns the number of connections with output that [`Connections::next_write`] has not collected yet.
+    /// Returns the number of connections with output that [`Connections::next_write`] has not
+    /// collected yet.
     pub fn unsent(&self) -> usize {
         self.unsent.len()
     }
@@ -530,8 +545,8 @@ impl Connections {
         None
     }
 
-    /// Takes a connection's pending output as a `Write`. Returns `None` if there is no output, another thread is
-    /// writing, or the socket is not writable yet.
+    /// Takes a connection's pending output as a `Write`. Returns `None` if there is no output,
+    /// another thread is writing, or the socket is not writable yet.
     fn take_write<A: ShardRequest>(&mut self, link: LinkId, core: &mut Core<A>) -> Option<Write> {
         let connection = self.get(link).filter(|it| !it.is_blocked)?;
         let outbox = connection.outbox.as_mut()?;

@@ -19,14 +19,14 @@ pub(crate) fn read_text(path: &Path) -> Result<String, String> {
     String::from_utf8(bytes).map_err(|_| failed(&"it is not UTF-8 text"))
 }
 
-/// Returns whether a path exists and is not a regular file. Such a path is treated as a pipe, which can be read only
-/// once because opening it again would block.
+/// Returns whether a path exists and is not a regular file. Such a path is treated as a pipe, which
+/// can be read only once because opening it again would block.
 pub(crate) fn is_pipe(path: &Path) -> bool {
     path.metadata().is_ok_and(|it| !it.is_file())
 }
 
-/// Fails if `path` is no longer a regular file. Call it before rereading a file, because a path such as `/dev/fd/5` may
-/// now refer to a pipe.
+/// Fails if `path` is no longer a regular file. Call it before rereading a file, because a path
+/// such as `/dev/fd/5` may now refer to a pipe.
 pub(crate) fn check_no_pipe(path: &Path) -> Result<(), String> {
     if is_pipe(path) {
         return Err(format!("{} is no longer a regular file", path.display()));

@@ -28,8 +28,8 @@ pub(crate) fn failed(why: impl Display) -> ConnectionError {
     ConnectionError::io(&wire::text::without_errno(&why.to_string()))
 }
 
-/// Decodes an error frame. An access denial keeps its error code for the caller, and any other error becomes plain
-/// text.
+/// Decodes an error frame. An access denial keeps its error code for the caller, and any other
+/// error becomes plain text.
 pub(crate) fn refusal(body: &[u8]) -> ConnectionError {
     match Refusal::decode(body).map(|refusal| NodeError::of(&refusal.into())) {
         Ok(said) if said.denial().is_some() => ConnectionError::Said(said.into_owned()),

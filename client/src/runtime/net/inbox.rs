@@ -1,8 +1,8 @@
 //! A connection's receive buffer, and the code that splits it into frames.
 //!
-//! Frames are decoded in place. If the caller keeps a value from a large frame, the frame is split off the buffer
-//! without a copy, and lives as long as the value. Values from small frames share small blocks (see `values`), so
-//! that none keeps a whole buffer alive.
+//! Frames are decoded in place. If the caller keeps a value from a large frame, the frame is split
+//! off the buffer without a copy, and lives as long as the value. Values from small frames share
+//! small blocks (see `values`), so that none keeps a whole buffer alive.
 
 use super::handshake::CLOSED;
 use super::values::Values;
@@ -11,17 +11,20 @@ use std::io::{ErrorKind, Read};
 use wire::limits::FRAME_BYTES_MAX;
 use wire::{HEADER_BYTES, Header, WireError};
 
-/// The initial size of the read buffer, in bytes. The buffer grows as needed to hold the largest frame.
+/// The initial size of the read buffer, in bytes. The buffer grows as needed to hold the largest
+/// frame.
 const READ_BYTES: usize = 64 << 10;
-/// A frame is handed out without copying if it fills at least `1 / PARTS_MAX` of the receive buffer's allocation. A
-/// smaller frame is copied, so that it does not keep the whole allocation alive.
+/// A frame is handed out without copying if it fills at least `1 / PARTS_MAX` of the receive
+/// buffer's allocation. A smaller frame is copied, so that it does not keep the whole allocation
+/// alive.
 const PARTS_MAX: usize = 4;
 
 /// The bytes that were read from a connection and not used yet.
 pub(crate) struct Inbox {
     buffer: BytesMut,
     filled: usize,
-    /// The size of the whole allocation behind `buffer`, in bytes. `buffer` may cover only part of it.
+    /// The size of the whole allocation behind `buffer`, in bytes. `buffer` may cover only part of
+    /// it.
     whole: usize,
     /// The header and size of each verified frame at the front of `buffer`.
     frames: Vec<(Header, usize)>,
@@ -57,8 +60,8 @@ impl Inbox {
         Inbox { buffer: BytesMut::new(), filled: 0, whole: 0, frames: Vec::new(), error: None }
     }
 
-    /// Reads from `from` once, and returns whether that filled the buffer. An error means that the connection has
-    /// ended, and says why.
+    /// Reads from `from` once, and returns whether that filled the buffer. An error means that the
+    /// connection has ended, and says why.
     pub fn read(&mut self, mut from: impl Read) -> Result<bool, String> {
         self.make_room(1);
         loop {
@@ -92,7 +95,8 @@ impl Inbox {
         }
     }
 
-    /// Finds and verifies the complete frames. This needs no client state, so it runs outside the client's mutex.
+    /// Finds and verifies the complete frames. This needs no client state, so it runs outside the
+    /// client's mutex.
     pub fn split(&mut self) {
         let mut rest = &self.buffer[..self.filled];
         self.error = loop {

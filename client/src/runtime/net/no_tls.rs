@@ -1,4 +1,5 @@
-//! A stub that replaces the `secure` module in a build without the feature `tls`. No TLS session can be created.
+//! A stub that replaces the `secure` module in a build without the feature `tls`. No TLS session
+//! can be created.
 
 use std::convert::Infallible;
 use std::path::PathBuf;

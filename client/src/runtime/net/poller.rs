@@ -1,18 +1,21 @@
 //! Waiting for the client's sockets, either on the I/O thread or on a blocked caller's thread.
 //!
-//! The sockets are in an inner epoll instance, and the thread that holds the [`Reader`] reads them. The I/O thread
-//! sleeps on an outer epoll instance, in which the inner one is registered. This registration is called the *watch*. A
-//! blocked caller that takes over the reading turns the watch off, so that replies do not wake the I/O thread, and
-//! turns it on again afterwards. Each change is one system call, and wakes no thread.
+//! The sockets are in an inner epoll instance, and the thread that holds the [`Reader`] reads them.
+//! The I/O thread sleeps on an outer epoll instance, in which the inner one is registered. This
+//! registration is called the *watch*. A blocked caller that takes over the reading turns the watch
+//! off, so that replies do not wake the I/O thread, and turns it on again afterwards. Each change
+//! is one system call, and wakes no thread.
 //!
-//! Each further I/O thread has a `Reader` of its own with a share of the sockets, which no caller takes over.
+//! Each further I/O thread has a `Reader` of its own with a share of the sockets, which no caller
+//! takes over.
 //!
-//! A client with a [`Driver`](crate::Driver) has no I/O thread and no outer instance. The application's event loop
-//! polls the inner one, and no caller takes over.
+//! A client with a [`Driver`](crate::Driver) has no I/O thread and no outer instance. The
+//! application's event loop polls the inner one, and no caller takes over.
 //!
 //! # Invariants
-//! - A caller releases the `Reader` before it turns the watch on, and turning it on reports sockets that are already
-//!   ready. So if the I/O thread wakes and finds the `Reader` taken, it is woken again for any socket left unread.
+//! - A caller releases the `Reader` before it turns the watch on, and turning it on reports sockets
+//!   that are already ready. So if the I/O thread wakes and finds the `Reader` taken, it is woken
+//!   again for any socket left unread.
 
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Registry, Token, Waker};
@@ -22,8 +25,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 use std::task;
 use std::time::Duration;
 
-/// The mio token for events that come from no socket: those of the two wakers and of the nested epoll instance. A
-/// socket's token is its connection's index.
+/// The mio token for events that come from no socket: those of the two wakers and of the nested
+/// epoll instance. A socket's token is its connection's index.
 const NO_SOCKET: Token = Token(usize::MAX);
 /// The maximum number of events from one system call.
 const EVENTS_MAX: usize = 128;
@@ -41,7 +44,8 @@ enum Runner {
     Driver(Mutex<task::Waker>),
 }
 
-/// An epoll instance that contains sockets. Only the thread that has it may wait for those sockets and read them.
+/// An epoll instance that contains sockets. Only the thread that has it may wait for those sockets
+/// and read them.
 pub(crate) struct Reader {
     poll: Poll,
     events: Events,
@@ -53,10 +57,12 @@ pub(crate) struct Sleeper {
     events: Events,
 }
 
-/// A guard that gives a blocked caller the [`Reader`]. The I/O thread ignores the sockets until the guard is dropped.
+/// A guard that gives a blocked caller the [`Reader`]. The I/O thread ignores the sockets until the
+/// guard is dropped.
 pub(crate) struct Takeover<'a> {
     pub reader: MutexGuard<'a, Reader>,
-    // Fields are dropped in order, so the I/O thread resumes watching the sockets only after `reader` is released.
+    // Fields are dropped in order, so the I/O thread resumes watching the sockets only after
+    // `reader` is released.
     _watch: WatchOff<'a>,
 }
 
@@ -112,7 +118,8 @@ impl Poller {
         }
     }
 
-    /// Locks the socket reader for the I/O thread. Returns `None` if a caller has taken over reading.
+    /// Locks the socket reader for the I/O thread. Returns `None` if a caller has taken over
+    /// reading.
     pub fn reader(&self) -> Option<MutexGuard<'_, Reader>> {
         match self.reader.try_lock() {
             Ok(reader) => Some(reader),
@@ -121,14 +128,14 @@ impl Poller {
         }
     }
 
-    /// Lets a blocked caller take over reading the sockets. Returns `None` if another thread is reading them, or if the
-    /// client has a driver.
+    /// Lets a blocked caller take over reading the sockets. Returns `None` if another thread is
+    /// reading them, or if the client has a driver.
     pub fn take_over(&self) -> Option<Takeover<'_>> {
         let Runner::Thread { watch, .. } = &self.runner else { return None };
         let reader = self.reader()?;
         let watch = WatchOff { watch, sockets: self.sockets };
-        // Stop the I/O thread from watching the sockets. mio has no empty interest, so use `WRITABLE`, which never
-        // fires for an epoll instance.
+        // Stop the I/O thread from watching the sockets. mio has no empty interest, so use
+        // `WRITABLE`, which never fires for an epoll instance.
         watch.watch_for(Interest::WRITABLE);
         Some(Takeover { reader, _watch: watch })
     }
@@ -145,7 +152,8 @@ impl Poller {
         match &self.runner {
             Runner::Thread { alarm, .. } => alarm.wake().expect("an eventfd can be written"),
             Runner::Driver(waker) => {
-                // Clone the waker and release its mutex before waking, because a waker may run its task at once.
+                // Clone the waker and release its mutex before waking, because a waker may run its
+                // task at once.
                 let waker = waker.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 waker.wake();
             }

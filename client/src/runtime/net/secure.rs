@@ -1,4 +1,5 @@
-//! TLS for the client: reads certificate files, and creates TLS sessions from them with the `tls` crate.
+//! TLS for the client: reads certificate files, and creates TLS sessions from them with the `tls`
+//! crate.
 
 use super::files::{check_no_pipe, is_pipe, read_text};
 use std::path::PathBuf;
@@ -78,8 +79,8 @@ impl Dialer {
         self.connector.clone()
     }
 
-    /// Reloads the certificate and key files. Keeps the current TLS configuration if they are unreadable or do not
-    /// match each other.
+    /// Reloads the certificate and key files. Keeps the current TLS configuration if they are
+    /// unreadable or do not match each other.
     pub fn refresh(&mut self) -> Result<(), String> {
         let Some(files) = &self.files else { return Ok(()) };
         files.paths().into_iter().flatten().try_for_each(|path| check_no_pipe(path))?;
@@ -106,7 +107,8 @@ fn connector(fingerprints: &[[u8; 32]], contents: &Contents) -> Result<Connector
 }
 
 impl Session {
-    /// Encrypts `bytes` in place. The result includes any other output that the TLS session has pending.
+    /// Encrypts `bytes` in place. The result includes any other output that the TLS session has
+    /// pending.
     pub fn seal(&mut self, bytes: &mut Vec<u8>) {
         self.tls.send(bytes);
         bytes.clear();

@@ -1,10 +1,11 @@
-//! The choice of plain text or TLS, and the credential that the client sends in each connection's `Hello`.
+//! The choice of plain text or TLS, and the credential that the client sends in each connection's
+//! `Hello`.
 //!
 //! # Invariants
 //! - A credential is returned only together with a TLS session, so it is never sent in plain text.
 //! - A transport for TLS never falls back to plain text.
-//! - Certificate and credential files are read again for each connection. While a file is unusable, its last good
-//!   content stays in use.
+//! - Certificate and credential files are read again for each connection. While a file is unusable,
+//!   its last good content stays in use.
 
 use super::files::{check_no_pipe, is_pipe};
 use super::secure::{Dialer, Files, Session};
@@ -16,12 +17,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The maximum size of a token or a JWT, in bytes. A node limits the whole hello to 8 KiB.
 const TOKEN_BYTES_MAX: usize = 8_000;
 
-/// The security settings for connecting to any node of a cluster: plain text, or TLS and a credential. It has no
-/// addresses, so it also serves for nodes that are discovered later.
+/// The security settings for connecting to any node of a cluster: plain text, or TLS and a
+/// credential. It has no addresses, so it also serves for nodes that are discovered later.
 ///
 /// Get one from [`ConnectionString::transport`](crate::ConnectionString::transport) or
-/// [`Client::transport`](crate::Client::transport). Its methods mirror the functions of [`admin`](crate::admin). Those
-/// functions always connect in plain text, whereas the methods use this transport.
+/// [`Client::transport`](crate::Client::transport). Its methods mirror the functions of
+/// [`admin`](crate::admin). Those functions always connect in plain text, whereas the methods use
+/// this transport.
 ///
 /// ```no_run
 /// let servers = client::ConnectionString::parse("@admin.tercet")?;
@@ -47,7 +49,8 @@ pub(crate) struct Access {
     token: Token,
 }
 
-/// A function that rereads the file named by `@FILE`, and returns its content if the content has changed.
+/// A function that rereads the file named by `@FILE`, and returns its content if the content has
+/// changed.
 pub(crate) type Reload = Box<dyn FnMut() -> Result<Option<Access>, String> + Send>;
 
 /// A function that reads a token from a file.
@@ -90,10 +93,11 @@ impl Transport {
         self.refreshed().map(|it| (it.access.dialer.connector(), it.access.token.last.clone()))
     }
 
-    /// Reads the connection string's files now. Returns the reason why one is unusable, or `None` if all are usable.
+    /// Reads the connection string's files now. Returns the reason why one is unusable, or `None`
+    /// if all are usable.
     ///
-    /// The client keeps using the last good content of an unusable file, so a failed rotation is easy to miss. Call
-    /// this after rotating a credential, while the old one is still valid.
+    /// The client keeps using the last good content of an unusable file, so a failed rotation is
+    /// easy to miss. Call this after rotating a credential, while the old one is still valid.
     pub fn file_error(&self) -> Option<String> {
         self.refreshed()?.file_error.clone()
     }
@@ -109,8 +113,8 @@ impl Transport {
         Ok(Some(Secured { session: dialer.connect(address)?, credentials: token.last.clone() }))
     }
 
-    /// If a certificate or credential file could not be reloaded, appends the reason to `error`. The client still uses
-    /// the file's old content, which may be why the connection failed.
+    /// If a certificate or credential file could not be reloaded, appends the reason to `error`.
+    /// The client still uses the file's old content, which may be why the connection failed.
     pub(crate) fn explain(&self, error: ConnectionError) -> ConnectionError {
         let Some(why) = self.lock().and_then(|it| it.file_error.clone()) else { return error };
         let note = format!("(the client still uses a file's earlier content: {why})");
@@ -149,8 +153,8 @@ impl Secure {
 }
 
 impl Access {
-    /// Loads the TLS settings and the token. It trusts the CAs in `files` if there are any, and otherwise the CAs with
-    /// `fingerprints`.
+    /// Loads the TLS settings and the token. It trusts the CAs in `files` if there are any, and
+    /// otherwise the CAs with `fingerprints`.
     pub fn load(fingerprints: &[[u8; 32]], files: Files, token: Token) -> Result<Access, String> {
         check_size(&token.last)?;
         Dialer::load(fingerprints, files).map(|dialer| Access { dialer, token })

@@ -23,7 +23,8 @@ pub(crate) struct Decryptor {
     ciphertext: Box<[u8]>,
     /// Decrypted bytes that the caller has yet to take. Even a read that fails may add bytes here.
     pub plaintext: Vec<u8>,
-    /// True if the last read left the TLS session with output to send, such as the final handshake message.
+    /// True if the last read left the TLS session with output to send, such as the final handshake
+    /// message.
     pub wants_write: bool,
 }
 
@@ -72,14 +73,14 @@ impl Decryptor {
         let mut alert = Vec::new();
         session.seal(&mut alert);
         drop(session);
-        // Send the TLS alert, so that the node can log the cause. Ignore a write error, because the connection fails
-        // anyway.
+        // Send the TLS alert, so that the node can log the cause. Ignore a write error, because the
+        // connection fails anyway.
         let _sent = socket.write(&alert);
         Err(self.lost(io::Error::other(why)))
     }
 
-    /// Returns the error to report for a lost connection. If the node never answered the handshake, `error` is replaced
-    /// by a hint that the node runs without TLS.
+    /// Returns the error to report for a lost connection. If the node never answered the handshake,
+    /// `error` is replaced by a hint that the node runs without TLS.
     fn lost(&self, error: io::Error) -> io::Error {
         if lock(&self.session).has_answered { error } else { io::Error::other(NO_TLS) }
     }

@@ -1,13 +1,15 @@
 //! Turns parts of received bytes into values that callers own.
 //!
-//! A value that pointed into the receive buffer would keep the whole buffer alive, and a copy of each value would cost
-//! an allocation. So neighbouring small values are slices of one copied block of at most [`BLOCK_BYTES`].
+//! A value that pointed into the receive buffer would keep the whole buffer alive, and a copy of
+//! each value would cost an allocation. So neighbouring small values are slices of one copied block
+//! of at most [`BLOCK_BYTES`].
 
 use bytes::Bytes;
 
 /// The maximum memory that a smaller value keeps alive, in bytes.
 const BLOCK_BYTES: usize = 4 << 10;
-/// A value is copied alone if no more than this many bytes follow it, because they contain few other values, if any.
+/// A value is copied alone if no more than this many bytes follow it, because they contain few
+/// other values, if any.
 const TRAILER_BYTES_MAX: usize = wire::HEADER_BYTES;
 
 /// A source of owned values, for parts of one byte slice.

@@ -114,7 +114,8 @@ impl LockTable {
 }
 
 impl Fake {
-    /// Sends a contention notice with this waiter count to each lock holder that watches for contention.
+    /// Sends a contention notice with this waiter count to each lock holder that watches for
+    /// contention.
     pub fn tell_waiters(&self, waiters: u32) {
         let (since_ms, mode) = (1_500, LockMode::Exclusive);
         self.tell(LockNotice::KIND, waiters, |b| LockNotice { waiters, since_ms, mode }.encode(b));

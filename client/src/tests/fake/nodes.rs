@@ -1,4 +1,5 @@
-//! The fake cluster's membership, and the requests that read or change it. Every member has a replica of every group.
+//! The fake cluster's membership, and the requests that read or change it. Every member has a
+//! replica of every group.
 
 use super::{Memory, done, refusal};
 use serde_json::json;
@@ -73,8 +74,9 @@ impl Nodes {
     fn drain(&mut self, node: u32, count: usize) -> (Kind, Vec<u8>) {
         match (self.outside.contains(&node), self.drained.contains(&node)) {
             (true, _) => refusal(Code::NodeUnknown, 0, 0),
-            // The node is already draining, so this is a repeated drain command. Extend `moves_until`, so that the
-            // command sees replicas that are still moving, however long the test took to repeat it.
+            // The node is already draining, so this is a repeated drain command. Extend
+            // `moves_until`, so that the command sees replicas that are still moving, however long
+            // the test took to repeat it.
             (_, true) => {
                 self.moves_until = Some(Instant::now() + MOVE_TIME);
                 done(self.epoch)

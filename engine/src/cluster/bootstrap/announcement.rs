@@ -1,5 +1,5 @@
-//! The announcement that tells a node which cluster it belongs to. It is a [`Birth`] frame, preceded by a [`Nodes`]
-//! frame if the member list has changed since the cluster was created.
+//! The announcement that tells a node which cluster it belongs to. It is a [`Birth`] frame,
+//! preceded by a [`Nodes`] frame if the member list has changed since the cluster was created.
 
 use super::{Bootstrap, BootstrapAction, BootstrapError};
 use crate::cluster::NodeRecord;
@@ -18,8 +18,9 @@ use wire::bytes::{Put, array_at, u32_at};
 use wire::peer::{Birth, Nodes};
 
 impl Bootstrap {
-    /// Handles an announcement, and joins the cluster if it lists this node's incarnation. `nodes` is the content of
-    /// the preceding [`Nodes`] frame, or empty. `engines` is the engine count in the sender's greeting.
+    /// Handles an announcement, and joins the cluster if it lists this node's incarnation. `nodes`
+    /// is the content of the preceding [`Nodes`] frame, or empty. `engines` is the engine count in
+    /// the sender's greeting.
     pub fn on_announcement(&mut self, announcement: &Birth<'_>, nodes: &[u8], engines: u32) {
         if self.is_finished {
             return;
@@ -56,9 +57,10 @@ impl Bootstrap {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }
             None if engines == self.record.engines => engines,
-            // The cluster requires equal engine counts, and this node's differs. That happens if the node adopted the
-            // cluster's count, was added, and then restarted with its own count before it had joined. Ignore the
-            // announcement for now. The node adopts the cluster's count again when it next queries its peers.
+            // The cluster requires equal engine counts, and this node's differs. That happens if
+            // the node adopted the cluster's count, was added, and then restarted with its own
+            // count before it had joined. Ignore the announcement for now. The node adopts the
+            // cluster's count again when it next queries its peers.
             None => return,
         };
         let initial_members = match self.with_addresses(rows, members.as_ref()) {
@@ -73,16 +75,18 @@ impl Bootstrap {
         let own = self.record.clone();
         let mut record =
             NodeRecord { cluster, engines, shards, cache_bytes_max, initial_members, ..own };
-        // Save the member list only if this node was added after the cluster was founded. On an initial member,
-        // `repair::may_start_empty` takes a saved list as proof that the node has served before and must have a WAL. A
-        // joining node has no WAL yet, so it would refuse to start.
+        // Save the member list only if this node was added after the cluster was founded. On an
+        // initial member, `repair::may_start_empty` takes a saved list as proof that the node has
+        // served before and must have a WAL. A joining node has no WAL yet, so it would refuse to
+        // start.
         if !record.is_initial_member() {
             record.nodes = nodes.to_vec();
         }
         self.join(record);
     }
 
-    /// Pairs each initial member with its address. If a member's address is unknown, returns its node id as the error.
+    /// Pairs each initial member with its address. If a member's address is unknown, returns its
+    /// node id as the error.
     fn with_addresses(
         &self,
         rows: Vec<(NodeId, Incarnation)>,
@@ -98,8 +102,8 @@ impl Bootstrap {
         rows.into_iter().map(initial_member).collect()
     }
 
-    /// Joins the cluster of `record`. On failure nothing is saved, so the node can join once its configuration is
-    /// corrected.
+    /// Joins the cluster of `record`. On failure nothing is saved, so the node can join once its
+    /// configuration is corrected.
     fn join(&mut self, record: NodeRecord) {
         let (cluster, shards) = (record.cluster, record.members().layout().count());
         if record.engines > shards {
@@ -116,8 +120,8 @@ impl Bootstrap {
     }
 }
 
-/// Appends an announcement. `nodes` is a snapshot of the meta shard, or empty if the members are still the initial
-/// ones.
+/// Appends an announcement. `nodes` is a snapshot of the meta shard, or empty if the members are
+/// still the initial ones.
 pub fn write_announcement(
     cluster: ClusterId,
     shards: u32,

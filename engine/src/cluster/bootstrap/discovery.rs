@@ -1,4 +1,5 @@
-//! Discovery: a node without a cluster asks its peers in rounds, until it founds a cluster or is admitted to one.
+//! Discovery: a node without a cluster asks its peers in rounds, until it founds a cluster or is
+//! admitted to one.
 
 use super::{Bootstrap, BootstrapAction, PeerAnswer, write_announcement};
 use crate::cluster::limits::ENGINES_MAX;
@@ -17,10 +18,11 @@ use wire::topology::{NODE_ID_SPAN, ids_collide};
 const LOWEST_ID_ASKS_EVERY: Duration = Duration::from_millis(50);
 /// The pause between discovery rounds on a node that does not have the lowest id.
 const OTHERS_ASK_EVERY: Duration = Duration::from_secs(1);
-/// How long a node must refrain from founding a cluster after it receives a `RollCall` that names its id.
+/// How long a node must refrain from founding a cluster after it receives a `RollCall` that names
+/// its id.
 const CALL_HOLDS_FOR: Duration = Duration::from_secs(2);
-/// The time for which a problem must last before it is reported. During a normal start, problems clear up sooner than
-/// this.
+/// The time for which a problem must last before it is reported. During a normal start, problems
+/// clear up sooner than this.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
 
 /// The state of a node without a cluster.
@@ -32,8 +34,8 @@ pub(super) struct Discovery {
     called_at: Option<Time>,
     /// The time at which this node first discovered an existing cluster.
     cluster_seen_at: Option<Time>,
-    /// The time since which some peer's engine count has differed from this node's, or `None` if there is no such
-    /// mismatch.
+    /// The time since which some peer's engine count has differed from this node's, or `None` if
+    /// there is no such mismatch.
     mismatch_since: Option<Time>,
     /// A description of the peers that the node waits for.
     waiting_for: String,
@@ -149,8 +151,8 @@ impl Bootstrap {
                     findings.cluster.get_or_insert_with(|| String::from("a cluster"));
                 }
                 match engines.filter(|engines| *engines != self.record.engines) {
-                    // The refusal comes from a running member and gives the cluster's engine count, so try to adopt
-                    // that count.
+                    // The refusal comes from a running member and gives the cluster's engine count,
+                    // so try to adopt that count.
                     Some(engines) => self.reconcile_engines(node, engines, true, findings),
                     None => format!("node {node} at {address} (refused: {text})"),
                 }
@@ -160,10 +162,11 @@ impl Bootstrap {
         findings.obstacles.push(obstacle);
     }
 
-    /// Handles a peer with a different engine count, and returns a description of the mismatch for the operator.
+    /// Handles a peer with a different engine count, and returns a description of the mismatch for
+    /// the operator.
     ///
-    /// `decides` is true if the peer has the lowest id or already belongs to a cluster. This node then adopts the
-    /// peer's count, unless `--engines` is set.
+    /// `decides` is true if the peer has the lowest id or already belongs to a cluster. This node
+    /// then adopts the peer's count, unless `--engines` is set.
     fn reconcile_engines(
         &mut self,
         peer: NodeId,
@@ -199,8 +202,9 @@ impl Bootstrap {
         self.discovery.waiting_for = text;
     }
 
-    /// Records that a peer already belongs to a cluster. A cluster that lists this node as a member sends it an
-    /// announcement. If none arrives within `REPORT_AFTER`, the operator is asked to add this node.
+    /// Records that a peer already belongs to a cluster. A cluster that lists this node as a member
+    /// sends it an announcement. If none arrives within `REPORT_AFTER`, the operator is asked to
+    /// add this node.
     fn see_cluster(&mut self, now: Time, cluster: &str) {
         if now.since(*self.discovery.cluster_seen_at.get_or_insert(now)) >= REPORT_AFTER {
             self.ask_for_admission(cluster);
@@ -220,7 +224,8 @@ impl Bootstrap {
         self.act(BootstrapAction::Status(text));
     }
 
-    /// Creates a new cluster from this node and `members`. All of the members have answered, and none has data.
+    /// Creates a new cluster from this node and `members`. All of the members have answered, and
+    /// none has data.
     fn found(&mut self, mut members: Vec<(NodeId, Incarnation)>) {
         members.push((self.record.node, self.record.incarnation));
         members.sort_unstable();
@@ -231,9 +236,10 @@ impl Bootstrap {
         let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
         let cluster = self.config.new_cluster;
         let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
-        // Save the `Origin` before the `NodeRecord`. A wiped node without `--peers` can found a second cluster by
-        // accident, and a roll call from its old cluster halts it only if its origin is `Implicit`. With the opposite
-        // order, a crash between the two saves would leave the new cluster with the default, `Explicit`.
+        // Save the `Origin` before the `NodeRecord`. A wiped node without `--peers` can found a
+        // second cluster by accident, and a roll call from its old cluster halts it only if its
+        // origin is `Implicit`. With the opposite order, a crash between the two saves would leave
+        // the new cluster with the default, `Explicit`.
         self.origin =
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
         self.act(BootstrapAction::SaveOrigin(self.origin));

@@ -1,8 +1,9 @@
-//! A member that starts at a new address has either moved, or is a copy of a node that still runs. It asks its old address
-//! before it contacts any peer, because a copy would take the original's place in the cluster.
+//! A member that starts at a new address has either moved, or is a copy of a node that still runs.
+//! It asks its old address before it contacts any peer, because a copy would take the original's
+//! place in the cluster.
 //!
-//! Silence counts as a move. So a copy goes unnoticed while the original is down or unreachable. Once noticed, it stays
-//! halted, so that a later start cannot meet that silence.
+//! Silence counts as a move. So a copy goes unnoticed while the original is down or unreachable.
+//! Once noticed, it stays halted, so that a later start cannot meet that silence.
 
 use super::{Bootstrap, BootstrapAction};
 use crate::cluster::Halt;
@@ -23,13 +24,14 @@ impl Bootstrap {
         }
     }
 
-    /// True if a peer's greeting may be answered. A node that asks its old address answers nobody: it may be a copy, or the
-    /// question may be its own, if it still listens there.
+    /// True if a peer's greeting may be answered. A node that asks its old address answers nobody:
+    /// it may be a copy, or the question may be its own, if it still listens there.
     pub fn may_answer(&self) -> bool {
         self.old_address.is_none()
     }
 
-    /// Handles the result of a [`BootstrapAction::Identify`]: the process at the old address, if one answered.
+    /// Handles the result of a [`BootstrapAction::Identify`]: the process at the old address, if
+    /// one answered.
     pub fn on_identified(&mut self, found: Option<PeerHello>) {
         let address = self.old_address.clone().expect("only the old address is identified");
         if found.is_some_and(|other| self.is_same_node(&other)) {

@@ -1,5 +1,5 @@
-//! Restart of a member: it queries its peers once, to check that they still belong to the cluster in its data
-//! directory.
+//! Restart of a member: it queries its peers once, to check that they still belong to the cluster
+//! in its data directory.
 
 use super::{Bootstrap, BootstrapError, PeerAnswer};
 use crate::cluster::Halt;
@@ -17,8 +17,8 @@ impl Bootstrap {
     pub(super) fn start_restart(&mut self) {
         let (cluster, own) = (self.record.cluster.0, self.record.node);
         let members = self.record.members();
-        // Send roll calls only if this node is still a member. A removed node's peer addresses may now belong to
-        // unrelated nodes, which a roll call could halt.
+        // Send roll calls only if this node is still a member. A removed node's peer addresses may
+        // now belong to unrelated nodes, which a roll call could halt.
         let is_member = members.node(own).is_some();
         for peer in members.nodes().filter(|peer| peer.node != own) {
             let address =
@@ -41,12 +41,14 @@ impl Bootstrap {
         }
     }
 
-    /// Returns `Halt::Superseded` if a member's address now belongs to a cluster that was restored from this cluster's
-    /// backup. The operator has then replaced this cluster, and its old nodes must not revive it.
+    /// Returns `Halt::Superseded` if a member's address now belongs to a cluster that was restored
+    /// from this cluster's backup. The operator has then replaced this cluster, and its old nodes
+    /// must not revive it.
     ///
-    /// As an exception, returns `None` if another member of this cluster reports `was_linked`: that member has been
-    /// connected to a peer since its own start. This cluster is then still running, and the restore may be a mistake.
-    /// Halting its nodes would leave only the restored cluster, which has older data.
+    /// As an exception, returns `None` if another member of this cluster reports `was_linked`: that
+    /// member has been connected to a peer since its own start. This cluster is then still running,
+    /// and the restore may be a mistake. Halting its nodes would leave only the restored cluster,
+    /// which has older data.
     fn find_successor(&self, reports: &[PeerReport]) -> Option<Halt> {
         let own = self.record.cluster.0;
         let mut replies = reports.iter().filter_map(|(node, _, reply)| Some((*node, (*reply)?)));
@@ -57,9 +59,9 @@ impl Bootstrap {
         Some(Halt::Superseded { cluster: ClusterId(reply.cluster), member })
     }
 
-    /// Fails if more responding peers belong to another cluster than to this node's cluster. This node counts towards
-    /// its own cluster, so a single foreign peer, which may itself be misconfigured, cannot stop a member from
-    /// starting.
+    /// Fails if more responding peers belong to another cluster than to this node's cluster. This
+    /// node counts towards its own cluster, so a single foreign peer, which may itself be
+    /// misconfigured, cannot stop a member from starting.
     fn check_foreign_peers(&self, reports: Vec<PeerReport>) -> Result<(), BootstrapError> {
         let is_member = self.record.members().node(self.record.node).is_some();
         let mut same = usize::from(is_member);

@@ -1,18 +1,20 @@
 //! Regrouping: a member changes its number of engines while it starts, before any engine runs.
 //!
-//! The engine that hosts a Raft group is computed from the engine count, so most replicas move to another engine. Each
-//! replica keeps its incarnation, term, vote, snapshot and log. The group's other replicas see only a restart, so no
-//! peer is needed and a single node can regroup too.
+//! The engine that hosts a Raft group is computed from the engine count, so most replicas move to
+//! another engine. Each replica keeps its incarnation, term, vote, snapshot and log. The group's
+//! other replicas see only a restart, so no peer is needed and a single node can regroup too.
 //!
-//! [`decide`] chooses the count, and [`rewrite_wals`] turns the old engines' WALs into new ones. The caller prepares
-//! the new engines' files beside the old ones: WALs, snapshots, queue page files and saved clock readings. Saving the
-//! `NodeRecord` that [`decide`] returned is the commit point.
+//! [`decide`] chooses the count, and [`rewrite_wals`] turns the old engines' WALs into new ones.
+//! The caller prepares the new engines' files beside the old ones: WALs, snapshots, queue page
+//! files and saved clock readings. Saving the `NodeRecord` that [`decide`] returned is the commit
+//! point.
 //!
 //! # Invariants
 //!
-//! - The old engines' files are not modified before the commit point, and are never opened after it.
-//! - No new WAL is empty. An initial member would take an empty WAL for its first start, and create its Raft groups
-//!   again with no record of its earlier votes.
+//! - The old engines' files are not modified before the commit point, and are never opened after
+//!   it.
+//! - No new WAL is empty. An initial member would take an empty WAL for its first start, and create
+//!   its Raft groups again with no record of its earlier votes.
 
 #[cfg(test)]
 mod tests;
@@ -29,8 +31,9 @@ use alloc::vec::Vec;
 pub enum Wanted {
     /// `--engines` is set to this number.
     Exactly(u32),
-    /// `--engines` is not set, and the node has this many cores. If the node has fewer engines than cores, the engine
-    /// count grows to match. If it has more, the count stays, because several engines can share a thread.
+    /// `--engines` is not set, and the node has this many cores. If the node has fewer engines than
+    /// cores, the engine count grows to match. If it has more, the count stays, because several
+    /// engines can share a thread.
     Cores(u32),
 }
 
@@ -42,7 +45,8 @@ pub enum Limit {
         "the initial members start with the same number of engines. Restart this node once the cluster serves"
     )]
     Bootstrap,
-    /// The cluster's feature level still allows older builds, which link only to nodes with the same engine count.
+    /// The cluster's feature level still allows older builds, which link only to nodes with the
+    /// same engine count.
     #[error(
         "the cluster is at feature level {0}, and all nodes have the same number of engines below level {growth}. Upgrade every node, then restart this one",
         growth = Level::SCALING
@@ -82,8 +86,8 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };
     }
-    // Clear `renewed`, the list of repaired engines. Its only purpose is to keep an engine with an empty WAL from
-    // creating its Raft groups a second time, and regrouping leaves no WAL empty.
+    // Clear `renewed`, the list of repaired engines. Its only purpose is to keep an engine with an
+    // empty WAL from creating its Raft groups a second time, and regrouping leaves no WAL empty.
     let record = NodeRecord { engines: possible, renewed: Vec::new(), ..record.clone() };
     Decision { record: Some(record), limit }
 }

@@ -38,8 +38,8 @@ struct Files {
 }
 
 impl Files {
-    /// Generates a WAL with up to `entries` entries per group. Some groups' logs start after a snapshot, and each log's
-    /// last two entries are uncommitted.
+    /// Generates a WAL with up to `entries` entries per group. Some groups' logs start after a
+    /// snapshot, and each log's last two entries are uncommitted.
     fn random(rng: &mut Random, groups: impl Iterator<Item = u32>, entries: u64) -> Files {
         let mut files = Files::default();
         let (mut wal, _) = files.recover().unwrap();
@@ -133,12 +133,13 @@ fn every_record_arrives_at_the_engine_of_its_group() {
     for seed in 0..40 {
         let mut rng = Random::new(seed);
         let (from, to) = (rng.u32(1..=4), rng.u32(1..=6));
-        // Generate WALs with 9 groups, although the `NodeRecord` implies 5 (the meta shard and 4 shards). This
-        // simulates a node whose shards have split.
+        // Generate WALs with 9 groups, although the `NodeRecord` implies 5 (the meta shard and 4
+        // shards). This simulates a node whose shards have split.
         let old = node(&mut rng, from, 9, 10);
         let new = rewrite(&record(from, Level::SCALING), &old, to).unwrap();
         assert_eq!(contents(&new), contents(&old), "seed {seed}");
-        // Regroup back to check the placement: `rewrite` fails if it finds a replica in the wrong engine's WAL.
+        // Regroup back to check the placement: `rewrite` fails if it finds a replica in the wrong
+        // engine's WAL.
         let back = rewrite(&record(to, Level::SCALING), &new, from).unwrap();
         assert_eq!(contents(&back), contents(&old), "seed {seed}");
     }

@@ -1,5 +1,5 @@
-//! Rewrites a node's WALs for another number of engines. Each old WAL is recovered as at a start, and every live record is appended
-//! to the WAL of its group's new engine.
+//! Rewrites a node's WALs for another number of engines. Each old WAL is recovered as at a start,
+//! and every live record is appended to the WAL of its group's new engine.
 
 use crate::cluster::NodeRecord;
 use crate::cluster::repair::may_found_groups;
@@ -10,9 +10,11 @@ use crate::wal::{Record, Replay, Wal, WalConfig, WalError, Write};
 use alloc::vec::Vec;
 use wire::topology::engine_of_group;
 
-/// The maximum total size of the entries in one batch, in bytes. It bounds the memory of each new WAL.
+/// The maximum total size of the entries in one batch, in bytes. It bounds the memory of each new
+/// WAL.
 const BATCH_BYTES_MAX: u64 = 1 << 20;
-/// The minimum number of batches that must fit in a segment, so that little space is wasted at its end.
+/// The minimum number of batches that must fit in a segment, so that little space is wasted at its
+/// end.
 const BATCHES_MIN: u64 = 8;
 
 /// The parameters that all of a node's WALs share.
@@ -55,7 +57,8 @@ pub enum RegroupError {
         /// The cause.
         error: WalError,
     },
-    /// An initial member's WAL is empty: either its data is lost, or its Raft groups have not been bootstrapped yet.
+    /// An initial member's WAL is empty: either its data is lost, or its Raft groups have not been
+    /// bootstrapped yet.
     #[error("the WAL of engine {engine} is empty")]
     Empty {
         /// The old engine.
@@ -71,8 +74,8 @@ pub enum RegroupError {
     },
 }
 
-/// Rewrites the node's `old` WALs, given in engine order, as WALs for `engines` engines. `write` is called with each
-/// new batch and its engine's number. Every new segment must start as zeros.
+/// Rewrites the node's `old` WALs, given in engine order, as WALs for `engines` engines. `write` is
+/// called with each new batch and its engine's number. Every new segment must start as zeros.
 ///
 /// # Errors
 /// [`RegroupError`]. The caller must then discard everything that was written.
@@ -126,12 +129,14 @@ struct Writer {
     batch_bytes_max: usize,
     /// The number of WAL segments that have been written to so far.
     segments: u32,
-    /// The number of bytes of uncommitted entries that this WAL can still take. A snapshot covers only committed
-    /// entries, so without a limit the WAL could fill with entries whose space cannot be freed (`wal/room.rs`).
+    /// The number of bytes of uncommitted entries that this WAL can still take. A snapshot covers
+    /// only committed entries, so without a limit the WAL could fill with entries whose space
+    /// cannot be freed (`wal/room.rs`).
     tail_bytes_left: usize,
     /// The commit index of the group that is being copied.
     commit: Index,
-    /// The current group's consecutive entries that are not appended yet. `run` has their index range.
+    /// The current group's consecutive entries that are not appended yet. `run` has their index
+    /// range.
     entries: Vec<u8>,
     run: Option<Run>,
 }
@@ -149,15 +154,17 @@ impl Writer {
         let seed = shape.seed ^ u64::from(engine);
         let wal = Wal::recover(shape.config(), seed, &[], None, &mut |_| {});
         let mut wal = wal.expect("a WAL without segments is new");
-        // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An initial member would take
-        // an empty WAL for a first start, and create its Raft groups a second time.
+        // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An
+        // initial member would take an empty WAL for a first start, and create its Raft groups a
+        // second time.
         wal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
         Writer {
             engine,
             batch_bytes_max: BATCH_BYTES_MAX.min(shape.segment_bytes / BATCHES_MIN) as usize,
             segments: 0,
-            // Allow twice `tail_bytes_max` of uncommitted entries. A running engine applies that limit to clients'
-            // entries, but the entries that a leader proposes itself may exceed it.
+            // Allow twice `tail_bytes_max` of uncommitted entries. A running engine applies that
+            // limit to clients' entries, but the entries that a leader proposes itself may exceed
+            // it.
             tail_bytes_left: wal.tail_bytes_max().saturating_mul(2),
             wal,
             commit: Index::ZERO,
@@ -191,8 +198,9 @@ impl Writer {
 
     fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let (group, index) = (entry.header.group, entry.header.index);
-        // Count an uncommitted entry against `tail_bytes_left`, and fail if it does not fit. Dropping it is not an
-        // option, because this replica may have acknowledged it to its leader.
+        // Count an uncommitted entry against `tail_bytes_left`, and fail if it does not fit.
+        // Dropping it is not an option, because this replica may have acknowledged it to its
+        // leader.
         if index > self.commit {
             let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
             self.tail_bytes_left = left.ok_or(self.too_long())?;
@@ -209,8 +217,9 @@ impl Writer {
     /// Writes the collected entries as one record.
     fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
-        // The WAL must not be full, and the entries must fit. Their size is checked with `has_internal_room`, because
-        // they may include a leader's internal entries, which can be larger than `has_room` allows for a client's.
+        // The WAL must not be full, and the entries must fit. Their size is checked with
+        // `has_internal_room`, because they may include a leader's internal entries, which can be
+        // larger than `has_room` allows for a client's.
         if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
             return Err(self.too_long());
         }
@@ -237,8 +246,8 @@ impl Writer {
     fn finish(mut self, write: &mut Sink<'_>) -> Result<NewWal, RegroupError> {
         self.append_run(write)?;
         self.seal(write)?;
-        // Fail if the new WAL is already full. After the restart, a leader must append an entry in its new term before
-        // anything can commit, and without commits no segment is ever freed.
+        // Fail if the new WAL is already full. After the restart, a leader must append an entry in
+        // its new term before anything can commit, and without commits no segment is ever freed.
         if !self.wal.has_room(0) {
             return Err(self.too_long());
         }

@@ -1,4 +1,5 @@
-//! Checks the bootstrap simulation against each host's history, independently of the decision logic under test.
+//! Checks the bootstrap simulation against each host's history, independently of the decision logic
+//! under test.
 
 use super::world::{Flags, HOSTS};
 use crate::cluster::{Halt, NodeDisk, NodeRecord};
@@ -8,7 +9,8 @@ use crate::time::{Duration, Time};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::peer::{RollCall, RollCallReply};
 
-/// The time within which a member's roll call must arrive at each reachable node that the member lists as a peer.
+/// The time within which a member's roll call must arrive at each reachable node that the member
+/// lists as a peer.
 const HEARD_WITHIN: Duration = Duration::from_millis(480);
 
 /// The situations that the seeds must cover. Without them, the checks would pass vacuously.
@@ -57,8 +59,9 @@ struct RunFacts {
 pub struct Checker {
     disks: [DiskFacts; HOSTS],
     runs: [RunFacts; HOSTS],
-    /// `expected[a][b]` is the time since which host `b` should have been sending roll calls to host `a`. That is the
-    /// case while `b` is a running member of another cluster, lists `a` as a peer, and can reach it.
+    /// `expected[a][b]` is the time since which host `b` should have been sending roll calls to
+    /// host `a`. That is the case while `b` is a running member of another cluster, lists `a` as a
+    /// peer, and can reach it.
     expected: [BTreeMap<usize, Time>; HOSTS],
     /// The initial members and the engine count of each cluster.
     shapes: BTreeMap<ClusterId, (Vec<Incarnation>, u32)>,
@@ -98,8 +101,8 @@ impl Checker {
     pub fn on_start(&mut self, host: usize, flags: &Flags, disk: &NodeDisk) {
         let (node, peers) = (Some(flags.node), flags.peers.len());
         self.runs[host] = RunFacts { node, peers, ..RunFacts::default() };
-        // The checker allows a halted node to run again if it has no cluster and is restarted with other nodes in
-        // `--peers`. That is the remedy that the halt's error message recommends.
+        // The checker allows a halted node to run again if it has no cluster and is restarted with
+        // other nodes in `--peers`. That is the remedy that the halt's error message recommends.
         self.disks[host].is_halted &= disk.record.has_cluster() || peers < 2;
     }
 
@@ -197,12 +200,13 @@ impl Checker {
         }
     }
 
-    /// Checks that a cluster founded by accident stops serving. Such a cluster has one node, which founded it without
-    /// `--peers` although another cluster still lists that node. The node must stop within `HEARD_WITHIN` once a member
-    /// of the other cluster can reach it.
+    /// Checks that a cluster founded by accident stops serving. Such a cluster has one node, which
+    /// founded it without `--peers` although another cluster still lists that node. The node must
+    /// stop within `HEARD_WITHIN` once a member of the other cluster can reach it.
     ///
-    /// `hosts` has a pair for each host. The first item is the set of other clusters' members that list the host as a
-    /// peer and can reach it. The second is the size of the host's own cluster, or `None` if the host is not serving.
+    /// `hosts` has a pair for each host. The first item is the set of other clusters' members that
+    /// list the host as a peer and can reach it. The second is the size of the host's own cluster,
+    /// or `None` if the host is not serving.
     pub fn on_step(&mut self, now: Time, hosts: &[(BTreeSet<usize>, Option<usize>)]) {
         for (host, (expected_by, members)) in hosts.iter().enumerate() {
             let since = |by: &usize| (*by, self.expected[host].get(by).copied().unwrap_or(now));

@@ -1,5 +1,5 @@
-//! The scenario that the bootstrap simulation runs for each random seed: an operator builds a cluster, faults occur,
-//! and the operator repairs the cluster as the nodes' error messages advise.
+//! The scenario that the bootstrap simulation runs for each random seed: an operator builds a
+//! cluster, faults occur, and the operator repairs the cluster as the nodes' error messages advise.
 
 use super::checker::Coverage;
 use super::world::{Flags, HOSTS, Process, World, address};
@@ -72,8 +72,8 @@ fn run_until<T>(
     }
 }
 
-/// Occasionally simulates `add-node` or `replace-node` for a node that waits to join. Both commands need a running
-/// member, and equal engine counts.
+/// Occasionally simulates `add-node` or `replace-node` for a node that waits to join. Both commands
+/// need a running member, and equal engine counts.
 fn admit(world: &mut World, cluster: ClusterId) {
     let host = world.random.usize(..8 * HOSTS);
     let Some(Process::Starting(bootstrap)) = world.hosts.get(host).map(|it| &it.process) else {
@@ -104,7 +104,8 @@ fn inject_fault(world: &mut World, cluster: ClusterId, founding_host: usize) {
         9..=11 => world.sides[host] = true,
         12..=16 => world.sides = [false; HOSTS],
         17 => {
-            // Simulate an unrelated node that takes over this host's address, and starts without `--peers`.
+            // Simulate an unrelated node that takes over this host's address, and starts without
+            // `--peers`.
             world.wipe(host);
             let node = NodeId(100);
             world.hosts[host].flags = Some(Flags { node, peers: [].into(), engines: 1 });
@@ -135,7 +136,8 @@ fn restore(world: &mut World, host: usize, from: ClusterId) {
         Some(NodeDisk { record, origin: Origin::Restored { from }, halt: None });
 }
 
-/// Starts a copy of host 0's data directory on host 1. The original may be running, starting or down.
+/// Starts a copy of host 0's data directory on host 1. The original may be running, starting or
+/// down.
 fn start_copy(world: &mut World) {
     world.wipe(1);
     world.hosts[1].disk = world.hosts[0].disk.clone();
@@ -162,9 +164,9 @@ fn heal(world: &mut World) {
     let initial_members =
         kept.and_then(|host| world.member(host)).map_or(vec![], |it| it.initial_members.clone());
     for host in (0..HOSTS).filter(|host| Some(*host) != kept) {
-        // Keep the host's disk only if it has no cluster, has the right node id, and is not listed as an initial member
-        // of the surviving cluster. Otherwise wipe it. An initial member could join only with its original `--peers`,
-        // which `configure` replaces below.
+        // Keep the host's disk only if it has no cluster, has the right node id, and is not listed
+        // as an initial member of the surviving cluster. Otherwise wipe it. An initial member could
+        // join only with its original `--peers`, which `configure` replaces below.
         let is_reusable = |NodeDisk { record, .. }: &NodeDisk| {
             let is_initial_member =
                 initial_members.iter().any(|it| it.incarnation == record.incarnation);

@@ -1,4 +1,5 @@
-//! Tests of repairing one engine's damaged files, with a crash injected after any step of the repair.
+//! Tests of repairing one engine's damaged files, with a crash injected after any step of the
+//! repair.
 
 use crate::cluster::NodeRecord;
 use crate::cluster::repair::{self, DAMAGED_MAX, RepairRefusal, RepairStep};
@@ -18,7 +19,8 @@ enum Directory {
 struct Files {
     record: NodeRecord,
     directory: Directory,
-    /// True if the high-water mark, which is stored outside the engine's directory, shows that the WAL was written to.
+    /// True if the high-water mark, which is stored outside the engine's directory, shows that the
+    /// WAL was written to.
     has_high_water_mark: bool,
     set_aside: Vec<u32>,
     has_founded: bool,
@@ -73,8 +75,8 @@ fn record(initial_members: u8) -> NodeRecord {
 }
 
 impl Files {
-    /// Starts the engine, repairing it first if it is damaged. If the repair has more than `steps_max` steps, simulates
-    /// a crash after `steps_max` of them.
+    /// Starts the engine, repairing it first if it is damaged. If the repair has more than
+    /// `steps_max` steps, simulates a crash after `steps_max` of them.
     fn start(&mut self, steps_max: usize) {
         if self.directory == Directory::Damaged {
             let plan = repair::plan(&self.record, ENGINE, &self.set_aside);

@@ -1,7 +1,8 @@
-//! A simulation of four hosts on virtual time, which run the real bootstrap, admission and roll call code.
+//! A simulation of four hosts on virtual time, which run the real bootstrap, admission and roll
+//! call code.
 //!
-//! Consensus is not simulated. Each cluster has one authoritative member list, a real [`Meta`], whose changes reach the
-//! running members after a delay.
+//! Consensus is not simulated. Each cluster has one authoritative member list, a real [`Meta`],
+//! whose changes reach the running members after a delay.
 
 use super::checker::Checker;
 use crate::cluster::admission::{Admission, Identity};
@@ -49,7 +50,8 @@ pub struct Host {
     pub flags: Option<Flags>,
     pub disk: Option<NodeDisk>,
     pub process: Process,
-    /// The number of times that the host's process has started. It is used to drop answers to an earlier process.
+    /// The number of times that the host's process has started. It is used to drop answers to an
+    /// earlier process.
     starts: u64,
     restart_at: Time,
 }
@@ -81,7 +83,8 @@ pub struct World {
     /// The committed member list of each cluster.
     pub clusters: BTreeMap<ClusterId, Meta>,
     pub checker: Checker,
-    /// The packets in flight. Maps (arrival time, sequence number) to the receiving host and the packet.
+    /// The packets in flight. Maps (arrival time, sequence number) to the receiving host and the
+    /// packet.
     packets: BTreeMap<(Time, u64), (usize, Packet)>,
     sent: u64,
 }
@@ -174,8 +177,8 @@ impl World {
         self.checker.on_step(self.now, &sight);
     }
 
-    /// Returns the running members of other clusters that can reach `host`, and whose member list has that host's node
-    /// id and address.
+    /// Returns the running members of other clusters that can reach `host`, and whose member list
+    /// has that host's node id and address.
     fn expected_by(&self, host: usize) -> BTreeSet<usize> {
         let Some(flags) = &self.hosts[host].flags else { return BTreeSet::new() };
         let own = self.hosts[host].disk.as_ref().map(|disk| disk.record.cluster);
@@ -210,8 +213,8 @@ impl World {
         self.feed(host, |_, _| ());
     }
 
-    /// Gives a starting node an input and performs its actions. Returns `None` if the node is not starting, or stops
-    /// before it can answer.
+    /// Gives a starting node an input and performs its actions. Returns `None` if the node is not
+    /// starting, or stops before it can answer.
     fn feed<T>(&mut self, host: usize, input: impl FnOnce(&mut Bootstrap, Time) -> T) -> Option<T> {
         let Process::Starting(bootstrap) = &mut self.hosts[host].process else { return None };
         let output = input(bootstrap, self.now);
@@ -298,7 +301,8 @@ impl World {
         self.hosts[host].process = Process::Serving(Box::new(member));
     }
 
-    /// Runs one step of a serving member: updates its member list and its links, dials peers, and sends roll calls.
+    /// Runs one step of a serving member: updates its member list and its links, dials peers, and
+    /// sends roll calls.
     fn run_member(&mut self, host: usize) {
         let linked = self.update_links(host);
         let Host { process: Process::Serving(member), disk: Some(disk), .. } =
@@ -328,8 +332,8 @@ impl World {
         }
     }
 
-    /// Returns the peers that a member is linked to. The member also dials peers with lower ids, and announces the
-    /// cluster to those that do not know it yet.
+    /// Returns the peers that a member is linked to. The member also dials peers with lower ids,
+    /// and announces the cluster to those that do not know it yet.
     fn update_links(&mut self, host: usize) -> BTreeSet<NodeId> {
         let dials = self.random.below(10) == 0;
         let own = self.member(host).unwrap();
@@ -359,7 +363,8 @@ impl World {
         linked
     }
 
-    /// Sends the cluster announcement of host `from` to host `to`. Does nothing if `from` is not serving in a cluster.
+    /// Sends the cluster announcement of host `from` to host `to`. Does nothing if `from` is not
+    /// serving in a cluster.
     pub fn send_announcement(&mut self, from: usize, to: usize) {
         let Some(member) = self.member(from) else { return };
         let (mut frames, engines) = (Vec::new(), member.engines);
@@ -425,8 +430,8 @@ impl World {
         Some(self.hosts[host].disk.as_ref()?.record.incarnation.0)
     }
 
-    /// Delivers a peer's hello to `host`. Returns the host's answer and any announcement frames that follow it, or
-    /// `None` if the host is down.
+    /// Delivers a peer's hello to `host`. Returns the host's answer and any announcement frames
+    /// that follow it, or `None` if the host is down.
     fn greet(&mut self, host: usize, hello: &PeerHello) -> Option<(PeerAnswer, Vec<u8>)> {
         let mut frames = Vec::new();
         let own = match &self.hosts[host].process {

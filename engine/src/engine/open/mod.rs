@@ -52,7 +52,8 @@ pub enum OpenError {
         /// The inconsistency that Raft found when restoring the replica.
         error: crate::raft::RestoreError,
     },
-    /// The cluster or a group is at a feature level above what this build supports, or above `--level-max`.
+    /// The cluster or a group is at a feature level above what this build supports, or above
+    /// `--level-max`.
     #[error(
         "E108 the cluster's feature level is {level}, but this node supports only levels up to {known}. Start the newer version, without --level-max"
     )]
@@ -80,7 +81,8 @@ pub(crate) struct Placements<'a> {
 }
 
 impl Placements<'_> {
-    /// A group's placement at bootstrap, if this `incarnation` of its replica has existed since then.
+    /// A group's placement at bootstrap, if this `incarnation` of its replica has existed since
+    /// then.
     fn founded(
         &self,
         config: &EngineConfig,
@@ -92,8 +94,8 @@ impl Placements<'_> {
     }
 }
 
-/// Replays the WAL, loads the snapshots that it refers to, and builds the shards. With `salvage`, it loads those files
-/// instead, and reads past any damage in the WAL.
+/// Replays the WAL, loads the snapshots that it refers to, and builds the shards. With `salvage`,
+/// it loads those files instead, and reads past any damage in the WAL.
 pub(crate) fn open(
     config: &EngineConfig,
     places: &Placements<'_>,
@@ -102,7 +104,8 @@ pub(crate) fn open(
     salvage: Option<&Beside>,
 ) -> Result<Opened, OpenError> {
     let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
-    // List only the groups that existed at bootstrap. Groups created by splits are discovered during WAL replay.
+    // List only the groups that existed at bootstrap. Groups created by splits are discovered
+    // during WAL replay.
     let groups: Vec<GroupId> = (0..=config.shards).map(GroupId).filter(is_ours).collect();
     let wal_config = WalConfig {
         segment_bytes: config.segment_bytes,
@@ -191,9 +194,9 @@ fn shard(
     let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, snapshot);
     let files = files.iter().filter(|it| it.group == group);
     shard.replica.open_pages(now, pages, files.map(|it| (it.page, it.bytes)));
-    // `parent` is set if a split created this group and the replica is not yet a member of it. The replica then copies
-    // the start of its log from the parent shard's replica on this node. It may do so even if it was created by a
-    // `Join` from the group's leader, and not by the split.
+    // `parent` is set if a split created this group and the replica is not yet a member of it. The
+    // replica then copies the start of its log from the parent shard's replica on this node. It may
+    // do so even if it was created by a `Join` from the group's leader, and not by the split.
     parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
     shard
 }
@@ -231,7 +234,8 @@ pub fn machine_config(
     machine::MachineConfig { cluster, cache_bytes_max, secret }
 }
 
-/// The members of a group before its first entry. Only a replica that `founds` the group knows them.
+/// The members of a group before its first entry. Only a replica that `founds` the group knows
+/// them.
 fn initial_configuration(config: &EngineConfig, founds: Option<&Replicas>) -> Configuration {
     founds.map_or(Configuration::UNKNOWN, |replicas| {
         let voters = config.initial_members.iter().filter(|m| replicas.nodes.contains(&m.node));
@@ -264,8 +268,9 @@ fn raft_config(
     }
 }
 
-/// Builds the entries that the meta group's first leader proposes: the initial members, then the bootstrap record. The
-/// record comes last, so any state that contains it also contains all initial members.
+/// Builds the entries that the meta group's first leader proposes: the initial members, then the
+/// bootstrap record. The record comes last, so any state that contains it also contains all initial
+/// members.
 fn bootstrap_entries(config: &EngineConfig) -> Vec<(Kind, Vec<u8>)> {
     let mut entries = Vec::new();
     for node in initial_members(config) {

@@ -1,7 +1,7 @@
 //! Rebuilds an engine's replicas while its WAL is read.
 //!
-//! A committed entry is applied as soon as it is read, and then dropped. So a restart needs memory for the state and
-//! the end of each log, however large the WAL is.
+//! A committed entry is applied as soon as it is read, and then dropped. So a restart needs memory
+//! for the state and the end of each log, however large the WAL is.
 
 use super::OpenError;
 use crate::engine::{EngineConfig, ReadSnapshot};
@@ -71,7 +71,8 @@ pub(super) struct Replayer<'a, 'd> {
     pub empty: &'a dyn Fn(GroupId, Incarnation) -> Recovered,
     pub snapshot: &'a mut ReadSnapshot<'d>,
     pub page_files: Option<&'d mut dyn PageFiles>,
-    /// The replicas so far. The WAL reports one after the other, so only the last one is incomplete.
+    /// The replicas so far. The WAL reports one after the other, so only the last one is
+    /// incomplete.
     pub replicas: Vec<Recovered>,
     /// The memory that the complete replicas have left for pages of message bodies, in bytes.
     pub pages_bytes: u64,

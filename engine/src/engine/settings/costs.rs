@@ -1,4 +1,5 @@
-//! Computes what a change to the cluster would cost each node, from the findings of a [survey](super::survey).
+//! Computes what a change to the cluster would cost each node, from the findings of a
+//! [survey](super::survey).
 
 use super::lending::{cache_share, shards_by_node};
 use super::survey::Findings;
@@ -15,14 +16,15 @@ use wire::cluster::{Cost, NodeCost};
 use wire::peer::ShardUsage;
 use wire::text::Readable;
 
-/// Besides its copy, a split needs a quarter of the shard's size for data in transit. A small shard needs its whole size
-/// again, up to this many bytes.
+/// Besides its copy, a split needs a quarter of the shard's size for data in transit. A small shard
+/// needs its whole size again, up to this many bytes.
 const SPLIT_SLACK_BYTES: u64 = 64 << 20;
 /// The maximum number of warnings about one change.
 const WARNINGS_MAX: usize = 16;
 
 impl Findings {
-    /// The cost of a split. It copies one shard at a time, so a node needs room for a copy of its largest shard.
+    /// The cost of a split. It copies one shard at a time, so a node needs room for a copy of its
+    /// largest shard.
     pub(super) fn split_cost(&self, meta: &Meta) -> Cost {
         let mut cost = self.gaps(meta);
         for (node, shards) in shards_by_node(meta) {

@@ -1,4 +1,5 @@
-//! Carries the shards' budget reports to the meta leader's [`Ledger`](crate::budget::ledger::Ledger), and its grants back.
+//! Carries the shards' budget reports to the meta leader's
+//! [`Ledger`](crate::budget::ledger::Ledger), and its grants back.
 
 use crate::budget::ledger::Bound;
 use crate::budget::node::{evicts_at, state_max};
@@ -12,7 +13,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::peer::{BudgetGrant, BudgetReport, NodeRoom};
 
-/// The delay between a report and the next plan, for each shard. It bounds the CPU time that plans take.
+/// The delay between a report and the next plan, for each shard. It bounds the CPU time that plans
+/// take.
 const PLAN_DELAY_PER_SHARD: Duration = Duration::from_micros(100);
 /// Loans may raise a node's cache to `1 / CACHE_PART` of its memory.
 const CACHE_PART: u64 = 4;
@@ -68,7 +70,8 @@ impl Engine {
         self.send_envelopes(now, effects);
     }
 
-    /// A node's last report. A node that this engine has never heard from is assumed to be like this one.
+    /// A node's last report. A node that this engine has never heard from is assumed to be like
+    /// this one.
     pub(super) fn room_of(&self, node: NodeId) -> NodeRoom {
         self.shared
             .rooms

@@ -1,14 +1,15 @@
-//! Redirects a replica move whose target node is down, so that the move does not wait for that node.
+//! Redirects a replica move whose target node is down, so that the move does not wait for that
+//! node.
 //!
-//! 1. A group's leader that cannot reach the target of a move sends [`MoveBlocked`] to the meta leader, about once a
-//!    second.
-//! 2. If the meta leader has also been unable to reach that node for twice `balance_after`, it proposes
-//!    `META_REDIRECT`, which selects another target.
-//! 3. Once the meta leader reaches all voting nodes again, it proposes `META_REBALANCE`, which spreads the replicas
-//!    evenly over zones and nodes again.
+//! 1. A group's leader that cannot reach the target of a move sends [`MoveBlocked`] to the meta
+//!    leader, about once a second.
+//! 2. If the meta leader has also been unable to reach that node for twice `balance_after`, it
+//!    proposes `META_REDIRECT`, which selects another target.
+//! 3. Once the meta leader reaches all voting nodes again, it proposes `META_REBALANCE`, which
+//!    spreads the replicas evenly over zones and nodes again.
 //!
-//! This works whatever started the move, and also if the target fails during the move. A new meta leader measures each
-//! node's downtime from zero.
+//! This works whatever started the move, and also if the target fails during the move. A new meta
+//! leader measures each node's downtime from zero.
 
 use crate::effects::Effects;
 use crate::engine::Engine;
@@ -29,12 +30,14 @@ use wire::peer::MoveBlocked;
 pub struct Liveness {
     /// The unreachable voting nodes, each with the time at which it was first found unreachable.
     down_since: BTreeMap<NodeId, Time>,
-    /// Whether the current placement is known to need no rebalancing. The check is too expensive to repeat every second.
+    /// Whether the current placement is known to need no rebalancing. The check is too expensive to
+    /// repeat every second.
     pub is_balanced: bool,
 }
 
 impl Engine {
-    /// Reports blocked moves to the meta leader. On the meta leader, proposes a rebalancing if one is due.
+    /// Reports blocked moves to the meta leader. On the meta leader, proposes a rebalancing if one
+    /// is due.
     pub(super) fn check_liveness(&mut self, now: Time, effects: &mut Effects) {
         if self.nodes.level() < Level::ZONE_SHARING {
             return;
@@ -52,8 +55,9 @@ impl Engine {
         self.report_blocked_moves(now, effects);
     }
 
-    /// Handles a leader's report that the target node of its replica move is unreachable. If this engine leads the meta
-    /// shard and that node has been down for twice `balance_after`, it proposes another target.
+    /// Handles a leader's report that the target node of its replica move is unreachable. If this
+    /// engine leads the meta shard and that node has been down for twice `balance_after`, it
+    /// proposes another target.
     pub(super) fn on_move_blocked(
         &mut self,
         now: Time,
@@ -76,7 +80,8 @@ impl Engine {
         }
     }
 
-    /// True if `node` is the local node, or a connected peer that is not suspected of having failed.
+    /// True if `node` is the local node, or a connected peer that is not suspected of having
+    /// failed.
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         let peers = &self.shared.peers;
         node == self.config.node || peers.linked.contains(&node) && !peers.suspected.contains(&node)

@@ -1,11 +1,13 @@
 //! The engine's part in cluster settings, node profiles and the progress of splits.
 //!
-//! This file has the log entries and messages that the engine generates without a client's request. Each is repeated
-//! until the replicated state reflects it, so a lost message or a leader change only causes a delay.
+//! This file has the log entries and messages that the engine generates without a client's request.
+//! Each is repeated until the replicated state reflects it, so a lost message or a leader change
+//! only causes a delay.
 //!
-//! - The meta leader records the cluster's initial settings, the profiles that nodes announce, and each finished split.
-//! - A shard's leader proposes the shard's range of name hashes once. It proposes the settings whenever the meta shard
-//!   has newer ones.
+//! - The meta leader records the cluster's initial settings, the profiles that nodes announce, and
+//!   each finished split.
+//! - A shard's leader proposes the shard's range of name hashes once. It proposes the settings
+//!   whenever the meta shard has newer ones.
 
 mod costs;
 mod lending;
@@ -62,13 +64,14 @@ impl EngineConfig {
 }
 
 impl Engine {
-    /// True if the new meta state `next` changes the cluster settings, or lacks this node's current profile.
+    /// True if the new meta state `next` changes the cluster settings, or lacks this node's current
+    /// profile.
     pub(super) fn has_due_settings(&self, next: &Meta) -> bool {
         next.settings() != self.nodes.settings() || self.owes_profile(next)
     }
 
-    /// True if this node is new, and the meta shard does not have its profile yet. Always false except on the engine
-    /// that hosts the meta shard.
+    /// True if this node is new, and the meta shard does not have its profile yet. Always false
+    /// except on the engine that hosts the meta shard.
     pub(super) fn is_unannounced(&self) -> bool {
         self.owes_profile(&self.nodes) && self.nodes.profile(self.config.node).is_none()
     }
@@ -78,8 +81,8 @@ impl Engine {
             && meta.takes_profile(self.config.node, &self.config.own_profile())
     }
 
-    /// Proposes pending settings entries in the groups that are led here, and announces this node's profile if the meta
-    /// shard lacks it.
+    /// Proposes pending settings entries in the groups that are led here, and announces this node's
+    /// profile if the meta shard lacks it.
     pub(super) fn propagate_settings(&mut self, now: Time, effects: &mut Effects) {
         self.announce_room(effects);
         self.report_budgets(now, effects);
@@ -120,10 +123,11 @@ impl Engine {
         })
     }
 
-    /// The entry that a shard's leader must propose next: `SHARD_RANGE` if the shard has no hash range yet, or else
-    /// `SHARD_SETTINGS` if the meta shard has newer settings.
+    /// The entry that a shard's leader must propose next: `SHARD_RANGE` if the shard has no hash
+    /// range yet, or else `SHARD_SETTINGS` if the meta shard has newer settings.
     ///
-    /// A shard that is paused for a split would ignore the settings, so they are left for a later periodic broadcast.
+    /// A shard that is paused for a split would ignore the settings, so they are left for a later
+    /// periodic broadcast.
     fn due_in_shard(&self, machine: &Machine, shard: u32) -> Option<(Kind, Vec<u8>)> {
         if machine.range().is_none() {
             return Some((kind::SHARD_RANGE, range_payload(shard, self.config.shards)));
@@ -176,8 +180,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Handles a new shard's report that the split leading to `layout` is complete. The report is ignored unless this
-    /// engine leads the meta shard, and that split is the one in progress.
+    /// Handles a new shard's report that the split leading to `layout` is complete. The report is
+    /// ignored unless this engine leads the meta shard, and that split is the one in progress.
     pub(super) fn on_split_done(&mut self, now: Time, layout: Layout, effects: &mut Effects) {
         let splitting = self.led_meta().and_then(Meta::splitting);
         if splitting.is_some_and(|range| range.layout_after_split() == layout) {

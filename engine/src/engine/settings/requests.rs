@@ -1,5 +1,5 @@
-//! The requests that read or change the cluster's nodes, settings and shard count. The meta leader reviews a change
-//! before it proposes it, so that a refusal can state its reason.
+//! The requests that read or change the cluster's nodes, settings and shard count. The meta leader
+//! reviews a change before it proposes it, so that a refusal can state its reason.
 
 use crate::effects::Effects;
 use crate::engine::Engine;
@@ -23,7 +23,8 @@ use wire::message::{
     ZoneMembers,
 };
 
-/// The delay before a client retries a settings change that the leader is still checking, in milliseconds.
+/// The delay before a client retries a settings change that the leader is still checking, in
+/// milliseconds.
 const REVIEW_RETRY_MS: u32 = 20;
 /// The time for which the finding that a new node is too small stays valid.
 const UNFIT_FOR: Duration = Duration::from_secs(1);
@@ -31,7 +32,8 @@ const UNFIT_FOR: Duration = Duration::from_secs(1);
 /// The reason why the leader does not propose a settings change.
 enum Objection {
     Refused(Refusal),
-    /// The change cannot be reviewed until a survey has collected the nodes' free resources and the shards' sizes.
+    /// The change cannot be reviewed until a survey has collected the nodes' free resources and the
+    /// shards' sizes.
     Unsurveyed,
 }
 
@@ -95,11 +97,12 @@ impl Engine {
 
     /// Proposes adding, draining or forgetting a node, or refuses the request with a reason.
     ///
-    /// During a split, adding a new node or draining a running one is refused. Replacing a node or draining one that is
-    /// down stays allowed: a split needs every voter of its shard, so a dead voter would otherwise block it forever.
+    /// During a split, adding a new node or draining a running one is refused. Replacing a node or
+    /// draining one that is down stays allowed: a split needs every voter of its shard, so a dead
+    /// voter would otherwise block it forever.
     ///
-    /// A drain is also refused while a new node that must take over the drained node's replicas is not ready
-    /// (`Meta::check_drain`).
+    /// A drain is also refused while a new node that must take over the drained node's replicas is
+    /// not ready (`Meta::check_drain`).
     pub(in crate::engine) fn on_node_change(
         &mut self,
         now: Time,
@@ -124,8 +127,8 @@ impl Engine {
         }
     }
 
-    /// Reviews a change of the settings or shards, and proposes it in the meta group if it is valid. A preview is only
-    /// answered.
+    /// Reviews a change of the settings or shards, and proposes it in the meta group if it is
+    /// valid. A preview is only answered.
     pub(in crate::engine) fn on_cluster_change(
         &mut self,
         now: Time,
@@ -138,8 +141,8 @@ impl Engine {
             return self.redirect(frame.caller, GroupId::META, effects);
         };
         let shard = &self.shards[at];
-        // These requests need `Level::SCALING`. Below it, skip validation, and let `propose_to_meta` refuse the request
-        // with the usual feature level error.
+        // These requests need `Level::SCALING`. Below it, skip validation, and let
+        // `propose_to_meta` refuse the request with the usual feature level error.
         if shard.state().level() < Level::SCALING {
             return self.propose_to_meta(now, frame, request, effects);
         }
@@ -219,8 +222,8 @@ impl Engine {
         }
     }
 
-    /// True if a new node has room for the replicas that recording its profile would give it. The node repeats its
-    /// announcement, so the answer may be false while a survey runs.
+    /// True if a new node has room for the replicas that recording its profile would give it. The
+    /// node repeats its announcement, so the answer may be false while a survey runs.
     pub(super) fn can_host(
         &mut self,
         now: Time,

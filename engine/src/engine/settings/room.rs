@@ -1,8 +1,9 @@
 //! Keeps the node within its [memory and disk](crate::budget::node).
 //!
-//! Each node tells its peers what it is short of. A shard's leader logs the shortages of the shard's voting nodes, and the
-//! writes after that entry are refused if they would add to those kinds of state. Refusing in the log gives a retried call
-//! the same outcome as its first attempt, and lets a list of operations delete keys while its puts fail.
+//! Each node tells its peers what it is short of. A shard's leader logs the shortages of the
+//! shard's voting nodes, and the writes after that entry are refused if they would add to those
+//! kinds of state. Refusing in the log gives a retried call the same outcome as its first attempt,
+//! and lets a list of operations delete keys while its puts fail.
 
 use super::lending::{cache_share, shards_by_node};
 use crate::budget::node::{Footprint, Measurement, Room, Shortage};
@@ -54,12 +55,14 @@ impl Engine {
         self.fit_wal(effects);
     }
 
-    /// Frees memory for a split that waits. While it waits, any copy that its child has is outdated. Deletions, and a copy
-    /// that was given up, leave gaps between cache entries, which stay resident until the cache is compacted.
+    /// Frees memory for a split that waits. While it waits, any copy that its child has is
+    /// outdated. Deletions, and a copy that was given up, leave gaps between cache entries, which
+    /// stay resident until the cache is compacted.
     fn reclaim_memory(&mut self, now: Time) {
         self.shards.touch_all().for_each(|it| it.replica.unload_outdated_copy());
         if self.shared.rooms.admits_compaction(now) {
-            // The shards of an engine share the allocator's pages, which become free only when all of them have moved out.
+            // The shards of an engine share the allocator's pages, which become free only when all
+            // of them have moved out.
             self.shards.touch_all().for_each(|it| it.replica.begin_compaction());
         }
     }
@@ -72,7 +75,8 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let before = self.shared.rooms.own;
-        // Only a measurement lowers the reserve, because saved message bodies leave the footprint and take free space.
+        // Only a measurement lowers the reserve, because saved message bodies leave the footprint
+        // and take free space.
         let disk = used.disk.max(before.used.disk);
         self.assess(now, before.host, Footprint { disk, ..used }, effects);
         // An engine that has not seen the shortage yet may have reported to the same peers since.
@@ -129,7 +133,8 @@ impl Engine {
         self.shared.rooms.reports.insert(node, room);
     }
 
-    /// The entry that a shard's leader must propose, if the shortage of the shard's nodes has changed.
+    /// The entry that a shard's leader must propose, if the shortage of the shard's nodes has
+    /// changed.
     pub(super) fn due_shortage(&self, shard: &Shard, machine: &Machine) -> Option<(Kind, Vec<u8>)> {
         let shortages = shard.replica.storing_nodes().map(|node| self.shared.rooms.shortage(node));
         let shortage = shortages.fold(Shortage::NONE, |all, one| all | one);

@@ -1,8 +1,8 @@
 //! The resource survey, from which the meta leader computes the [cost](super::costs) of a change.
 //!
-//! Shard sizes, free memory and free disk space change all the time, so they are not replicated. The meta leader asks
-//! the nodes and shards for them only before a change, such as a split or a new node. It answers a client with `Busy` until
-//! all have replied or [`TIMEOUT`] has passed.
+//! Shard sizes, free memory and free disk space change all the time, so they are not replicated.
+//! The meta leader asks the nodes and shards for them only before a change, such as a split or a
+//! new node. It answers a client with `Busy` until all have replied or [`TIMEOUT`] has passed.
 
 use crate::budget::Grant;
 use crate::effects::Effects;
@@ -31,7 +31,8 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Survey {
     running: Option<Findings>,
-    /// The added nodes that get no replicas because they are too small, each with the time of the check and the reason.
+    /// The added nodes that get no replicas because they are too small, each with the time of the
+    /// check and the reason.
     pub(super) unfit: BTreeMap<NodeId, (Time, String)>,
 }
 
@@ -48,8 +49,9 @@ pub struct Findings {
 type Holder = (u64, Box<[u8]>);
 
 impl Survey {
-    /// The survey's findings, once all voting nodes and all shards have replied or `TIMEOUT` has passed. Returns `None`
-    /// before that, if no survey is running, or if it is older than `STALE_AFTER`.
+    /// The survey's findings, once all voting nodes and all shards have replied or `TIMEOUT` has
+    /// passed. Returns `None` before that, if no survey is running, or if it is older than
+    /// `STALE_AFTER`.
     pub(super) fn findings(&self, now: Time, meta: &Meta) -> Option<&Findings> {
         let it = self.running.as_ref().filter(|it| now.since(it.began) < STALE_AFTER)?;
         let is_complete = it.silent_node(meta).is_none() && it.silent_shard(meta).is_none();
@@ -96,7 +98,8 @@ impl Findings {
         })
     }
 
-    /// A voting node that has not replied, if any. Non-voting nodes are not needed to approve a split or more replicas.
+    /// A voting node that has not replied, if any. Non-voting nodes are not needed to approve a
+    /// split or more replicas.
     fn silent_node(&self, meta: &Meta) -> Option<NodeId> {
         let votes = |node: &NodeId| meta.profile(*node).is_some_and(|profile| profile.is_voting);
         meta.members().filter(votes).find(|node| !self.nodes.contains_key(node))
@@ -157,8 +160,8 @@ impl Engine {
         )
     }
 
-    /// Handles a node profile, a report of a blocked replica move, or a message about resources. The sender is a peer
-    /// or this node.
+    /// Handles a node profile, a report of a blocked replica move, or a message about resources.
+    /// The sender is a peer or this node.
     ///
     /// # Errors
     /// [`WireError::Malformed`] when the body is no such message.
@@ -229,7 +232,8 @@ impl Engine {
         let usage = ShardUsage {
             survey: ask.survey,
             memory_bytes: state_bytes + status.pages.memory_bytes,
-            // The state counts twice, because the old snapshot stays on disk until the next one is complete.
+            // The state counts twice, because the old snapshot stays on disk until the next one is
+            // complete.
             disk_bytes: 2 * state_bytes + machine.message_bytes.max(status.pages.file_bytes),
             shard,
             is_moving: (!led.has_its_voters()).into(),

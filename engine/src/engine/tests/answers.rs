@@ -1,4 +1,5 @@
-//! Tests that output stays bounded and no reply is lost, despite large replies and clients that do not read.
+//! Tests that output stays bounded and no reply is lost, despite large replies and clients that do
+//! not read.
 
 use super::*;
 use crate::limits::{
@@ -17,8 +18,8 @@ fn other(index: u32) -> ConnId {
     ConnId { index, generation: 7 }
 }
 
-/// The replies sent in one event loop iteration: the number of bytes for each connection index, and the kind of each
-/// frame.
+/// The replies sent in one event loop iteration: the number of bytes for each connection index, and
+/// the kind of each frame.
 #[derive(Default)]
 struct Turn {
     bytes: Vec<(u32, usize)>,

@@ -146,8 +146,8 @@ fn a_backup_that_goes_on_to_another_group_leaves_nothing_of_the_one_before() {
     node.begin(BACKUP, GroupId::META);
     assert!(node.ready().total < total);
     assert_eq!(node.read(0).code, Some(Code::BackupGone));
-    // Now begin the backup of the meta group before the request for `GROUP` has been answered. The request for `GROUP`
-    // must fail with `Unavailable`.
+    // Now begin the backup of the meta group before the request for `GROUP` has been answered. The
+    // request for `GROUP` must fail with `Unavailable`.
     node.begin(BACKUP, GROUP);
     node.turn();
     node.begin(BACKUP, GroupId::META);

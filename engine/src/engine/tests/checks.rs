@@ -4,7 +4,8 @@ use super::trio::{G, Trio};
 use super::*;
 use crate::machine::Slice;
 
-/// Runs two state checks. Returns each replica's last compared index, and the nodes that it reports as differing.
+/// Runs two state checks. Returns each replica's last compared index, and the nodes that it reports
+/// as differing.
 fn checked(trio: &mut Trio) -> Vec<(Index, Vec<NodeId>)> {
     for _ in 0..40 {
         trio.pass(50);

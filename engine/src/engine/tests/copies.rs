@@ -1,4 +1,5 @@
-//! Two clusters with the same ids and terms but different writes, as when copies of all nodes have run on their own.
+//! Two clusters with the same ids and terms but different writes, as when copies of all nodes have
+//! run on their own.
 
 use super::trio::{G, Trio};
 use super::*;

@@ -7,7 +7,8 @@ use wire::message::{DetailedError, LockAcquireIn, LockRelease};
 
 const SHARDS: u32 = 4;
 
-/// A node that leads all shards at the newest feature level, and its test clients. Each client runs one transaction.
+/// A node that leads all shards at the newest feature level, and its test clients. Each client runs
+/// one transaction.
 struct Clients {
     node: Node,
     request: u64,
@@ -46,8 +47,8 @@ impl Clients {
         self.request
     }
 
-    /// Sends an acquire of `lock(shard)` in the client's transaction, and returns the request id. A higher client
-    /// number means a younger transaction.
+    /// Sends an acquire of `lock(shard)` in the client's transaction, and returns the request id. A
+    /// higher client number means a younger transaction.
     fn acquire(&mut self, client: u8, shard: u32, mode: LockMode) -> u64 {
         let sequence = self.sequences.entry((client, shard)).or_default();
         *sequence += 1;
@@ -136,7 +137,8 @@ fn a_wait_behind_a_cycle_or_in_a_diamond_is_not_aborted() {
     clients.acquire(2, 0, exclusive);
     clients.acquire(3, 0, exclusive);
     assert!(clients.pass(3_000).is_empty());
-    // Client 1 closes a cycle with client 2. Client 4 is younger and waits for client 2, but is not in the cycle.
+    // Client 1 closes a cycle with client 2. Client 4 is younger and waits for client 2, but is not
+    // in the cycle.
     clients.holds(2, 3, exclusive);
     clients.acquire(1, 3, exclusive);
     let answered: Vec<Kind> = clients.pass(3_000).into_iter().map(|(_, kind, _)| kind).collect();
@@ -150,8 +152,8 @@ fn a_cycle_that_ends_before_its_confirmation_aborts_no_wait() {
     clients.holds(2, 1, LockMode::Exclusive);
     let first = clients.acquire(1, 1, LockMode::Exclusive);
     clients.acquire(2, 0, LockMode::Exclusive);
-    // Wait only 20 ms, so that the release below arrives during the deadlock search. Each hop of the search between
-    // shards takes 10 ms in this test.
+    // Wait only 20 ms, so that the release below arrives during the deadlock search. Each hop of
+    // the search between shards takes 10 ms in this test.
     assert!(clients.pass(20).is_empty());
     let (session, sequence) = ([1; 16], 2);
     let call = Call { session, sequence, answered_below: 1 };

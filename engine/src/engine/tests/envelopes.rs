@@ -8,7 +8,8 @@ use wire::peer::Mail;
 const FIRST: GroupId = GroupId(1);
 const SECOND: GroupId = GroupId(2);
 
-/// Starts two engines of one node at the newest feature level. The first hosts group 1, and the second hosts group 2.
+/// Starts two engines of one node at the newest feature level. The first hosts group 1, and the
+/// second hosts group 2.
 fn engines() -> [Node; 2] {
     let config = |engine| EngineConfig { engine, engines: 2, shards: 2, ..config() };
     let mut engines = [0, 1].map(|engine| Node::without_clients(config(engine)));
@@ -20,8 +21,8 @@ fn engines() -> [Node; 2] {
     engines
 }
 
-/// Delivers the frames that the two engines have queued for each other, and returns their number. Replies to those
-/// frames stay queued.
+/// Delivers the frames that the two engines have queued for each other, and returns their number.
+/// Replies to those frames stay queued.
 fn carry(engines: &mut [Node; 2]) -> usize {
     engines.iter_mut().for_each(Node::turn);
     let all = engines.iter_mut().flat_map(|it| std::mem::take(&mut it.effects.across));
@@ -128,9 +129,10 @@ fn a_new_leader_proposes_no_mail_before_it_has_counted_an_outage() {
     let old = trio.leader();
     let [new, absent] = trio.others(old);
     trio.isolate(absent);
-    // Send the next leader a clock reading that is 60 s ahead, so that it believes that the group was down for 60 s. An
-    // outage counts only if a majority of voters measured it. The old leader did not, so the new leader waits for the
-    // isolated voter's reading, and must propose no cross-shard message meanwhile.
+    // Send the next leader a clock reading that is 60 s ahead, so that it believes that the group
+    // was down for 60 s. An outage counts only if a majority of voters measured it. The old leader
+    // did not, so the new leader waits for the isolated voter's reading, and must propose no
+    // cross-shard message meanwhile.
     let (mut rows, raft) = (Vec::new(), trio.shard(old).raft());
     let ahead = raft.clock(trio.now) + Duration::from_secs(60);
     crate::outage::put_row(&mut rows, G, raft.term(), ahead);

@@ -20,8 +20,8 @@ fn cache_bytes(node: &Node) -> u64 {
     node.engine.shards()[1].state().status().cache_bytes
 }
 
-/// Starts a node, writes and reads the key "hot", and then writes about three times the cache's budget. Returns before
-/// eviction catches up.
+/// Starts a node, writes and reads the key "hot", and then writes about three times the cache's
+/// budget. Returns before eviction catches up.
 fn outrun() -> Node {
     let mut node = Node::with(EngineConfig { cache_bytes_max: BUDGET, ..config() });
     put(&mut node, "hot", b"first");

@@ -1,4 +1,5 @@
-//! Tests that leadership is not transferred to a node that has reached its limit on client connections.
+//! Tests that leadership is not transferred to a node that has reached its limit on client
+//! connections.
 
 use super::trio::Trio;
 use super::*;

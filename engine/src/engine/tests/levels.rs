@@ -3,7 +3,8 @@
 use super::*;
 use wire::message::{CacheDelete, Expect};
 
-/// Starts a node whose simulated build introduces cache deletes at level 3, and which accepts levels up to `level_max`.
+/// Starts a node whose simulated build introduces cache deletes at level 3, and which accepts
+/// levels up to `level_max`.
 fn node(build: Level, level_max: Level) -> Node {
     let kinds = Kinds::of_build(build, CacheDelete::KIND, Level(3));
     let mut node = Node::with(EngineConfig { level_max, kinds, ..config() });

@@ -8,7 +8,8 @@ use wire::message::{LockConvert, LockNotice, LockRelease, LockWatch};
 const OTHER: [u8; 16] = [6; 16];
 
 impl Node {
-    /// Creates a node with one lock, held by [`SESSION`]. Returns the node and the lock's fencing token.
+    /// Creates a node with one lock, held by [`SESSION`]. Returns the node and the lock's fencing
+    /// token.
     fn with_a_lock() -> (Node, u64) {
         let mut node = Node::without_clients(config());
         node.open(CONN);
@@ -108,8 +109,9 @@ fn a_holder_that_begins_to_watch_while_its_upgrade_waits_is_told_when_its_fence_
     let watch = LockWatch { session: SESSION, fence, waiters_min: u32::MAX, wait_ms, name };
     node.send(LockWatch::KIND, 0, |b| watch.encode(b));
     assert_eq!(node.codes(), []);
-    // Release the other session's hold, which grants the upgrade under a new fencing token. The watch on the old token
-    // must end at once with `NotHolder`. No later log entry refers to that token, so nothing else would wake the watch.
+    // Release the other session's hold, which grants the upgrade under a new fencing token. The
+    // watch on the old token must end at once with `NotHolder`. No later log entry refers to that
+    // token, so nothing else would wake the watch.
     let release = LockRelease { call: call(OTHER, 3), fence: other, name };
     node.send(LockRelease::KIND, 0, |b| release.encode(b));
     assert_eq!(node.codes(), [None, None, Some(Code::NotHolder)]);

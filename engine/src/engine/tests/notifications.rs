@@ -1,5 +1,5 @@
-//! Topology notifications. A subscriber gets each change once. Its credit limits the number of notifications that it
-//! may have unread.
+//! Topology notifications. A subscriber gets each change once. Its credit limits the number of
+//! notifications that it may have unread.
 
 use super::*;
 use crate::engine::notifications::POLL_EVERY;
@@ -8,7 +8,8 @@ use wire::limits::NOTIFICATION_READ_MS_MAX;
 use wire::message::{PushesRead, TopologyPush, Watch, Watching};
 use wire::topology::{Placement, read_nodes, read_placement};
 
-/// The group of shard 1. Another engine hosts it, and reports the shard's leader to the engine under test.
+/// The group of shard 1. Another engine hosts it, and reports the shard's leader to the engine
+/// under test.
 const ELSEWHERE: GroupId = GroupId(2);
 
 /// Creates a node with three shards, two of which belong to the engine under test.
@@ -31,7 +32,8 @@ fn lead(node: &mut Node, leader: u32) {
     node.pass(POLL_EVERY);
 }
 
-/// A notification: its cursor, whether it has the whole topology, its number of nodes, and the leaders by shard.
+/// A notification: its cursor, whether it has the whole topology, its number of nodes, and the
+/// leaders by shard.
 type Notification = (u64, bool, usize, Vec<(u32, u32)>);
 
 /// Returns the topology notifications that the node has sent since the last call.

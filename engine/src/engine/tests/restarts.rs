@@ -1,4 +1,5 @@
-//! Tests that a sole voter never issues a number twice, although it loses the last batch of its WAL.
+//! Tests that a sole voter never issues a number twice, although it loses the last batch of its
+//! WAL.
 
 use super::*;
 use crate::wal::Write;
@@ -78,8 +79,8 @@ impl Stored {
         }
     }
 
-    /// Writes a key, and crashes. Returns the key's version, and files that lack the put. If the node had to be elected
-    /// first, they also lack the first entry of its term.
+    /// Writes a key, and crashes. Returns the key's version, and files that lack the put. If the
+    /// node had to be elected first, they also lack the first entry of its term.
     fn put_and_lose(mut self, sequence: u64) -> (u64, Files) {
         while !self.node.engine.leads_group(GroupId(1)) {
             self.tick();

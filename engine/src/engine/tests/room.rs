@@ -39,8 +39,8 @@ fn append(node: &mut Node, kind: Kind, bytes: usize, is_committed: bool) -> bool
     let header = Header { shard: trio::G.0, ..Header::new(Append::KIND, 0) };
     let input = Input::Peer { peer: NodeId(2), header, body: &body };
     node.engine.on(node.now, input, &mut node.effects);
-    // Run a fixed number of iterations, because the engine may never become idle: a full WAL keeps copying its
-    // uncommitted entries to newer segments.
+    // Run a fixed number of iterations, because the engine may never become idle: a full WAL keeps
+    // copying its uncommitted entries to newer segments.
     for _ in 0..4 {
         node.half_turn();
     }
@@ -80,7 +80,8 @@ fn a_full_wal_writes_many_internal_entries_at_once() {
 fn a_writer_slows_down_gradually_while_a_snapshot_is_late() {
     let mut node =
         Node::with(EngineConfig { segment_bytes: 4 << 20, segments_max: SEGMENTS_MIN, ..config() });
-    // The snapshot begins with the second segment, and never finishes. Each write takes one of a segment's 1,024 pages.
+    // The snapshot begins with the second segment, and never finishes. Each write takes one of a
+    // segment's 1,024 pages.
     let mut write = |sequence| {
         let (began, put) = (node.now, put_of(SESSION, sequence, b"key", b"value"));
         node.send(CachePut::KIND, 0, |b| put.encode(b));

@@ -1,8 +1,9 @@
-//! Golden-file tests. Each script tests the behaviour that its file name states, and contains the expected replies to
-//! clients.
+//! Golden-file tests. Each script tests the behaviour that its file name states, and contains the
+//! expected replies to clients.
 //!
-//! The scripts run on three engines ([`Trio`]), and refer to each by its node id. `UPDATE_GOLDENFILES=1 cargo test -p
-//! engine engine::tests::script` regenerates the expected output; review the diff.
+//! The scripts run on three engines ([`Trio`]), and refer to each by its node id.
+//! `UPDATE_GOLDENFILES=1 cargo test -p engine engine::tests::script` regenerates the expected
+//! output; review the diff.
 
 use super::trio::{G, Trio};
 use super::*;

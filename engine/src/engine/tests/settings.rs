@@ -1,5 +1,5 @@
-//! Cluster settings, node profiles, and the checks that the meta leader makes before it accepts a change. The tests run
-//! several nodes whose links can be cut.
+//! Cluster settings, node profiles, and the checks that the meta leader makes before it accepts a
+//! change. The tests run several nodes whose links can be cut.
 
 use super::trio::{G, Trio};
 use super::*;
@@ -12,7 +12,8 @@ use wire::message::{
     ZoneNodes,
 };
 
-/// Starts a cluster with one initial member for each element of `zones`. Nodes in the zone "far" are non-voting.
+/// Starts a cluster with one initial member for each element of `zones`. Nodes in the zone "far"
+/// are non-voting.
 fn cluster(zones: &[&str]) -> Trio {
     let mut trio = Trio::started_with(zones.len(), |config| {
         let zone = zones[config.node.0 as usize - 1];
@@ -24,8 +25,8 @@ fn cluster(zones: &[&str]) -> Trio {
     trio
 }
 
-/// Waits until both the meta shard and the data shard have the members and the leader that the placement assigns to
-/// them.
+/// Waits until both the meta shard and the data shard have the members and the leader that the
+/// placement assigns to them.
 fn await_placement(trio: &mut Trio) {
     trio.until(20_000, |trio| {
         let mut groups = trio.engines.iter().flat_map(|it| it.shards());
@@ -149,8 +150,9 @@ fn a_drain_waits_for_the_new_node_that_is_to_take_over() {
     assert_eq!(members(&trio, Suffrage::Voter), [1, 2, 3]);
 }
 
-/// Starts six nodes, two in each of three zones, and picks a zone in which no node is a leader. Returns the cluster,
-/// the id of the shard's voter in that zone, and the id of the zone's other node.
+/// Starts six nodes, two in each of three zones, and picks a zone in which no node is a leader.
+/// Returns the cluster, the id of the shard's voter in that zone, and the id of the zone's other
+/// node.
 fn three_zones() -> (Trio, u32, u32) {
     let trio = cluster(&["a", "a", "b", "b", "c", "c"]);
     let leading = [meta_leader(&trio) / 2, trio.leader() / 2];
@@ -238,7 +240,8 @@ fn a_non_voting_initial_member_becomes_an_observer_that_neither_delays_nor_makes
     assert_eq!(trio.shard(2).state().status().cache_entries, 1);
     assert_eq!(trio.transfer_leadership(2), Some(Code::NodeUnknown));
 
-    // Cut off the other voter. The leader must step down although the non-voting node still answers its heartbeats.
+    // Cut off the other voter. The leader must step down although the non-voting node still answers
+    // its heartbeats.
     let leader = trio.leader();
     trio.isolate(1 - leader);
     trio.pass(1_000);

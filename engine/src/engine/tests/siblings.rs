@@ -3,11 +3,13 @@
 use super::*;
 use wire::bytes::Put;
 
-/// The group of shard 1. Another engine owns this shard, and reports the shard's leader to the engine under test.
+/// The group of shard 1. Another engine owns this shard, and reports the shard's leader to the
+/// engine under test.
 const ELSEWHERE: GroupId = GroupId(2);
 const PEER: NodeId = NodeId(2);
 
-/// Opens the first of a node's two engines. The cluster has five nodes, so some groups have no replica on this node.
+/// Opens the first of a node's two engines. The cluster has five nodes, so some groups have no
+/// replica on this node.
 fn one_of_five() -> (Engine, Effects) {
     let initial_member = |node: u8| InitialMember {
         node: NodeId(u32::from(node)),
@@ -31,7 +33,8 @@ fn one_of_five() -> (Engine, Effects) {
     (engine, effects)
 }
 
-/// Drains the engine's notes, and returns the updates that they produce for the node's other engines.
+/// Drains the engine's notes, and returns the updates that they produce for the node's other
+/// engines.
 fn told(effects: &mut Effects) -> Vec<EngineUpdate> {
     effects.notes.drain(..).filter_map(|note| EngineUpdate::of(&note)).collect()
 }

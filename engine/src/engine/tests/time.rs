@@ -1,5 +1,5 @@
-//! The replicated clock, session confirmation and read leases, across leader changes, under load and with unequal
-//! settings.
+//! The replicated clock, session confirmation and read leases, across leader changes, under load
+//! and with unequal settings.
 
 use super::trio::{G, Trio};
 use super::*;
@@ -98,8 +98,8 @@ fn the_clock_is_logged_periodically_while_a_timer_is_pending() {
 
 // ---- Sessions ----
 
-/// Pauses `paused` nodes of a cluster of `nodes` for 30 s, the leader last. Returns how long a session with a TTL of 10 s
-/// then lives without a heartbeat.
+/// Pauses `paused` nodes of a cluster of `nodes` for 30 s, the leader last. Returns how long a
+/// session with a TTL of 10 s then lives without a heartbeat.
 fn life_after_pause(nodes: usize, paused: usize) -> Duration {
     let mut trio = Trio::started_with(nodes, |config| config);
     trio.pass(4_000);
@@ -159,9 +159,10 @@ fn a_leader_confirms_no_session_before_it_has_committed_in_its_term() {
     trio.without_ticks = trio.others(leader).into();
     trio.mute.insert(leader);
     trio.until(1_000, |trio| trio.leads(leader));
-    // 3. The leader must not confirm the session. The group's clock is replicated through log entries, and this leader
-    //    has committed none in its term. The next leader's clock may therefore be ahead of this one's, and could expire
-    //    the session before the client expects it.
+    // 3. The leader must not confirm the session. The group's clock is replicated through log
+    //    entries, and this leader has committed none in its term. The next leader's clock may
+    //    therefore be ahead of this one's, and could expire the session before the client expects
+    //    it.
     assert!(!trio.confirms_session(leader));
 }
 
@@ -259,7 +260,8 @@ fn calls_keep_each_session_of_a_connection_alive_in_each_of_its_shards() {
         }
     }
     assert!(node.codes().iter().all(Option::is_none));
-    // Send only writes and no heartbeats for five TTLs. The writes alone must keep every session alive.
+    // Send only writes and no heartbeats for five TTLs. The writes alone must keep every session
+    // alive.
     for round in 1..=20 {
         node.pass(Duration::from_millis(250));
         for (shard, key) in (0..).zip(&keys) {
@@ -280,8 +282,9 @@ fn a_renewal_that_was_refused_is_taken_up_again() {
     let [to, _] = trio.others(leader);
     let before = deadline(trio.shard(leader));
     trio.pass(2_000);
-    // Start a leadership transfer to a paused node, then send a session heartbeat. The leader proposes nothing until
-    // the transfer times out, so the session's deadline moves only after that.
+    // Start a leadership transfer to a paused node, then send a session heartbeat. The leader
+    // proposes nothing until the transfer times out, so the session's deadline moves only after
+    // that.
     trio.paused.insert(to);
     assert_eq!(trio.transfer_leadership(to), None);
     trio.confirms_session(leader);

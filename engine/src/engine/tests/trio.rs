@@ -176,8 +176,8 @@ impl Trio {
         }
     }
 
-    /// Delivers a paused node's queued messages without ending its event loop iteration. Returns the number of
-    /// messages.
+    /// Delivers a paused node's queued messages without ending its event loop iteration. Returns
+    /// the number of messages.
     pub fn deliver_queued(&mut self, at: usize) -> usize {
         let queued = core::mem::take(&mut self.queued);
         for (from, to, bytes) in &queued {
@@ -258,7 +258,8 @@ pub(super) fn config_of_node(node: u32) -> EngineConfig {
         incarnation: Incarnation([node as u8; 16]),
         initial_members: (1..=3).map(initial_member).collect(),
         seed: u64::from(node),
-        // Use a delay longer than any test, so that leadership never moves back to the preferred node.
+        // Use a delay longer than any test, so that leadership never moves back to the preferred
+        // node.
         balance_after: Duration::from_secs(100_000),
         check_every: crate::limits::CHECK_EVERY,
         ..config()

@@ -1,12 +1,13 @@
 //! Atomic batches: several writes that are applied together or not at all.
 //!
-//! Each write is first validated against the state before the batch. If none would be refused, all are applied. No two
-//! writes may name the same key or message, because applying the first could make the second fail after it was
-//! validated.
+//! Each write is first validated against the state before the batch. If none would be refused, all
+//! are applied. No two writes may name the same key or message, because applying the first could
+//! make the second fail after it was validated.
 //!
 //! # Invariants
 //!
-//! - A validated write succeeds. No time passes within a batch, and nothing is evicted before the batch's last write.
+//! - A validated write succeeds. No time passes within a batch, and nothing is evicted before the
+//!   batch's last write.
 
 use crate::level::Level;
 use crate::limits::BATCH_WRITES_MAX;
@@ -94,8 +95,8 @@ impl Machine {
         if is_empty { Err(Outcome::refused(Code::BadMessage)) } else { Ok(()) }
     }
 
-    /// Validates a queue write. `pushed` totals the messages that the batch's earlier writes push to each queue. At
-    /// feature levels below [`Level::TOPICS`], all queues share one total.
+    /// Validates a queue write. `pushed` totals the messages that the batch's earlier writes push
+    /// to each queue. At feature levels below [`Level::TOPICS`], all queues share one total.
     fn validate_queue_write<'a>(
         &mut self,
         by: u32,
@@ -118,7 +119,8 @@ impl Machine {
         if count > SEND_MESSAGES_MAX { Err(Code::TooLarge) } else { Ok(()) }
     }
 
-    /// Decodes one write of a batch, checks that the batch may contain it, and gives it the batch's call number.
+    /// Decodes one write of a batch, checks that the batch may contain it, and gives it the batch's
+    /// call number.
     fn decode_batch_write<'a>(
         &self,
         caller: SessionCall,
@@ -178,8 +180,9 @@ fn in_batch(refused: Outcome, place: usize) -> Outcome {
     Outcome::Refused { code, detail: Some(Box::new(Detail::InBatch { place, version })) }
 }
 
-/// Returns `NotUnique` if a message has the option `Unique::Refuse`, and an earlier message of the batch goes to the
-/// same queue and message group. `groups` collects the (queue, group) pairs seen so far.
+/// Returns `NotUnique` if a message has the option `Unique::Refuse`, and an earlier message of the
+/// batch goes to the same queue and message group. `groups` collects the (queue, group) pairs seen
+/// so far.
 fn validate_unique<'a>(
     write: QueueRequest<'a>,
     groups: &mut BTreeSet<[&'a [u8]; 2]>,

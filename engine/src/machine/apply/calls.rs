@@ -33,7 +33,8 @@ pub struct Completion {
 }
 
 impl Machine {
-    /// Applies the next calls of the log, and passes each with its result to `each`. `prefetched` is scratch space.
+    /// Applies the next calls of the log, and passes each with its result to `each`. `prefetched`
+    /// is scratch space.
     #[inline]
     pub fn apply_calls(
         &mut self,
@@ -77,7 +78,8 @@ impl Machine {
         self.run_command(context, |machine, context| machine.request(request, probe, context))
     }
 
-    /// Hashes the key of each put, and loads its entry and the first message of each `QueueSettle` into the CPU cache.
+    /// Hashes the key of each put, and loads its entry and the first message of each `QueueSettle`
+    /// into the CPU cache.
     fn prefetch_calls(&self, calls: &[LoggedCall<'_>], prefetched: &mut Prefetched) {
         let mut messages = ArrayVec::<u64, PREFETCH_MAX>::new();
         let keys = calls.iter().filter_map(|call| {

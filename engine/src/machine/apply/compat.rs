@@ -1,10 +1,12 @@
-//! Compatibility with feature levels below [`Level::BOUNDED_WORK`], at which the work of one log entry is not limited.
+//! Compatibility with feature levels below [`Level::BOUNDED_WORK`], at which the work of one log
+//! entry is not limited.
 //!
-//! At those levels, the entry that ends a session also releases all of the session's locks and messages.
+//! At those levels, the entry that ends a session also releases all of the session's locks and
+//! messages.
 //!
-//! Before a request on a lock or a delivered message runs, any overdue grant or session that holds the lock or message
-//! is expired. Ending a session affects both locks and queues, so this module does it, not the service that handles the
-//! request.
+//! Before a request on a lock or a delivered message runs, any overdue grant or session that holds
+//! the lock or message is expired. Ending a session affects both locks and queues, so this module
+//! does it, not the service that handles the request.
 
 use crate::level::Level;
 use crate::limits::TIMERS_PER_ENTRY_MAX;
@@ -16,18 +18,19 @@ use wire::message::{LockRequest, QueueAck, QueueNack, QueueRequest};
 use wire::{Code, Request};
 
 impl Machine {
-    /// Fires up to [`TIMERS_PER_ENTRY_MAX`] due timers, and completes all the work that each one causes within this log
-    /// entry.
+    /// Fires up to [`TIMERS_PER_ENTRY_MAX`] due timers, and completes all the work that each one
+    /// causes within this log entry.
     #[cold]
     pub(super) fn fire_timers_at_once(&mut self, context: &mut ApplyContext<'_>) {
         (0..TIMERS_PER_ENTRY_MAX).all(|_| self.fire_next(context));
     }
 
-    /// Expires the overdue state that a request depends on. Returns `None` if the request may proceed.
+    /// Expires the overdue state that a request depends on. Returns `None` if the request may
+    /// proceed.
     ///
     /// - For a lock request, it expires the lock's overdue grants.
-    /// - For an ack or nack, it checks the session that holds the message. If that session is overdue, it is expired
-    ///   and the result is `StaleDelivery`.
+    /// - For an ack or nack, it checks the session that holds the message. If that session is
+    ///   overdue, it is expired and the result is `StaleDelivery`.
     #[cold]
     pub(super) fn expire_due_at_once(
         &mut self,
@@ -59,8 +62,8 @@ impl Machine {
     /// Ends every overdue grant of a lock, and serves its waiters.
     #[cold]
     fn expire_grants_at_once(&mut self, name: &[u8], context: &mut ApplyContext<'_>) {
-        // Look each grant up again by name and fence, because expiring one session may remove other grants in this
-        // list, or the lock itself.
+        // Look each grant up again by name and fence, because expiring one session may remove other
+        // grants in this list, or the lock itself.
         for fence in self.locks.due(&self.registry, name) {
             if let Some(session) = self.locks.end_due(&mut self.registry, name, fence, context) {
                 self.expire_session(session, context);
@@ -69,8 +72,8 @@ impl Machine {
         self.locks.advance_named(&mut self.registry, name, context);
     }
 
-    /// Ends a session's waits, releases its locks and requeues its messages. Waiters are served only afterwards, so
-    /// that nothing is granted or delivered to the ending session.
+    /// Ends a session's waits, releases its locks and requeues its messages. Waiters are served
+    /// only afterwards, so that nothing is granted or delivered to the ending session.
     #[cold]
     pub(super) fn end_session_at_once(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let owned = self.registry.all_owned(slot);

@@ -1,9 +1,10 @@
-//! Entries that send, deliver or acknowledge cross-shard messages. See [`outbox`](crate::machine::outbox) for the
-//! protocol.
+//! Entries that send, deliver or acknowledge cross-shard messages. See
+//! [`outbox`](crate::machine::outbox) for the protocol.
 //!
-//! A message about a name is always addressed to the shard that owned the name at bootstrap. If a split has moved the
-//! name to a child shard, the parent forwards the message to that child. A split therefore only adds a hop at the end
-//! of the route, so a later message cannot overtake an earlier one.
+//! A message about a name is always addressed to the shard that owned the name at bootstrap. If a
+//! split has moved the name to a child shard, the parent forwards the message to that child. A
+//! split therefore only adds a hop at the end of the route, so a later message cannot overtake an
+//! earlier one.
 
 use crate::ids::GroupId;
 use crate::level::Level;
@@ -29,9 +30,9 @@ pub struct AcceptedMessage {
 }
 
 impl Machine {
-    /// Applies an `OUTBOX_DELIVER` entry. Skips each message that does not have its sender's next sequence number.
-    /// Stops at malformed bytes, or at a message that must be forwarded to a child shard while the outbox has no room
-    /// for it.
+    /// Applies an `OUTBOX_DELIVER` entry. Skips each message that does not have its sender's next
+    /// sequence number. Stops at malformed bytes, or at a message that must be forwarded to a child
+    /// shard while the outbox has no room for it.
     pub(in crate::machine) fn accept_messages(
         &mut self,
         payload: &[u8],
@@ -70,15 +71,17 @@ impl Machine {
             {
                 let to =
                     self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
-                // If the outbox is full, the reply is lost. That is safe, because the requester asks again: a topic
-                // change times out and is retried, and a partition repeats its periodic inquiry about its topic.
+                // If the outbox is full, the reply is lost. That is safe, because the requester
+                // asks again: a topic change times out and is retried, and a partition repeats its
+                // periodic inquiry about its topic.
                 self.outbox.write(to, &reply.encode()).ok();
             }
         }
     }
 
-    /// Sends the control messages that are due between the partitions of topics, as long as at least half of the outbox
-    /// is free. The other half is reserved for replies to other shards' control messages.
+    /// Sends the control messages that are due between the partitions of topics, as long as at
+    /// least half of the outbox is free. The other half is reserved for replies to other shards'
+    /// control messages.
     pub(in crate::machine) fn send_topic_messages(
         &mut self,
         payload: &[u8],
@@ -103,8 +106,8 @@ impl Machine {
         }
     }
 
-    /// The time at which the leader should propose a [`TOPICS`](crate::entry::kind::TOPICS) entry. It may be in the
-    /// past.
+    /// The time at which the leader should propose a [`TOPICS`](crate::entry::kind::TOPICS) entry.
+    /// It may be in the past.
     #[inline]
     pub fn topics_due(&self) -> Option<Elapsed> {
         let due = self.queues.topics_due();
@@ -126,8 +129,8 @@ impl Machine {
         self.outbox.is_waiting()
     }
 
-    /// Each destination shard that has unacknowledged messages in the outbox, with the sequence number of its first
-    /// such message.
+    /// Each destination shard that has unacknowledged messages in the outbox, with the sequence
+    /// number of its first such message.
     pub fn outbox_receivers(&self) -> impl Iterator<Item = (GroupId, u64)> {
         self.outbox.waiting()
     }
@@ -164,9 +167,9 @@ impl Machine {
         self.queues.is_held(name)
     }
 
-    /// Records an accepted cross-shard message, for the simulator to inspect. The list is bounded because Cargo also
-    /// enables the `simulator` feature in a real node that is built together with the simulator, and that node never
-    /// drains the list.
+    /// Records an accepted cross-shard message, for the simulator to inspect. The list is bounded
+    /// because Cargo also enables the `simulator` feature in a real node that is built together
+    /// with the simulator, and that node never drains the list.
     fn record_accepted(&mut self, accepted: AcceptedMessage) {
         if self.accepted.len() >= 4 * OUTBOX_BATCH_MAX {
             self.accepted.drain(..OUTBOX_BATCH_MAX);

@@ -1,8 +1,10 @@
-//! This shard's part in cross-shard deadlock detection: reporting which transactions wait for which, and ending a victim's wait.
+//! This shard's part in cross-shard deadlock detection: reporting which transactions wait for
+//! which, and ending a victim's wait.
 //!
-//! The shard leaders combine these reports to find a cycle of waits. The victim is the cycle's youngest transaction,
-//! and a [`Deadlock`] log entry is proposed in the shard where it waits. The entry names the victim's waiting call and
-//! the transaction that blocked the call. It ends the call only if that transaction still blocks it.
+//! The shard leaders combine these reports to find a cycle of waits. The victim is the cycle's
+//! youngest transaction, and a [`Deadlock`] log entry is proposed in the shard where it waits. The
+//! entry names the victim's waiting call and the transaction that blocked the call. It ends the
+//! call only if that transaction still blocks it.
 
 use crate::ids::SessionId;
 use crate::machine::Machine;
@@ -117,14 +119,16 @@ impl<'a> Deadlock<'a> {
 }
 
 impl Machine {
-    /// True if a transaction that may hold locks in other shards is waiting here. Called in every loop iteration.
+    /// True if a transaction that may hold locks in other shards is waiting here. Called in every
+    /// loop iteration.
     #[inline]
     pub fn has_waits(&self) -> bool {
         self.registry.has_tracked_waits()
     }
 
-    /// Iterates over the lock waits that began after the wait with `ticket`, oldest first. A ticket is the number that
-    /// a wait gets when it begins. Only the waits of transactions that may hold locks in other shards are included.
+    /// Iterates over the lock waits that began after the wait with `ticket`, oldest first. A ticket
+    /// is the number that a wait gets when it begins. Only the waits of transactions that may hold
+    /// locks in other shards are included.
     #[inline]
     pub fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let waits = self.registry.tracked_waits_after(ticket);
@@ -134,23 +138,23 @@ impl Machine {
         })
     }
 
-    /// The time at which the awaited lock was granted to the oldest of its current holders, or [`Elapsed::MAX`] if the
-    /// lock has no holder now. Returns `None` if the wait has ended.
+    /// The time at which the awaited lock was granted to the oldest of its current holders, or
+    /// [`Elapsed::MAX`] if the lock has no holder now. Returns `None` if the wait has ended.
     pub fn blocked_since(&self, wait: &LocalWait) -> Option<Elapsed> {
         let waiter = self.registry.waiter_at(wait.slot).filter(|it| it.ticket == wait.ticket);
         waiter.map(|_| self.locks.oldest_grant_time(&self.registry, wait.slot))
     }
 
-    /// Checks that `wait` is still waiting, and that a grant of transaction `by` blocks it. If so, returns the lock's
-    /// name and that grant's fencing token.
+    /// Checks that `wait` is still waiting, and that a grant of transaction `by` blocks it. If so,
+    /// returns the lock's name and that grant's fencing token.
     pub fn blocked_by(&self, wait: &WaitId, by: &TransactionId) -> Option<(&[u8], u64)> {
         let slot = self.find_wait(wait)?;
         let fence = self.locks.blocking_fence(&self.registry, slot, self.owner(by)?)?;
         Some((&self.registry.waiter(slot).wait.name, fence))
     }
 
-    /// Finds the transactions that block a call, each with its fencing token. Inspects up to `most` holders starting at
-    /// `cursor`, so that repeated invocations cover all holders.
+    /// Finds the transactions that block a call, each with its fencing token. Inspects up to `most`
+    /// holders starting at `cursor`, so that repeated invocations cover all holders.
     pub fn blocking_holders(
         &self,
         wait: &WaitId,
@@ -188,18 +192,19 @@ impl Machine {
         TransactionId { begun_ms, session: self.registry.session_id(session), number: id }
     }
 
-    /// Converts a cluster-wide transaction id to this shard's `Owner`. Returns `None` if the transaction's session has
-    /// ended.
+    /// Converts a cluster-wide transaction id to this shard's `Owner`. Returns `None` if the
+    /// transaction's session has ended.
     ///
-    /// Also returns `None` while this shard is paused for a split. The waits listed here may be out of date then: the
-    /// new shard that took over some of the locks may already have ended them.
+    /// Also returns `None` while this shard is paused for a split. The waits listed here may be out
+    /// of date then: the new shard that took over some of the locks may already have ended them.
     fn owner(&self, id: &TransactionId) -> Option<Owner> {
         let transaction = Transaction { begun_ms: id.begun_ms, id: id.number };
         let session = self.registry.find_session(id.session).filter(|_| !self.is_paused())?;
         Some(Owner { session, transaction })
     }
 
-    /// The waiter slot of the call that `wait` identifies. A later wait of the same transaction does not match.
+    /// The waiter slot of the call that `wait` identifies. A later wait of the same transaction
+    /// does not match.
     fn find_wait(&self, wait: &WaitId) -> Option<u32> {
         let mut waits = self.registry.waits_in(self.owner(&wait.by)?).iter().copied();
         waits.find(|slot| self.registry.waiter(*slot).wait.sequence == wait.sequence)

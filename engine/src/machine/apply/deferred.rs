@@ -1,31 +1,34 @@
-//! Deferred work: jobs that are spread over several log entries, so that each entry does bounded work.
+//! Deferred work: jobs that are spread over several log entries, so that each entry does bounded
+//! work.
 //!
-//! Some events cause a lot of work. An ending session releases all its locks and messages, a freed lock may be granted
-//! to thousands of waiters, and many timers may be due at once. An entry spends at most
-//! [`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX) steps on such work, or `STEPS_PER_TICK_MAX` if it is a
-//! `TICK` entry. Unfinished jobs are recorded in the registry (`sessions/unfinished.rs`) for later entries. While a job
-//! is unfinished, [`Machine::next_deadline`] makes the leader propose a tick.
+//! Some events cause a lot of work. An ending session releases all its locks and messages, a freed
+//! lock may be granted to thousands of waiters, and many timers may be due at once. An entry spends
+//! at most [`STEPS_PER_ENTRY_MAX`](crate::limits::STEPS_PER_ENTRY_MAX) steps on such work, or
+//! `STEPS_PER_TICK_MAX` if it is a `TICK` entry. Unfinished jobs are recorded in the registry
+//! (`sessions/unfinished.rs`) for later entries. While a job is unfinished,
+//! [`Machine::next_deadline`] makes the leader propose a tick.
 //!
 //! Clients never observe a half-done job:
 //!
-//! - As clients see it, a session ends in one entry: its calls are refused and its waits are over. An operation on a
-//!   lock first releases the overdue grants of ended sessions (`locks/expiry.rs`).
+//! - As clients see it, a session ends in one entry: its calls are refused and its waits are over.
+//!   An operation on a lock first releases the overdue grants of ended sessions
+//!   (`locks/expiry.rs`).
 //! - Waiters are served in order, and new requests queue behind them.
 //!
 //! # Invariants
 //!
-//! - A timer takes at most `STEPS_PER_TIMER_MAX` steps and defers its remaining work, so it does not delay later
-//!   timers.
-//! - An entry continues the `UNFINISHED_AT_ONCE` jobs that come first in the registry's list, and divides its steps
-//!   equally among them. The list has the same order on every replica.
+//! - A timer takes at most `STEPS_PER_TIMER_MAX` steps and defers its remaining work, so it does
+//!   not delay later timers.
+//! - An entry continues the `UNFINISHED_AT_ONCE` jobs that come first in the registry's list, and
+//!   divides its steps equally among them. The list has the same order on every replica.
 
 use crate::limits::{STEPS_PER_TIMER_MAX, UNFINISHED_AT_ONCE};
 use crate::machine::sessions::{DeferredJob, Timer};
 use crate::machine::{ApplyContext, Machine};
 
 impl Machine {
-    /// Fires due timers and continues deferred work. Each of the two activities gets half of the `steps` budget, plus
-    /// any steps that the other leaves unused.
+    /// Fires due timers and continues deferred work. Each of the two activities gets half of the
+    /// `steps` budget, plus any steps that the other leaves unused.
     #[inline]
     pub(in crate::machine) fn run_due_work(&mut self, steps: u32, context: &mut ApplyContext<'_>) {
         if self.registry.is_overdue(context.now) || self.registry.has_unfinished() {
@@ -73,8 +76,8 @@ impl Machine {
         }
     }
 
-    /// Runs `work` with a budget of at most `share` steps. Then subtracts the steps that `work` took from the log
-    /// entry's budget, even if they exceeded `share`.
+    /// Runs `work` with a budget of at most `share` steps. Then subtracts the steps that `work`
+    /// took from the log entry's budget, even if they exceeded `share`.
     fn with_step_limit(
         &mut self,
         share: u32,

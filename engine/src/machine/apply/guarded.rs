@@ -1,11 +1,12 @@
 //! Guarded writes: writes that are applied only while a lock is held.
 //!
-//! A lock cannot stop a client that paused past the end of its grant. So the client sends its grant's fencing token
-//! with each write. One log entry both checks that this grant still holds the lock and applies the write. A client that
-//! has lost the lock writes nothing, however late its request arrives.
+//! A lock cannot stop a client that paused past the end of its grant. So the client sends its
+//! grant's fencing token with each write. One log entry both checks that this grant still holds the
+//! lock and applies the write. A client that has lost the lock writes nothing, however late its
+//! request arrives.
 //!
-//! - The lock must be held exclusively, but not necessarily by the writer's session: a holder may pass its token to
-//!   another client.
+//! - The lock must be held exclusively, but not necessarily by the writer's session: a holder may
+//!   pass its token to another client.
 //! - The lock and the written name must be in one shard, which a common `{tag}` ensures.
 
 use crate::level::Level;
@@ -14,8 +15,9 @@ use wire::message::{CacheRequest, LockGuarded, QueueRequest};
 use wire::{Code, Kind, Request, name};
 
 impl Machine {
-    /// Decodes a write that is nested in another request. A request kind introduced at [`Level::TOPICS`] or later is
-    /// refused as unknown until the shard reaches that kind's feature level, just as an older build would refuse it.
+    /// Decodes a write that is nested in another request. A request kind introduced at
+    /// [`Level::TOPICS`] or later is refused as unknown until the shard reaches that kind's feature
+    /// level, just as an older build would refuse it.
     pub(in crate::machine) fn read_write<'a>(
         &self,
         kind: Kind,
@@ -28,7 +30,8 @@ impl Machine {
         }
     }
 
-    /// Decodes and validates a guarded write, and returns it if the lock is still held under the given fence.
+    /// Decodes and validates a guarded write, and returns it if the lock is still held under the
+    /// given fence.
     pub(in crate::machine) fn guarded<'a>(
         &self,
         guarded: &LockGuarded<'a>,

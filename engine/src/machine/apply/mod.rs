@@ -1,8 +1,9 @@
 //! Applies log entries, and runs the operations that involve more than one service.
 //!
-//! An entry has clients' requests (`calls.rs`, `request.rs`), or is internal: proposed by the leader on its own behalf. Before either,
-//! due timers fire and deferred work continues (`deferred.rs`). The other files handle session lifecycles, atomic batches,
-//! writes guarded by a lock, calls through a gateway, cross-shard messages and cross-shard deadlocks.
+//! An entry has clients' requests (`calls.rs`, `request.rs`), or is internal: proposed by the
+//! leader on its own behalf. Before either, due timers fire and deferred work continues
+//! (`deferred.rs`). The other files handle session lifecycles, atomic batches, writes guarded by a
+//! lock, calls through a gateway, cross-shard messages and cross-shard deadlocks.
 
 mod batch;
 pub(super) mod calls;
@@ -30,8 +31,8 @@ use wire::bytes::Reader;
 use wire::{Kind, Request};
 
 impl Machine {
-    /// Applies the next entry of the shard's log. Each waiting call that the entry completes is appended to `wakes`, in
-    /// an order that is the same on every replica.
+    /// Applies the next entry of the shard's log. Each waiting call that the entry completes is
+    /// appended to `wakes`, in an order that is the same on every replica.
     pub fn apply(
         &mut self,
         time: Elapsed,
@@ -65,15 +66,16 @@ impl Machine {
         if self.level() >= Level::SKIPPED_NUMBERS {
             self.skip_lost_numbers(lost_terms);
         }
-        // A shard that is frozen for a split must not change. It renews its sessions when it resumes.
+        // A shard that is frozen for a split must not change. It renews its sessions when it
+        // resumes.
         if self.level() >= Level::PAUSES && !paused.is_zero() && !self.is_paused() {
             self.registry.extend_sessions(paused);
             self.queues.extend_deliveries(&mut self.registry, paused);
         }
     }
 
-    /// Moves the counter past the fences, versions and ids that lost entries may have issued. This also applies during a
-    /// split's pause, whose end may be among those entries.
+    /// Moves the counter past the fences, versions and ids that lost entries may have issued. This
+    /// also applies during a split's pause, whose end may be among those entries.
     fn skip_lost_numbers(&mut self, terms: u64) {
         let issued = self.registry.issued();
         let above = issued.saturating_add(terms.saturating_mul(TOKENS_SKIPPED));
@@ -101,8 +103,8 @@ impl Machine {
         self.run_command(context, |machine, context| machine.apply_in(kind, payload, context))
     }
 
-    /// Runs a command within its work budget, cancels the fills that it overtook, and breaks any deadlock cycle that it
-    /// created.
+    /// Runs a command within its work budget, cancels the fills that it overtook, and breaks any
+    /// deadlock cycle that it created.
     #[inline(always)]
     fn run_command(
         &mut self,
@@ -153,8 +155,8 @@ impl Machine {
         }
     }
 
-    /// Applies an entry that a leader proposed on its own behalf. Returns `None` if the entry's kind is unknown at the
-    /// shard's feature level.
+    /// Applies an entry that a leader proposed on its own behalf. Returns `None` if the entry's
+    /// kind is unknown at the shard's feature level.
     #[inline(never)]
     fn apply_internal(
         &mut self,

@@ -1,19 +1,20 @@
 //! Calls that a gateway makes on behalf of its clients. Each involves three separate identities:
 //!
-//! - The *call* has a sequence number in the gateway's own session. So it is applied once, however often that gateway
-//!   sends it.
-//! - The *owner* holds the resulting grants and deliveries. It is a session or a lease (`sessions/leases.rs`), and
-//!   survives the loss of the gateway.
-//! - The *idempotency key* makes a retry through another gateway safe. A write with a key stores its result in an
-//!   idempotency record (`sessions/idempotency.rs`). An acquire with a key takes over the wait (`sessions/proxied.rs`)
-//!   or the grant of its earlier attempt.
+//! - The *call* has a sequence number in the gateway's own session. So it is applied once, however
+//!   often that gateway sends it.
+//! - The *owner* holds the resulting grants and deliveries. It is a session or a lease
+//!   (`sessions/leases.rs`), and survives the loss of the gateway.
+//! - The *idempotency key* makes a retry through another gateway safe. A write with a key stores
+//!   its result in an idempotency record (`sessions/idempotency.rs`). An acquire with a key takes
+//!   over the wait (`sessions/proxied.rs`) or the grant of its earlier attempt.
 //!
-//! If a transaction takes only one lock, a retried acquire finds the earlier grant by the transaction's number. Other
-//! acquires, and conversions, find the grant through an idempotency record.
+//! If a transaction takes only one lock, a retried acquire finds the earlier grant by the
+//! transaction's number. Other acquires, and conversions, find the grant through an idempotency
+//! record.
 //!
-//! A delayed duplicate of an acquire may arrive after the lock was released. It must not take the lock again, so it is
-//! refused if an idempotency record has its key. If the acquire created a lease, the lease's id is recorded as used,
-//! which has the same effect.
+//! A delayed duplicate of an acquire may arrive after the lock was released. It must not take the
+//! lock again, so it is refused if an idempotency record has its key. If the acquire created a
+//! lease, the lease's id is recorded as used, which has the same effect.
 
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -29,9 +30,9 @@ use wire::message::{
 use wire::{Call, Code, Kind, Request};
 
 const NO_KEY: [u8; 16] = [0; 16];
-/// The error code stored in the idempotency record of a cancelled acquire. The same table records used lease ids, and
-/// an idempotency key may equal a lease id. Only the stored code distinguishes the two kinds of record, so their codes
-/// must differ.
+/// The error code stored in the idempotency record of a cancelled acquire. The same table records
+/// used lease ids, and an idempotency key may equal a lease id. Only the stored code distinguishes
+/// the two kinds of record, so their codes must differ.
 const CANCELLED: Code = Code::SequenceStale;
 
 /// One attempt at a lock request that may wait. A retry of the request is another attempt.
@@ -47,8 +48,8 @@ struct Attempt<'a> {
 }
 
 impl Machine {
-    /// Applies a request that a gateway makes for a client. The request names the client's session or lease, or has an
-    /// idempotency key.
+    /// Applies a request that a gateway makes for a client. The request names the client's session
+    /// or lease, or has an idempotency key.
     #[inline(never)]
     pub(super) fn operate_proxied(
         &mut self,
@@ -82,8 +83,9 @@ impl Machine {
         verdict.unwrap_or_else(|code| Verdict::Now(Outcome::refused(code)))
     }
 
-    /// Renews the session or lease `id`, and returns its slot. If no such owner exists, creates a lease from `lease`,
-    /// which is (TTL in milliseconds, kind). Fails with `OwnerUnknown` if the owner is missing and `lease` is `None`.
+    /// Renews the session or lease `id`, and returns its slot. If no such owner exists, creates a
+    /// lease from `lease`, which is (TTL in milliseconds, kind). Fails with `OwnerUnknown` if the
+    /// owner is missing and `lease` is `None`.
     fn renew_owner(
         &mut self,
         call: SessionCall,
@@ -104,7 +106,8 @@ impl Machine {
         Ok(owner)
     }
 
-    /// Applies a gateway's non-waiting queue request as if the owner `id`, a session or lease, had sent it.
+    /// Applies a gateway's non-waiting queue request as if the owner `id`, a session or lease, had
+    /// sent it.
     fn serve_as(
         &mut self,
         call: SessionCall,
@@ -114,8 +117,8 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         assert!(request.wait_ms() == 0, "only lock requests wait for an owner");
-        // Give a new lease the maximum TTL. Each receive or visibility extension renews the lease, so it outlasts the
-        // visibility timeouts of its messages.
+        // Give a new lease the maximum TTL. Each receive or visibility extension renews the lease,
+        // so it outlasts the visibility timeouts of its messages.
         let lease = (leases > 0).then_some((LEASE_MS_MAX, Lease::Plain));
         let session = self.renew_owner(call, id, lease, context)?;
         Ok(self.serve(SessionCall { session, ..call }, request, context))
@@ -142,15 +145,16 @@ impl Machine {
             (it.ttl_ms > 0).then_some((it.ttl_ms, lease)),
             context,
         )?;
-        // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls. Raise a `wait_ms` of
-        // 0 to 1 in that case, so that the acquire joins the queue.
+        // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls.
+        // Raise a `wait_ms` of 0 to 1 in that case, so that the acquire joins the queue.
         let wait_ms = it.wait_ms.max(u32::from(it.keep_ms > 0));
         let (has_key, is_single) = (it.key != NO_KEY, acquire.begun_ms == 0);
         let may_come_late =
             it.is_callers_key > 0 && self.registry.level() >= Level::PROVISIONAL_GRANTS;
-        // Decide whether to store an idempotency record. A single-lock acquire usually needs none, because a retry
-        // finds its grant by the transaction's number. But if the caller chose the key, a duplicate may arrive after
-        // the release, and must not take the lock again. For a session (`ttl_ms` is 0), only a record prevents that.
+        // Decide whether to store an idempotency record. A single-lock acquire usually needs none,
+        // because a retry finds its grant by the transaction's number. But if the caller chose the
+        // key, a duplicate may arrive after the release, and must not take the lock again. For a
+        // session (`ttl_ms` is 0), only a record prevents that.
         let is_recorded = has_key && (!is_single || (may_come_late && it.ttl_ms == 0));
         if may_come_late && !is_recorded {
             let recorded = self.registry.recorded(self.registry.principal(owner), it.key);
@@ -193,8 +197,8 @@ impl Machine {
         })
     }
 
-    /// Runs a lock request that may be a retry. If an earlier attempt left a grant or a wait, this call takes it over.
-    /// Otherwise `request` is run.
+    /// Runs a lock request that may be a retry. If an earlier attempt left a grant or a wait, this
+    /// call takes it over. Otherwise `request` is run.
     fn attempt(
         &mut self,
         attempt: Attempt<'_>,
@@ -238,7 +242,8 @@ impl Machine {
         Ok(verdict)
     }
 
-    /// Attaches the call to the existing wait with the same idempotency key. Returns `None` if there is no such wait.
+    /// Attaches the call to the existing wait with the same idempotency key. Returns `None` if
+    /// there is no such wait.
     fn take_over_wait(
         &mut self,
         attempt: &Attempt<'_>,
@@ -262,8 +267,8 @@ impl Machine {
         Ok(Some(Verdict::Later(waiter)))
     }
 
-    /// Cancels the acquire with the given idempotency key. A grant that was already returned to a caller is kept,
-    /// because the caller may be relying on it.
+    /// Cancels the acquire with the given idempotency key. A grant that was already returned to a
+    /// caller is kept, because the caller may be relying on it.
     fn cancel_as(
         &mut self,
         call: SessionCall,
@@ -289,8 +294,8 @@ impl Machine {
         let held = grant
             .and_then(|slot| self.locks.cancel_grant(&mut self.registry, slot, it.key, context));
         let principal = self.registry.principal(owner);
-        // Record the cancellation, so that a delayed duplicate of the acquire is refused. If the record table is full,
-        // skip this, so that a caller can always leave the wait queue.
+        // Record the cancellation, so that a delayed duplicate of the acquire is refused. If the
+        // record table is full, skip this, so that a caller can always leave the wait queue.
         if held.is_none() && !self.registry.are_records_full() {
             self.registry.record(principal, it.key, &Outcome::refused(CANCELLED));
         }
@@ -350,10 +355,10 @@ impl Machine {
         Ok(verdict)
     }
 
-    /// Applies a write with an idempotency key in the legacy way: as the first call of a session whose id is that key.
-    /// Gateways use this form while the feature level is below 15. If such a write is retried after the level was
-    /// raised, it has no idempotency record, so the retry must go through the same session to avoid being applied
-    /// twice.
+    /// Applies a write with an idempotency key in the legacy way: as the first call of a session
+    /// whose id is that key. Gateways use this form while the feature level is below 15. If such a
+    /// write is retried after the level was raised, it has no idempotency record, so the retry must
+    /// go through the same session to avoid being applied twice.
     #[cold]
     fn write_in_key_session(
         &mut self,
@@ -382,8 +387,8 @@ impl Machine {
     }
 }
 
-/// Decodes and validates a nested request, and sets its wait time to 0. The request must refer to `name`, by which the
-/// outer request was routed to this shard.
+/// Decodes and validates a nested request, and sets its wait time to 0. The request must refer to
+/// `name`, by which the outer request was routed to this shard.
 fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, Code> {
     let mut request = Request::read(kind, body)?;
     request.set_call(Call { session: [u8::MAX; 16], sequence: 1, answered_below: 1 });
@@ -392,7 +397,8 @@ fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, 
     if request.name() == Some(name) { Ok(request) } else { Err(Code::BadMessage) }
 }
 
-/// Builds the `Owner` with which to look up a transaction's grant. The lookup ignores the transaction's start time.
+/// Builds the `Owner` with which to look up a transaction's grant. The lookup ignores the
+/// transaction's start time.
 fn holder_of(session: u32, id: u64) -> Owner {
     Owner { session, transaction: Transaction { id, begun_ms: 0 } }
 }

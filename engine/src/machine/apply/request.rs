@@ -1,8 +1,8 @@
 //! Routes a client's request to its service.
 //!
-//! [`wire::Request`] validates everything that can be decided from the request alone. The gateway validates a request before
-//! proposing it, and applying validates the same bytes again. That costs a few nanoseconds, and ensures that no leader can put an
-//! out-of-range value into the state.
+//! [`wire::Request`] validates everything that can be decided from the request alone. The gateway
+//! validates a request before proposing it, and applying validates the same bytes again. That costs
+//! a few nanoseconds, and ensures that no leader can put an out-of-range value into the state.
 //!
 //! Each service has a `request` method that handles every kind of its family.
 
@@ -58,8 +58,8 @@ impl Machine {
             Request::Session(SessionRequest::SessionClose(it)) => {
                 self.close(SessionId(it.session), context)
             }
-            // A leader never proposes a read, nor a request that is not addressed to a shard. Refuse either if it
-            // appears in the log anyway.
+            // A leader never proposes a read, nor a request that is not addressed to a shard.
+            // Refuse either if it appears in the log anyway.
             _ => Outcome::refused(Code::UnknownKind),
         })
     }
@@ -105,14 +105,16 @@ impl Machine {
         }
     }
 
-    /// Applies a list of operations. It needs the shard's range, which a leader logs soon after the shard starts.
+    /// Applies a list of operations. It needs the shard's range, which a leader logs soon after the
+    /// shard starts.
     fn apply_list(&mut self, list: List<'_>) -> Verdict {
         self.range()
             .map_or(Verdict::NotYet, |range| self.cache.apply(&mut self.registry, range, list))
     }
 
-    /// Applies a `CacheExecute`, once the call that it follows has been applied. A sender that has seen that call's reply
-    /// no longer names it, so a call whose outcome is forgotten counts as not applied.
+    /// Applies a `CacheExecute`, once the call that it follows has been applied. A sender that has
+    /// seen that call's reply no longer names it, so a call whose outcome is forgotten counts as
+    /// not applied.
     #[inline(never)]
     fn execute(&mut self, caller: SessionCall, request: &CacheExecute<'_>) -> Verdict {
         let &CacheExecute { epoch, after, ops, conditions, .. } = request;
@@ -136,8 +138,8 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
         match self.guarded(guarded) {
-            // Refuse a guarded `QueueSend`, because it returns receipts, which the reply to a guarded write cannot
-            // carry.
+            // Refuse a guarded `QueueSend`, because it returns receipts, which the reply to a
+            // guarded write cannot carry.
             Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
                 Verdict::Now(Outcome::refused(Code::BadMessage))
             }

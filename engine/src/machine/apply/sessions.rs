@@ -1,26 +1,27 @@
-//! The lifecycle of sessions and their calls, and its effects on the services. `SessionRegistry` stores the sessions'
-//! state.
+//! The lifecycle of sessions and their calls, and its effects on the services. `SessionRegistry`
+//! stores the sessions' state.
 //!
-//! A session has two series of sequence numbers: one for *ordinary* calls, and one for *separately numbered* calls,
-//! which may wait for a long time.
+//! A session has two series of sequence numbers: one for *ordinary* calls, and one for *separately
+//! numbered* calls, which may wait for a long time.
 //!
 //! # Invariants
 //!
 //! - A session ends only when it is closed, or at `last renewal + 5/4 TTL` on the replicated clock.
-//! - Only an open request and a [`RENEW`](crate::entry::kind::RENEW) entry renew a session. Applying a call does not,
-//!   because each call would then move a timer. Instead, the leader sees every frame of the session, and proposes a
-//!   renewal at most once per quarter TTL. So a session never ends before a full TTL without a heartbeat, and ends at
-//!   most half a TTL late.
-//! - An ended session keeps its row for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS), and its id is refused for
-//!   that long. No id is forgotten early: at [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows,
-//!   no new session opens.
-//! - When a session ends, its ordinary waiting calls end at once. That work is bounded, because a session has at most
-//!   `WINDOW_REPLIES_MAX` ordinary calls outstanding.
-//! - An ended session's grants, in-flight messages and separately numbered waiting calls may be many. They are released
-//!   over as many entries as needed (`deferred.rs`), in the order of their fence, id or ticket. Those waiting calls are
-//!   not served in the meantime.
-//! - A waiting call is cancelled when its client declares it answered (by sending a higher `answered_below`), or by a
-//!   cancel request that names it.
+//! - Only an open request and a [`RENEW`](crate::entry::kind::RENEW) entry renew a session.
+//!   Applying a call does not, because each call would then move a timer. Instead, the leader sees
+//!   every frame of the session, and proposes a renewal at most once per quarter TTL. So a session
+//!   never ends before a full TTL without a heartbeat, and ends at most half a TTL late.
+//! - An ended session keeps its row for [`SESSION_ENDED_MS`](wire::limits::SESSION_ENDED_MS), and
+//!   its id is refused for that long. No id is forgotten early: at
+//!   [`SESSIONS_REMEMBERED_MAX`](crate::limits::SESSIONS_REMEMBERED_MAX) rows, no new session
+//!   opens.
+//! - When a session ends, its ordinary waiting calls end at once. That work is bounded, because a
+//!   session has at most `WINDOW_REPLIES_MAX` ordinary calls outstanding.
+//! - An ended session's grants, in-flight messages and separately numbered waiting calls may be
+//!   many. They are released over as many entries as needed (`deferred.rs`), in the order of their
+//!   fence, id or ticket. Those waiting calls are not served in the meantime.
+//! - A waiting call is cancelled when its client declares it answered (by sending a higher
+//!   `answered_below`), or by a cancel request that names it.
 
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -77,8 +78,8 @@ impl Machine {
         true
     }
 
-    /// Returns the slot of a live session. If the session is past its deadline, this function expires it, even if its
-    /// timer has not fired.
+    /// Returns the slot of a live session. If the session is past its deadline, this function
+    /// expires it, even if its timer has not fired.
     #[inline(always)]
     pub(super) fn live_session(
         &mut self,
@@ -154,7 +155,8 @@ impl Machine {
         Outcome::Done { token: 0 }
     }
 
-    /// Forgets the calls that the client has declared answered, and cancels those that are still waiting.
+    /// Forgets the calls that the client has declared answered, and cancels those that are still
+    /// waiting.
     #[inline(always)]
     fn forget_answered(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         if let Some(first) = self.registry.take_answered(slot) {
@@ -162,8 +164,9 @@ impl Machine {
         }
     }
 
-    /// Cancels the waiting calls that the client no longer awaits: those numbered below its `answered_below`. `first`
-    /// is the waiter slot of the first such call. This is the slow path of `forget_answered`.
+    /// Cancels the waiting calls that the client no longer awaits: those numbered below its
+    /// `answered_below`. `first` is the waiter slot of the first such call. This is the slow path
+    /// of `forget_answered`.
     #[cold]
     fn cancel_answered(&mut self, slot: u32, first: u32, context: &mut ApplyContext<'_>) {
         let (mut next, mut left) = (Some(first), Vec::new());
@@ -180,9 +183,9 @@ impl Machine {
         self.end_session(slot, context);
     }
 
-    /// Like `forget_answered`, for the calls that may wait for a long time, which have their own series of sequence
-    /// numbers. Cancels at most [`WINDOW_REPLIES_MAX`] waiting calls numbered below `below`. The session's next call in
-    /// that series continues with the rest.
+    /// Like `forget_answered`, for the calls that may wait for a long time, which have their own
+    /// series of sequence numbers. Cancels at most [`WINDOW_REPLIES_MAX`] waiting calls numbered
+    /// below `below`. The session's next call in that series continues with the rest.
     fn forget_answered_separate(&mut self, slot: u32, below: u64, context: &mut ApplyContext<'_>) {
         let mut left = Vec::new();
         while left.len() < WINDOW_REPLIES_MAX as usize
@@ -193,9 +196,9 @@ impl Machine {
         self.advance(&left, context);
     }
 
-    /// Ends a session. Its ordinary waiting calls end now. Its grants, its in-flight messages and its long waits (the
-    /// calls numbered from `Call::WAIT_WINDOW_START`) may be many, so they are released over as many log entries as
-    /// needed.
+    /// Ends a session. Its ordinary waiting calls end now. Its grants, its in-flight messages and
+    /// its long waits (the calls numbered from `Call::WAIT_WINDOW_START`) may be many, so they are
+    /// released over as many log entries as needed.
     pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         self.registry.save_session(slot);
         if self.registry.level() < Level::BOUNDED_WORK {
@@ -211,9 +214,9 @@ impl Machine {
         self.release_owned(slot, context);
     }
 
-    /// Releases an ended session's grants, messages and waits, using up to half of the step budget. The remaining steps
-    /// serve the waiters of the affected locks and queues. Serving comes last, so that messages that are requeued
-    /// together are redelivered in priority order.
+    /// Releases an ended session's grants, messages and waits, using up to half of the step budget.
+    /// The remaining steps serve the waiters of the affected locks and queues. Serving comes last,
+    /// so that messages that are requeued together are redelivered in priority order.
     pub(in crate::machine) fn release_owned(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         let (others, mut left) = (context.steps / 2, Vec::new());
         while context.steps > others {
@@ -248,8 +251,8 @@ impl Machine {
         self.advance(&left, context);
     }
 
-    /// Ends every session, oldest first. All waits end before anything is released, so that no message is redelivered
-    /// to a session that is about to end.
+    /// Ends every session, oldest first. All waits end before anything is released, so that no
+    /// message is redelivered to a session that is about to end.
     pub(in crate::machine) fn end_sessions(&mut self, context: &mut ApplyContext<'_>) {
         self.continue_deferred(context);
         let sessions = self.registry.all_live();
@@ -265,8 +268,8 @@ impl Machine {
         self.registry.remove_unused_leases();
     }
 
-    /// Answers a waiting call with `outcome`. The waiter is removed too, unless it keeps its position in the wait queue
-    /// for a later poll.
+    /// Answers a waiting call with `outcome`. The waiter is removed too, unless it keeps its
+    /// position in the wait queue for a later poll.
     fn end_call(
         &mut self,
         waiter: u32,
@@ -280,8 +283,8 @@ impl Machine {
         self.registry.waiter(waiter).resource
     }
 
-    /// Ends a wait and wakes its caller with `outcome`. Returns the awaited resource, whose next waiters may now be
-    /// served.
+    /// Ends a wait and wakes its caller with `outcome`. Returns the awaited resource, whose next
+    /// waiters may now be served.
     pub(in crate::machine) fn end_wait(
         &mut self,
         waiter: u32,
@@ -315,8 +318,9 @@ impl Machine {
         }
     }
 
-    /// Serves the next waiters of each lock or queue in `left`, in order, skipping duplicates. Serving a lock or queue
-    /// may remove it from its table, but never removes another, so the slots in the rest of `left` stay valid.
+    /// Serves the next waiters of each lock or queue in `left`, in order, skipping duplicates.
+    /// Serving a lock or queue may remove it from its table, but never removes another, so the
+    /// slots in the rest of `left` stay valid.
     pub(super) fn advance(&mut self, left: &[Resource], context: &mut ApplyContext<'_>) {
         if left.is_empty() {
             return;

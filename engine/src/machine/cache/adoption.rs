@@ -1,22 +1,23 @@
-//! Adoption: when a namespace gets its own budget, its existing cache entries move from the common pool into the
-//! namespace's pool. A pool is a set of cache entries that share a memory budget and an eviction order.
+//! Adoption: when a namespace gets its own budget, its existing cache entries move from the common
+//! pool into the namespace's pool. A pool is a set of cache entries that share a memory budget and
+//! an eviction order.
 //!
 //! # How it works
 //!
-//! - Each namespace has a version threshold, `pooled_above`. Its cache entries with higher versions are in its own
-//!   pool, and its other entries are in the common pool.
-//! - Applying one log entry must not scan the whole cache. So the leader scans the common pool from the newest cache
-//!   entry to the oldest, a bounded number per event loop iteration.
-//! - The leader proposes a [`kind::ADOPT`](crate::entry::kind::ADOPT) entry with the cache entries that it found, and
-//!   the version that the scan has reached.
-//! - Each replica moves those cache entries to the front of the namespace's pool, and lowers `pooled_above` to that
-//!   version. Adoption is complete when `pooled_above` is 0.
+//! - Each namespace has a version threshold, `pooled_above`. Its cache entries with higher versions
+//!   are in its own pool, and its other entries are in the common pool.
+//! - Applying one log entry must not scan the whole cache. So the leader scans the common pool from
+//!   the newest cache entry to the oldest, a bounded number per event loop iteration.
+//! - The leader proposes a [`kind::ADOPT`](crate::entry::kind::ADOPT) entry with the cache entries
+//!   that it found, and the version that the scan has reached.
+//! - Each replica moves those cache entries to the front of the namespace's pool, and lowers
+//!   `pooled_above` to that version. Adoption is complete when `pooled_above` is 0.
 //!
-//! Concurrent writes cannot make the scan miss a cache entry. A write gives the entry a version above `pooled_above`,
-//! and so puts it directly into the namespace's pool.
+//! Concurrent writes cannot make the scan miss a cache entry. A write gives the entry a version
+//! above `pooled_above`, and so puts it directly into the namespace's pool.
 //!
-//! If a namespace forbids eviction, its entries are protected from eviction at once, even while they are still in the
-//! common pool.
+//! If a namespace forbids eviction, its entries are protected from eviction at once, even while
+//! they are still in the common pool.
 
 use super::replacement::{put_victim, read_victims};
 use super::{COMMON, Cache};
@@ -29,8 +30,8 @@ use wire::name;
 
 /// The payload of an `ADOPT` log entry, without the leader's applied index that precedes it.
 pub struct Adoption<'a> {
-    /// A version threshold: once this adoption is applied, all of the namespace's entries with higher versions are in
-    /// the namespace's pool.
+    /// A version threshold: once this adoption is applied, all of the namespace's entries with
+    /// higher versions are in the namespace's pool.
     pub above: u64,
     /// The name of the adopting namespace.
     pub namespace: &'a [u8],
@@ -51,10 +52,12 @@ impl<'a> Adoption<'a> {
 #[derive(Clone, Copy)]
 pub(super) struct AdoptionCursor {
     pool: usize,
-    /// The expected value of the namespace's `pooled_above` once all proposed `ADOPT` entries are applied. If
-    /// `pooled_above` differs from it, the cursor is stale, and the scan of the common pool restarts.
+    /// The expected value of the namespace's `pooled_above` once all proposed `ADOPT` entries are
+    /// applied. If `pooled_above` differs from it, the cursor is stale, and the scan of the common
+    /// pool restarts.
     above: u64,
-    /// The slot of the next entry to scan in the common pool. If that entry has changed, the scan restarts.
+    /// The slot of the next entry to scan in the common pool. If that entry has changed, the scan
+    /// restarts.
     slot: u32,
     version: u64,
 }
@@ -65,9 +68,9 @@ impl Cache {
         self.pools.iter().any(|pool| pool.adopts)
     }
 
-    /// Scans the next part of the common pool for entries that belong in a namespace's own pool. Appends an
-    /// [`Adoption`] to `payload` if it found some or reached the end. Returns false if no namespace is adopting
-    /// entries.
+    /// Scans the next part of the common pool for entries that belong in a namespace's own pool.
+    /// Appends an [`Adoption`] to `payload` if it found some or reached the end. Returns false if
+    /// no namespace is adopting entries.
     pub(in crate::machine) fn choose_adopted(&mut self, payload: &mut Vec<u8>) -> bool {
         let Some((_, namespace)) = self.namespaces.iter().find(|(_, it)| it.adopts) else {
             return false;
@@ -101,7 +104,8 @@ impl Cache {
         true
     }
 
-    /// Moves the entries that the leader named into their namespace's pool, unless they were written or removed since.
+    /// Moves the entries that the leader named into their namespace's pool, unless they were
+    /// written or removed since.
     pub(in crate::machine) fn adopt(&mut self, adoption: &Adoption<'_>) {
         let found = self.namespaces.find(adoption.namespace);
         let Some(namespace) = found.filter(|slot| self.namespaces[*slot].adopts) else { return };

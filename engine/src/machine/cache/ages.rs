@@ -1,15 +1,17 @@
 //! The ages of a pool's entries, by which the policy LRU evicts.
 //!
-//! Exact LRU would move an entry in a list at every read. Here a read or a write only stamps the entry with the pool's
-//! *generation*. A generation ends once new keys have added `1 / GENERATIONS` of the budget. LRU evicts an idle entry
-//! before a whole budget was added, so ages fit the stamp's byte. Uses of entries that were idle count a little too, so
-//! that a pool which is only read still has an order. Uses of hot entries do not, or the stamps would soon wrap around.
+//! Exact LRU would move an entry in a list at every read. Here a read or a write only stamps the
+//! entry with the pool's *generation*. A generation ends once new keys have added `1 / GENERATIONS`
+//! of the budget. LRU evicts an idle entry before a whole budget was added, so ages fit the stamp's
+//! byte. Uses of entries that were idle count a little too, so that a pool which is only read still
+//! has an order. Uses of hot entries do not, or the stamps would soon wrap around.
 //!
-//! The hand of [`replacement`](super::replacement) takes a census of the entries that it spares. In its next lap, it evicts
-//! those that are still among the oldest `1 / OLDEST_PART`.
+//! The hand of [`replacement`](super::replacement) takes a census of the entries that it spares. In
+//! its next lap, it evicts those that are still among the oldest `1 / OLDEST_PART`.
 //!
-//! Stamps wrap around in a pool that is busy for long without evicting. An idle entry then seems younger than it is,
-//! and is evicted late. None of this is replicated, so a new leader goes by the writes alone.
+//! Stamps wrap around in a pool that is busy for long without evicting. An idle entry then seems
+//! younger than it is, and is evicted late. None of this is replicated, so a new leader goes by the
+//! writes alone.
 
 use super::CacheEntry;
 use alloc::boxed::Box;
@@ -20,7 +22,8 @@ const GENERATIONS: u64 = 96;
 /// The use of an entry of at least this age counts as adding `1 / USE_PART` of its cost.
 const IDLE_AGE: u8 = 12;
 const USE_PART: u64 = 4;
-/// The victims come from the oldest `1 / OLDEST_PART` of the entries. The hand passes about that many entries for each.
+/// The victims come from the oldest `1 / OLDEST_PART` of the entries. The hand passes about that
+/// many entries for each.
 const OLDEST_PART: u64 = 12;
 /// The age below which an entry is spared until the first census is complete.
 const FIRST_AGE_MIN: u8 = 2;

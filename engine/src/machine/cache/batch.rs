@@ -1,4 +1,5 @@
-//! Cache support for atomic batches: checks whether a write would be refused, before any write is applied.
+//! Cache support for atomic batches: checks whether a write would be refused, before any write is
+//! applied.
 
 use super::budget::Growth;
 use super::compat::writes_evict;
@@ -10,8 +11,8 @@ use wire::Code;
 use wire::message::{CacheIncrement, CachePut, CacheRequest, CacheTouch};
 
 impl Cache {
-    /// True if the entry that `write` stores fits its pool's budget, together with the entries of the batch's earlier
-    /// writes. `taken` accumulates the bytes written to each pool.
+    /// True if the entry that `write` stores fits its pool's budget, together with the entries of
+    /// the batch's earlier writes. `taken` accumulates the bytes written to each pool.
     pub(in crate::machine) fn has_room(
         &self,
         write: &CacheRequest<'_>,
@@ -20,8 +21,8 @@ impl Cache {
         let (key, value_bytes) = match *write {
             CacheRequest::CachePut(CachePut { key, value, .. }) => (key, value.len()),
             CacheRequest::CacheIncrement(CacheIncrement { key, .. }) => (key, NUMBER_BYTES_MAX),
-            // A touch rewrites the entry, which may move it into its namespace's pool, so it needs room there. With a
-            // single pool, the entry already fits.
+            // A touch rewrites the entry, which may move it into its namespace's pool, so it needs
+            // room there. With a single pool, the entry already fits.
             CacheRequest::CacheTouch(CacheTouch { key, .. }) if self.pools.len() > 1 => {
                 (key, self.entries.find(key).map_or(0, |slot| self.entries[slot].value().len()))
             }
@@ -33,7 +34,8 @@ impl Cache {
         taken[pool] <= self.pools[pool].bytes_max
     }
 
-    /// Checks that a write would succeed now, counting the cache growth that the batch's `earlier` writes will cause.
+    /// Checks that a write would succeed now, counting the cache growth that the batch's `earlier`
+    /// writes will cause.
     ///
     /// # Errors
     /// The refusal that the write would get.

@@ -1,5 +1,6 @@
-//! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused. A namespace either has a
-//! pool of entries to itself, or shares the common pool. The pools divide the shard's limit:
+//! Budgets: when the leader has to evict, when writes wait for that, and when a write is refused. A
+//! namespace either has a pool of entries to itself, or shares the common pool. The pools divide
+//! the shard's limit:
 //!
 //! | pool | may hold |
 //! |---|---|
@@ -7,17 +8,19 @@
 //! | without a budget, never evicting | 7/8 of what other pools have not claimed, so that a second such pool has room |
 //! | without a budget, evicting | whatever the others do not use at the moment, and at least 1/8 of the limit together |
 //!
-//! From [`Level::EVICTION_CONTROL`] on only the leader evicts, and a pool may exceed its budget until the eviction is applied:
+//! From [`Level::EVICTION_CONTROL`] on only the leader evicts, and a pool may exceed its budget
+//! until the eviction is applied:
 //!
 //! | the pool holds | the leader |
 //! |---|---|
 //! | over 31/32 of what it may hold | evicts entries, down to 15/16, or 27/28 under LRU |
 //! | over 17/16 | also delays the shard's cache writes |
 //!
-//! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait only if they add bytes
-//! faster than eviction frees them.
+//! After a budget was lowered, writes do not wait for the whole excess to be evicted. They wait
+//! only if they add bytes faster than eviction frees them.
 //!
-//! A namespace that never evicts refuses a write that would grow it past its budget. That decision is the same on all replicas.
+//! A namespace that never evicts refuses a write that would grow it past its budget. That decision
+//! is the same on all replicas.
 
 use super::entry::cost::Charge;
 use super::namespaces::COMMON_PART;
@@ -30,9 +33,11 @@ use alloc::collections::BTreeMap;
 
 /// Eviction starts when less than 1/32 of the budget is free.
 pub(super) const EVICT_START_DIVISOR: u64 = 32;
-/// Eviction stops when 1/16 of the budget is free. Writes wait once the budget is exceeded by the same fraction.
+/// Eviction stops when 1/16 of the budget is free. Writes wait once the budget is exceeded by the
+/// same fraction.
 pub(super) const EVICT_STOP_DIVISOR: u64 = 16;
-/// Under LRU, eviction stops sooner, because its hit rate depends more on the number of keys that stay.
+/// Under LRU, eviction stops sooner, because its hit rate depends more on the number of keys that
+/// stay.
 const LRU_STOP_DIVISOR: u64 = 28;
 
 /// The number of cache entries and bytes that the preceding writes of a batch add.
@@ -57,7 +62,8 @@ impl Growth {
 }
 
 impl Cache {
-    /// True if the leader must choose entries to evict, or to move into their namespace's own pool (adoption).
+    /// True if the leader must choose entries to evict, or to move into their namespace's own pool
+    /// (adoption).
     #[inline]
     pub(in crate::machine) fn needs_eviction(&self) -> bool {
         match &self.pools[..] {
@@ -114,7 +120,8 @@ impl Cache {
         self.bytes() + self.bytes() / (EVICT_STOP_DIVISOR - 1)
     }
 
-    /// The limits that would suit the cache, if `more` bytes were added to each pool that never evicts.
+    /// The limits that would suit the cache, if `more` bytes were added to each pool that never
+    /// evicts.
     pub(in crate::machine) fn demand(&self, more: u64) -> Demand {
         let more = more + self.holds.growth().1;
         let with_common = |claimed: u64| claimed + claimed / (COMMON_PART - 1);
@@ -126,7 +133,8 @@ impl Cache {
         Demand { limit: self.limit, floor, need, want: need.max(2 * self.bytes()) }
     }
 
-    /// True if a pool never evicts, and has no room for `more` bytes once the other pools have claimed `beside` further bytes.
+    /// True if a pool never evicts, and has no room for `more` bytes once the other pools have
+    /// claimed `beside` further bytes.
     fn refuses(&self, pool: &Pool, more: u64, beside: u64, level: Level) -> bool {
         let after = pool.bytes + more;
         if pool.evicts || level < Level::LENDING {
@@ -137,7 +145,8 @@ impl Cache {
             || (pool.reserved.is_some() && pinned() + more > self.limit)
     }
 
-    /// The size up to which a pool that never evicts may grow, once the other pools have claimed `beside` further bytes.
+    /// The size up to which a pool that never evicts may grow, once the other pools have claimed
+    /// `beside` further bytes.
     pub(super) fn pinned_capacity(&self, pool: &Pool, beside: u64) -> u64 {
         let others = self.pools.iter().map(|it| it.claim(0)).sum::<u64>() - pool.claim(0);
         let unclaimed = (self.limit - self.limit / COMMON_PART).saturating_sub(others + beside);
@@ -153,8 +162,8 @@ impl Cache {
         others.map(|(&at, &bytes)| self.pools[at].claim(bytes) - self.pools[at].claim(0)).sum()
     }
 
-    /// True if writing a value of this length must be refused for lack of room. `found` is the key's current slot, if
-    /// any.
+    /// True if writing a value of this length must be refused for lack of room. `found` is the
+    /// key's current slot, if any.
     #[inline]
     pub(super) fn is_full(
         &self,
@@ -170,8 +179,9 @@ impl Cache {
         may_be && !self.is_batch && self.is_full_after(registry, found, key, value_bytes, None)
     }
 
-    /// Like `is_full`, but also counts `earlier`: the entries and bytes that a batch's previous writes add. Adds this
-    /// write's growth to `earlier`. Always returns false for an overwrite that does not enlarge its entry.
+    /// Like `is_full`, but also counts `earlier`: the entries and bytes that a batch's previous
+    /// writes add. Adds this write's growth to `earlier`. Always returns false for an overwrite
+    /// that does not enlarge its entry.
     #[inline(never)]
     pub(super) fn is_full_after(
         &self,
@@ -229,7 +239,8 @@ impl Pool {
     /// The bytes that the pool has reserved or cannot evict, after it has grown by up to `more`.
     pub(super) fn claim(&self, more: u64) -> u64 {
         match (self.evicts, self.reserved) {
-            // A split has left the namespace's keys in other shards, which may need this part of its budget.
+            // A split has left the namespace's keys in other shards, which may need this part of
+            // its budget.
             (_, Some(reserved)) if self.bytes + more == 0 && reserved < self.bytes_max => 0,
             (true, reserved) => reserved.unwrap_or(0),
             (false, Some(reserved)) => {

@@ -2,18 +2,21 @@
 //!
 //! # How it works
 //!
-//! - Each replica records changes as it applies log entries. The changes are not replicated state, and never affect the
-//!   result of a log entry. A snapshot includes them only if it initializes a new shard or is sent to a follower.
-//! - Each change has a number from the shard's counter, which is the same on every replica. So a watch can continue
-//!   under a new leader.
-//! - Recent changes are appended to fixed-size buffers, called pieces. When all are full, the oldest is reused, so a
-//!   change costs a copy of its key and no allocation.
-//! - The changes in a reused piece move to the [`archive`], which discards the changes of frequently changed keys
-//!   first. So the watcher of a rarely changed prefix can fall far behind without losing changes.
+//! - Each replica records changes as it applies log entries. The changes are not replicated state,
+//!   and never affect the result of a log entry. A snapshot includes them only if it initializes a
+//!   new shard or is sent to a follower.
+//! - Each change has a number from the shard's counter, which is the same on every replica. So a
+//!   watch can continue under a new leader.
+//! - Recent changes are appended to fixed-size buffers, called pieces. When all are full, the
+//!   oldest is reused, so a change costs a copy of its key and no allocation.
+//! - The changes in a reused piece move to the [`archive`], which discards the changes of
+//!   frequently changed keys first. So the watcher of a rarely changed prefix can fall far behind
+//!   without losing changes.
 //!
 //! # Invariants
 //!
-//! - [`Changes::since`] returns either all changes of a prefix from a number on, in order, or `None`.
+//! - [`Changes::since`] returns either all changes of a prefix from a number on, in order, or
+//!   `None`.
 
 mod archive;
 
@@ -26,8 +29,8 @@ use wire::cache::ChangeKind;
 
 /// The capacity of one change buffer (`Piece`), in bytes.
 const PIECE_BYTES: usize = 64 << 10;
-/// The maximum number of full change buffers. These buffers, the one being filled and the archive together fit in
-/// [`CACHE_CHANGES_BYTES_MAX`].
+/// The maximum number of full change buffers. These buffers, the one being filled and the archive
+/// together fit in [`CACHE_CHANGES_BYTES_MAX`].
 const PIECES_MAX: usize = (CACHE_CHANGES_BYTES_MAX - archive::BYTES_MAX) / PIECE_BYTES - 1;
 /// The encoded size of a change without its key.
 const HEAD_BYTES: usize = 11;
@@ -68,7 +71,8 @@ pub(super) struct LoggedChange<'a> {
 }
 
 impl Changes {
-    /// Starts the log at number `from`. Earlier changes are unknown, unless they were inherited from a snapshot.
+    /// Starts the log at number `from`. Earlier changes are unknown, unless they were inherited
+    /// from a snapshot.
     pub(super) fn begin(&mut self, from: u64) {
         assert!(self.last < from, "the log starts after its last change");
         if !self.is_inherited {
@@ -76,15 +80,16 @@ impl Changes {
         }
     }
 
-    /// Encodes the changes that are not archived yet. The output starts with the first change number that it covers, as
-    /// a `u64`.
+    /// Encodes the changes that are not archived yet. The output starts with the first change
+    /// number that it covers, as a `u64`.
     pub(super) fn encode_recent(&self) -> Vec<u8> {
         let mut out = wire::bytes::u64_bytes(self.from.max(self.archived + 1)).to_vec();
         self.older.iter().chain([&self.newer]).for_each(|it| out.extend_from_slice(&it.bytes));
         out
     }
 
-    /// Initializes the log from the output of [`Changes::encode_recent`]. Returns `None` if the bytes are malformed.
+    /// Initializes the log from the output of [`Changes::encode_recent`]. Returns `None` if the
+    /// bytes are malformed.
     pub(super) fn inherit(&mut self, bytes: &[u8]) -> Option<()> {
         let mut from = Reader::new(bytes);
         (self.from, self.is_inherited) = (from.u64().ok()?, true);
@@ -127,8 +132,9 @@ impl Changes {
         assert!(self.older.len() <= PIECES_MAX, "memory is bounded");
     }
 
-    /// Returns the changes to keys with a prefix, starting at change `number`. Changes to other keys may be included.
-    /// Returns `None` if some of the requested changes may have been discarded.
+    /// Returns the changes to keys with a prefix, starting at change `number`. Changes to other
+    /// keys may be included. Returns `None` if some of the requested changes may have been
+    /// discarded.
     pub(super) fn since(
         &self,
         number: u64,
@@ -139,7 +145,8 @@ impl Changes {
             false => self.archive.since(number, prefix),
         };
         let archived = archived.filter(|_| number >= self.from)?;
-        // Check the newest piece before searching the older ones, because a watcher's cursor is usually there.
+        // Check the newest piece before searching the older ones, because a watcher's cursor is
+        // usually there.
         let begun = match self.newer.begins_by(number) {
             true => self.older.len(),
             false => self.older.partition_point(|it| it.begins_by(number)).saturating_sub(1),

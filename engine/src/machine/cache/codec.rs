@@ -6,8 +6,8 @@
 //! owner:      near cache 16 | version u64 | number u64 | deadline u64 | key [ | the entry's deadline u64 ]
 //! ```
 //!
-//! Fields in brackets are omitted when they have their default values, as they always do below level 14. A principal is
-//! stored from level 19 on, and a divisor from level 20 on.
+//! Fields in brackets are omitted when they have their default values, as they always do below
+//! level 14. A principal is stored from level 19 on, and a divisor from level 20 on.
 
 use super::entry::cost::Charge;
 use super::namespaces::Namespace;
@@ -38,7 +38,8 @@ impl Cache {
         })
     }
 
-    /// Copies an entry if the snapshot in progress still needs it. Must be called before the entry changes.
+    /// Copies an entry if the snapshot in progress still needs it. Must be called before the entry
+    /// changes.
     #[inline]
     pub(super) fn save_entry(&mut self, slot: u32) {
         if self.entries.owes(slot) {
@@ -59,8 +60,8 @@ impl Cache {
         Ok(Part::Last)
     }
 
-    /// Takes the oldest cache entry that was loaded from a snapshot but not yet linked, and links it into its pool's
-    /// eviction order. Returns `Done` when no such entry is left.
+    /// Takes the oldest cache entry that was loaded from a snapshot but not yet linked, and links
+    /// it into its pool's eviction order. Returns `Done` when no such entry is left.
     pub(in crate::machine) fn order(&mut self, registry: &mut SessionRegistry) -> SliceProgress {
         let Some((_, slot)) = self.unlinked.pop_first() else {
             self.begin_changes(registry);
@@ -110,8 +111,8 @@ impl Cache {
         })
     }
 
-    /// Copies a namespace if the snapshot in progress still needs it. Must be called before the namespace's row
-    /// changes.
+    /// Copies a namespace if the snapshot in progress still needs it. Must be called before the
+    /// namespace's row changes.
     pub(super) fn save_namespace(&mut self, slot: u32) {
         if self.namespaces.owes(slot) {
             let bytes = saved_row(|out| put_namespace(out, &self.namespaces[slot]));
@@ -182,7 +183,8 @@ impl Cache {
         })
     }
 
-    /// Copies an ownership record if the snapshot in progress still needs it. Must be called before the record changes.
+    /// Copies an ownership record if the snapshot in progress still needs it. Must be called before
+    /// the record changes.
     pub(super) fn save_owner(&mut self, slot: u32) {
         if self.owners.owes(slot) {
             let bytes = saved_row(|out| put_owner(out, &self.owners[slot]));
@@ -202,7 +204,8 @@ impl Cache {
         Ok(Part::Last)
     }
 
-    /// Frees as many ownership records as the work budget `slice` allows. Returns true once none is left.
+    /// Frees as many ownership records as the work budget `slice` allows. Returns true once none is
+    /// left.
     pub(in crate::machine) fn free_owners_slice(&mut self, slice: &mut Slice) -> bool {
         self.owners.free_slice(slice, |_, _| true)
     }

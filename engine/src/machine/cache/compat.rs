@@ -1,9 +1,9 @@
-//! Compatibility with feature levels below [`Level::EVICTION_CONTROL`]. At those levels, a write that takes a pool over
-//! its budget evicts cache entries as part of being applied.
+//! Compatibility with feature levels below [`Level::EVICTION_CONTROL`]. At those levels, a write
+//! that takes a pool over its budget evicts cache entries as part of being applied.
 //!
-//! The oldest entries are evicted first, however often they are read, and one large value may evict many small ones. A
-//! pool therefore exceeds its budget only after the budget has been lowered. Even then, a write evicts as many bytes as
-//! it adds, so the excess does not grow.
+//! The oldest entries are evicted first, however often they are read, and one large value may evict
+//! many small ones. A pool therefore exceeds its budget only after the budget has been lowered.
+//! Even then, a write evicts as many bytes as it adds, so the excess does not grow.
 
 use super::Cache;
 use crate::level::Level;
@@ -11,8 +11,9 @@ use crate::machine::sessions::SessionRegistry;
 use wire::cache::ChangeKind;
 
 impl Cache {
-    /// The budget of a new Redis database below [`Level::LENDING`]. The first database gets 1/2 of the shard's cache, and
-    /// the second 1/8. Each further one gets half as much as the previous one, but at least 1/128.
+    /// The budget of a new Redis database below [`Level::LENDING`]. The first database gets 1/2 of
+    /// the shard's cache, and the second 1/8. Each further one gets half as much as the previous
+    /// one, but at least 1/128.
     pub(super) fn database_budget(&self) -> u64 {
         let budgeted = self.namespaces.iter().filter(|(_, it)| it.policy.bytes_max > 0);
         let halvings =
@@ -23,8 +24,8 @@ impl Cache {
         self.assignable().saturating_sub(self.assigned()).min(self.bytes_max >> halvings)
     }
 
-    /// Evicts a pool's oldest entries until the pool is within its budget or `added` bytes have been freed. In a batch,
-    /// eviction is deferred until the last write.
+    /// Evicts a pool's oldest entries until the pool is within its budget or `added` bytes have
+    /// been freed. In a batch, eviction is deferred until the last write.
     #[cold]
     pub(super) fn make_room(&mut self, registry: &mut SessionRegistry, pool: usize, added: u64) {
         assert!(writes_evict(registry), "at newer levels only the leader evicts");
@@ -54,8 +55,8 @@ impl Cache {
     }
 }
 
-/// True if a write that exceeds the budget evicts entries itself. From [`Level::EVICTION_CONTROL`] on, only the leader
-/// evicts.
+/// True if a write that exceeds the budget evicts entries itself. From [`Level::EVICTION_CONTROL`]
+/// on, only the leader evicts.
 #[inline]
 pub(super) fn writes_evict(registry: &SessionRegistry) -> bool {
     registry.level() < Level::EVICTION_CONTROL

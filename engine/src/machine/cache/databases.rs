@@ -3,8 +3,8 @@
 //! # Invariants
 //!
 //! - While the databases are converted, only requests of that epoch can use their keys.
-//! - No list of operations, and no read with TTLs, uses the names of a layout that the databases no longer have. Otherwise a
-//!   gateway that has missed a conversion would find a lock free.
+//! - No list of operations, and no read with TTLs, uses the names of a layout that the databases no
+//!   longer have. Otherwise a gateway that has missed a conversion would find a lock free.
 
 use super::{COMMON, Cache, Pool};
 use crate::machine::View;
@@ -34,7 +34,8 @@ impl Cache {
         self.holds.cover(key) || (!self.epoch.is_serving() && redis::database_of(key).is_some())
     }
 
-    /// Compares a request's epoch with the shard's, which follows the meta shard's with a short delay.
+    /// Compares a request's epoch with the shard's, which follows the meta shard's with a short
+    /// delay.
     #[inline]
     pub(super) fn check_epoch(&self, epoch: Epoch) -> Result<(), Code> {
         match epoch.cmp(&self.epoch) {
@@ -71,8 +72,8 @@ impl Cache {
         })
     }
 
-    /// Reports the usage of a bit set of databases. During a conversion it waits for the last hold, so that a reply with the
-    /// conversion's epoch means that no other writer is left.
+    /// Reports the usage of a bit set of databases. During a conversion it waits for the last hold,
+    /// so that a reply with the conversion's epoch means that no other writer is left.
     pub(in crate::machine) fn report_usage(
         &self,
         registry: &SessionRegistry,

@@ -1,5 +1,5 @@
-//! Drops the cache entries that a split has moved to another shard. Unlike a deletion, a drop is not reported to
-//! watchers, and takes no change number from the shard's counter.
+//! Drops the cache entries that a split has moved to another shard. Unlike a deletion, a drop is
+//! not reported to watchers, and takes no change number from the shard's counter.
 
 use super::Cache;
 use super::entry::Blocks;

@@ -1,4 +1,5 @@
-//! The cache's invariant checks, and its snapshot rows in sorted order. The simulator and tests use both.
+//! The cache's invariant checks, and its snapshot rows in sorted order. The simulator and tests use
+//! both.
 
 use super::codec::{put_entry, put_namespace, put_owner};
 use super::entry::cost::TIMER_BYTES;
@@ -51,8 +52,8 @@ impl Cache {
                 deadlines().map(|it| u128::from(it.0)).sum::<u128>(),
                 "TTLs are summed"
             );
-            // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace policy has lowered that
-            // budget.
+            // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace
+            // policy has lowered that budget.
             let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION_CONTROL;
             assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");

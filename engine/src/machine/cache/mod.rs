@@ -1,17 +1,20 @@
-//! One shard's cache entries. They are authoritative: a *near cache*, in a client's memory, has copies of them.
+//! One shard's cache entries. They are authoritative: a *near cache*, in a client's memory, has
+//! copies of them.
 //!
-//! A write gives an entry the next number of the shard's counter as its version. An entry is one block of memory
-//! ([`entry`]), and its cost counts against a [`budget`]. When the budget is nearly used up, the leader chooses entries
-//! to evict ([`replacement`], [`order`]). Changes are logged for watchers ([`changes`]). A namespace may have a policy
-//! and its own part of the budget ([`namespaces`], [`adoption`]). A near cache may own an entry ([`owners`]).
-//! The keys of Redis databases can be reserved by a gateway ([`holds`]), or for a conversion ([`databases`]).
+//! A write gives an entry the next number of the shard's counter as its version. An entry is one
+//! block of memory ([`entry`]), and its cost counts against a [`budget`]. When the budget is nearly
+//! used up, the leader chooses entries to evict ([`replacement`], [`order`]). Changes are logged
+//! for watchers ([`changes`]). A namespace may have a policy and its own part of the budget
+//! ([`namespaces`], [`adoption`]). A near cache may own an entry ([`owners`]). The keys of Redis
+//! databases can be reserved by a gateway ([`holds`]), or for a conversion ([`databases`]).
 //!
 //! # Invariants
 //!
 //! - From [`Level::EVICTION_CONTROL`] on, no write evicts. For lower levels, see [`compat`].
 //! - The eviction order is the order of versions.
-//! - An expired entry is never visible. A read of it returns [`View::Due`], and has to wait until a log entry has
-//!   advanced the replicated clock to the expiry time. A write removes the expired entry first.
+//! - An expired entry is never visible. A read of it returns [`View::Due`], and has to wait until a
+//!   log entry has advanced the replicated clock to the expiry time. A write removes the expired
+//!   entry first.
 
 pub(super) mod adoption;
 mod ages;
@@ -72,8 +75,8 @@ use wire::message::{self, CacheIncrement, CacheRequest};
 use wire::{Code, Detail};
 
 /// The bytes charged for an entry in addition to its key and value, at feature levels below
-/// [`Level::EVICTION_CONTROL`]. At every level, a write is refused if its key, its value and this overhead together
-/// exceed the whole budget.
+/// [`Level::EVICTION_CONTROL`]. At every level, a write is refused if its key, its value and this
+/// overhead together exceed the whole budget.
 pub const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 /// The length of the longest decimal 64-bit integer, in bytes.
@@ -109,14 +112,15 @@ struct Lookup<'a> {
 /// One shard's cache.
 pub(super) struct Cache {
     entries: EntryTable,
-    /// The [`COMMON`] pool, then the pools of namespaces in the order in which they got their budgets.
+    /// The [`COMMON`] pool, then the pools of namespaces in the order in which they got their
+    /// budgets.
     pools: Vec<Pool>,
     /// The shard's share of the cluster's cache, from which namespaces get their budgets, in bytes.
     bytes_max: u64,
     /// The limit on all pools together, after lending and borrowing, in bytes.
     limit: u64,
-    /// True while each pool may use twice its budget, because it still contains entries that a split has moved to
-    /// another shard.
+    /// True while each pool may use twice its budget, because it still contains entries that a
+    /// split has moved to another shard.
     is_doubled: bool,
     /// The limit on entries: [`ENTRIES_MAX`], except in tests.
     entries_max: usize,
@@ -128,8 +132,8 @@ pub(super) struct Cache {
     pub holds: Holds,
     /// The epoch of the Redis databases, copied from the shard's settings.
     pub epoch: Epoch,
-    /// Local statistics. `write_backs` counts the values that owning near caches have written back, and `lost` counts
-    /// the ownership leases that expired.
+    /// Local statistics. `write_backs` counts the values that owning near caches have written back,
+    /// and `lost` counts the ownership leases that expired.
     write_backs: u64,
     lost: u64,
     /// The number of entries that this replica has evicted. Not replicated.
@@ -151,10 +155,12 @@ struct HitCounts {
     misses: Cell<u64>,
 }
 
-/// The index of the common pool, which has the entries of all namespaces without a budget of their own.
+/// The index of the common pool, which has the entries of all namespaces without a budget of their
+/// own.
 const COMMON: usize = 0;
 
-/// A set of entries that share a memory budget. Exceeding the budget evicts entries from the same pool.
+/// A set of entries that share a memory budget. Exceeding the budget evicts entries from the same
+/// pool.
 struct Pool {
     /// The entries in version order, which is the eviction order.
     by_version: EntryOrder,
@@ -163,26 +169,30 @@ struct Pool {
     /// The number of entries with a TTL, and the sum of their deadlines.
     expiring: u64,
     deadlines: u128,
-    /// The numbers of entries that have expired or were evicted since this replica started. Not replicated.
+    /// The numbers of entries that have expired or were evicted since this replica started. Not
+    /// replicated.
     expired: u64,
     evicted: u64,
     /// The limit on one write, in bytes. With a reservation, it also limits the whole pool.
     bytes_max: u64,
-    /// The bytes that a namespace's budget reserves for this pool, or `None` if the pool has no budget.
+    /// The bytes that a namespace's budget reserves for this pool, or `None` if the pool has no
+    /// budget.
     reserved: Option<u64>,
     /// The pool's limit at the last round of eviction, in bytes. Not replicated.
     limit: u64,
-    /// The maximum number of bytes that the log entry being applied has to evict (`compat.rs`); 0 between log entries.
+    /// The maximum number of bytes that the log entry being applied has to evict (`compat.rs`); 0
+    /// between log entries.
     owed_bytes: u64,
-    /// True if this pool's entries may be evicted. This field and `adopts` are copied from the pool's `Namespace`.
-    /// `adopts` is true while the namespace's older entries are still being moved here from the common pool.
+    /// True if this pool's entries may be evicted. This field and `adopts` are copied from the
+    /// pool's `Namespace`. `adopts` is true while the namespace's older entries are still being
+    /// moved here from the common pool.
     evicts: bool,
     adopts: bool,
-    /// The smallest size that the pool has had since its budget or the shard's leader changed, in bytes. Not
-    /// replicated.
+    /// The smallest size that the pool has had since its budget or the shard's leader changed, in
+    /// bytes. Not replicated.
     ///
-    /// After a budget is lowered, this may exceed the budget. Writes then wait only if the pool grows well beyond this
-    /// size, so they do not stall until the whole excess is evicted.
+    /// After a budget is lowered, this may exceed the budget. Writes then wait only if the pool
+    /// grows well beyond this size, so they do not stall until the whole excess is evicted.
     tolerated: u64,
     /// The leader's state for choosing which entries to evict. Not replicated.
     replacement: Replacement,
@@ -213,8 +223,8 @@ impl Pool {
         }
     }
 
-    /// Adds an entry to this pool, whose index is `number`: charges its cost, arms its timer and puts it last in the
-    /// eviction order. Returns the cost.
+    /// Adds an entry to this pool, whose index is `number`: charges its cost, arms its timer and
+    /// puts it last in the eviction order. Returns the cost.
     #[inline(always)]
     fn link(
         &mut self,
@@ -345,7 +355,8 @@ impl Cache {
         key: &[u8],
         at: Elapsed,
     ) -> View<'_> {
-        // Refuse to read an owned entry, because the near cache that owns it may have a newer value than the shard.
+        // Refuse to read an owned entry, because the near cache that owns it may have a newer value
+        // than the shard.
         if self.owner_of(key).is_some() {
             return View::Refused(Code::Busy);
         }
@@ -356,14 +367,14 @@ impl Cache {
             return View::Refused(Code::KeyUnknown);
         };
         let entry = &self.entries[slot];
-        // Report a miss if the entry has expired by the replicated clock. That clock never goes back, so no later read
-        // can see the entry again.
+        // Report a miss if the entry has expired by the replicated clock. That clock never goes
+        // back, so no later read can see the entry again.
         if entry.deadline <= registry.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
-        // The entry has expired at the time of the read, but not yet by the replicated clock. Make the read wait until
-        // a log entry has advanced that clock. If a miss were reported now, a new leader whose clock is behind could
-        // return the value again.
+        // The entry has expired at the time of the read, but not yet by the replicated clock. Make
+        // the read wait until a log entry has advanced that clock. If a miss were reported now, a
+        // new leader whose clock is behind could return the value again.
         if entry.deadline <= registry.expiry_time(at) {
             return View::Due;
         }
@@ -491,8 +502,8 @@ impl Cache {
         (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES <= self.budget_of(key)
     }
 
-    /// Overwrites or creates an entry, and returns its new version. The stored value is the first `kept` bytes of the
-    /// old value, followed by the given value.
+    /// Overwrites or creates an entry, and returns its new version. The stored value is the first
+    /// `kept` bytes of the old value, followed by the given value.
     #[inline]
     fn write(
         &mut self,
@@ -537,7 +548,8 @@ impl Cache {
         }
         let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
         if by_version.is_sparse(*bytes_max) {
-            // Merging changes only the entries' `rank`, which snapshots do not store, so `save_entry` is not needed.
+            // Merging changes only the entries' `rank`, which snapshots do not store, so
+            // `save_entry` is not needed.
             let entries = self.entries.rows_mut();
             by_version.merge_next(|slot, rank| entries[slot].rank = rank);
         }
@@ -558,7 +570,8 @@ impl Cache {
             return Outcome::refused(Code::KeyUnknown);
         };
         let kept = self.entries[slot].value().len();
-        // Check the size again, because the namespace may have been given a smaller budget since the entry was written.
+        // Check the size again, because the namespace may have been given a smaller budget since
+        // the entry was written.
         if !self.fits_budget(key, kept) {
             return Outcome::refused(Code::OverBudget);
         }
@@ -628,8 +641,8 @@ impl Cache {
         Outcome::Done { token: sum.cast_unsigned() }
     }
 
-    /// The entry's integer value plus `by`, where a missing entry counts as 0. Returns `None` on overflow, or if the
-    /// value is not an integer.
+    /// The entry's integer value plus `by`, where a missing entry counts as 0. Returns `None` on
+    /// overflow, or if the value is not an integer.
     fn sum(&self, found: Option<u32>, by: i64) -> Option<i64> {
         let before: i64 = found.map_or(Some(0), |slot| self.number_at(slot))?;
         before.checked_add(by)
@@ -648,7 +661,8 @@ impl Cache {
         self.changes.begin(registry.issued() + 1);
     }
 
-    /// Encodes the recent changes, for a snapshot that initializes a follower or the new shard of a split.
+    /// Encodes the recent changes, for a snapshot that initializes a follower or the new shard of a
+    /// split.
     pub(super) fn recent_changes(&self) -> Vec<u8> {
         self.changes.encode_recent()
     }
@@ -690,7 +704,8 @@ impl Cache {
         self.remove_entry(registry, slot, ChangeKind::Expired);
     }
 
-    /// The slot of a key's entry. An entry that has expired is removed here, even if its timer has not fired.
+    /// The slot of a key's entry. An entry that has expired is removed here, even if its timer has
+    /// not fired.
     #[inline(always)]
     fn live_entry(
         &mut self,
@@ -706,7 +721,8 @@ impl Cache {
         Some(slot)
     }
 
-    /// Checks a write's precondition. Returns the refusal if the precondition fails, and `None` if it is met.
+    /// Checks a write's precondition. Returns the refusal if the precondition fails, and `None` if
+    /// it is met.
     #[inline(always)]
     fn refusal(
         &self,

@@ -1,14 +1,15 @@
 //! Namespace policies: a default TTL, a budget, and how near caches may share the entries.
 //!
-//! A namespace that has a budget or forbids eviction has its own [`Pool`]. The other namespaces share the common pool.
-//! An entry joins its namespace's pool when it is written. Entries that predate the budget are
-//! moved there by [`adoption`](super::adoption), if the policy was set at [`Level::EVICTION_CONTROL`] or later. A pool
-//! is never removed, because its entries would have to move.
+//! A namespace that has a budget or forbids eviction has its own [`Pool`]. The other namespaces
+//! share the common pool. An entry joins its namespace's pool when it is written. Entries that
+//! predate the budget are moved there by [`adoption`](super::adoption), if the policy was set at
+//! [`Level::EVICTION_CONTROL`] or later. A pool is never removed, because its entries would have to
+//! move.
 //!
 //! # Invariants
 //!
-//! - The reservations of all pools add up to at most 7/8 of the shard's share. After a split they are doubled, until the
-//!   shard has dropped the entries that moved to the other shard.
+//! - The reservations of all pools add up to at most 7/8 of the shard's share. After a split they
+//!   are doubled, until the shard has dropped the entries that moved to the other shard.
 //! - If no namespace has a policy, reads and writes skip the namespace lookup.
 
 use super::compat::writes_evict;
@@ -44,14 +45,14 @@ pub(super) struct Namespace {
     pub on_full: OnFull,
     /// The time at which the policy was set.
     pub since: Elapsed,
-    /// The index of the pool for the namespace's entries with versions above `pooled_above`. Older entries are in the
-    /// common pool.
+    /// The index of the pool for the namespace's entries with versions above `pooled_above`. Older
+    /// entries are in the common pool.
     pub pool: usize,
     pub pooled_above: u64,
     /// True while the namespace's older entries are being moved from the common pool into `pool`.
     pub adopts: bool,
-    /// The number by which splits have divided the budget since it was set. Keys with one hash tag stay in one shard, so the
-    /// pool may still grow to the undivided budget.
+    /// The number by which splits have divided the budget since it was set. Keys with one hash tag
+    /// stay in one shard, so the pool may still grow to the undivided budget.
     pub divisor: u32,
     pub reads: HitCounts,
 }
@@ -91,7 +92,8 @@ impl Cache {
         namespace.map_or(COMMON, |it| it.pool)
     }
 
-    /// The expiry time of an entry that is written `now`. A `ttl_ms` of 0 selects the namespace's default TTL.
+    /// The expiry time of an entry that is written `now`. A `ttl_ms` of 0 selects the namespace's
+    /// default TTL.
     #[inline]
     pub(super) fn deadline_of(&self, key: &[u8], ttl_ms: u32, now: Elapsed) -> Elapsed {
         let namespace = self.namespace_of(key).filter(|_| ttl_ms == 0);
@@ -112,8 +114,8 @@ impl Cache {
         if self.namespaces.len() == 0 { None } else { self.find_namespace(key) }
     }
 
-    /// Finds a key's namespace. The previous result is tried before hashing, because a write looks its namespace up
-    /// several times and consecutive keys usually share one.
+    /// Finds a key's namespace. The previous result is tried before hashing, because a write looks
+    /// its namespace up several times and consecutive keys usually share one.
     #[inline(never)]
     fn find_namespace(&self, key: &[u8]) -> Option<&Namespace> {
         let name = name::namespace(key);
@@ -124,8 +126,8 @@ impl Cache {
         })
     }
 
-    /// Sets a namespace's policy. If `on_full` is `None`, the namespace keeps its current `OnFull` setting. Older
-    /// clients cannot send that setting, and must not reset it.
+    /// Sets a namespace's policy. If `on_full` is `None`, the namespace keeps its current `OnFull`
+    /// setting. Older clients cannot send that setting, and must not reset it.
     #[cold]
     pub(super) fn configure(
         &mut self,
@@ -136,7 +138,8 @@ impl Cache {
         setter: Setter,
     ) -> Outcome {
         let found = self.namespaces.find(name);
-        // A pool needs no budget if the request itself forbids eviction, or sets `OnFull` for a Redis database.
+        // A pool needs no budget if the request itself forbids eviction, or sets `OnFull` for a
+        // Redis database.
         let is_unbudgeted = registry.level() >= Level::LENDING
             && on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
         let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
@@ -179,8 +182,9 @@ impl Cache {
         }
         for pool in [COMMON, pool] {
             if writes_evict(registry) {
-                // The new budgets may leave this pool far over its limit. To bound this log entry's work, evict only as
-                // many bytes as the largest write would. The leader evicts the rest later.
+                // The new budgets may leave this pool far over its limit. To bound this log entry's
+                // work, evict only as many bytes as the largest write would. The leader evicts the
+                // rest later.
                 self.make_room(registry, pool, VALUE_BYTES_MAX as u64);
             }
             self.pools[pool].tolerated = self.pools[pool].bytes;
@@ -189,8 +193,8 @@ impl Cache {
         Outcome::Done { token: 0 }
     }
 
-    /// Forbids eviction in a Redis database, because its keys may be used as locks. Returns false if there is no room for
-    /// its policy.
+    /// Forbids eviction in a Redis database, because its keys may be used as locks. Returns false
+    /// if there is no room for its policy.
     #[cold]
     pub(super) fn reserve_database(&mut self, registry: &mut SessionRegistry, name: &[u8]) -> bool {
         let bytes_max = if registry.level() < Level::LENDING { self.database_budget() } else { 0 };
@@ -209,7 +213,8 @@ impl Cache {
         }
     }
 
-    /// The largest namespace that never evicts, and the limit on the whole cache below which it would be full.
+    /// The largest namespace that never evicts, and the limit on the whole cache below which it
+    /// would be full.
     pub(in crate::machine) fn largest_pinned(&self) -> Option<(u64, &[u8])> {
         let all = || self.pinned().map(|(bytes, it)| (bytes, &*it.name));
         let limit = scale(all().map(|it| it.0).sum(), COMMON_PART.pow(2), (COMMON_PART - 1).pow(2));
@@ -284,8 +289,8 @@ impl Cache {
         Fill { used: self.assigned(), capacity: self.assignable() }
     }
 
-    /// A namespace's budget in bytes (0 = none), and the principal that set it. Returns `None` if the namespace has no
-    /// policy.
+    /// A namespace's budget in bytes (0 = none), and the principal that set it. Returns `None` if
+    /// the namespace has no policy.
     pub(in crate::machine) fn namespace_budget(&self, name: &[u8]) -> Option<(u64, Setter)> {
         let namespace = &self.namespaces[self.namespaces.find(name)?];
         Some((namespace.policy.bytes_max, namespace.setter))
@@ -309,8 +314,8 @@ impl Cache {
         self.namespaces.iter().map(|(_, it)| it.policy.bytes_max).fold(0, u64::saturating_add)
     }
 
-    /// Derives the pools' budgets from the shard's budget and the namespace policies. If the namespaces' budgets exceed
-    /// `assignable`, they are scaled down to fit.
+    /// Derives the pools' budgets from the shard's budget and the namespace policies. If the
+    /// namespaces' budgets exceed `assignable`, they are scaled down to fit.
     fn size_pools(&mut self) {
         let (assignable, assigned) = (self.assignable(), self.assigned());
         let (factor, mut common) = (1 + u64::from(self.is_doubled), self.bytes_max);
@@ -326,8 +331,8 @@ impl Cache {
         self.pools[COMMON].bytes_max = common.saturating_mul(factor);
     }
 
-    /// Sets the shard's share. Nothing is evicted here: the leader evicts the excess later, except from namespaces
-    /// that never evict.
+    /// Sets the shard's share. Nothing is evicted here: the leader evicts the excess later, except
+    /// from namespaces that never evict.
     pub(in crate::machine) fn set_budget(&mut self, bytes_max: u64, is_doubled: bool) {
         if (self.bytes_max, self.is_doubled) != (bytes_max, is_doubled) {
             (self.bytes_max, self.is_doubled) = (bytes_max, is_doubled);
@@ -350,7 +355,8 @@ impl Cache {
         self.size_pools();
     }
 
-    /// Lists the namespaces that have a policy, optionally only those with the given `OnFull` setting.
+    /// Lists the namespaces that have a policy, optionally only those with the given `OnFull`
+    /// setting.
     pub(super) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
         let (mut rows, mut body) = (Vec::new(), Vec::new());
         let all =

@@ -1,17 +1,17 @@
-//! Multi-key operation lists (`CacheApply`, `CacheExecute`), and the reads that precede them (`CacheFetch`, `CacheFetchIn`).
-//! The Redis port is built on these requests.
+//! Multi-key operation lists (`CacheApply`, `CacheExecute`), and the reads that precede them
+//! (`CacheFetch`, `CacheFetchIn`). The Redis port is built on these requests.
 //!
-//! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first evaluated without
-//! changing the cache. If its checks hold and the cache has room for the result, each key that it changed is written
-//! once.
+//! A list consists of atomic groups, each of which succeeds or fails by itself. A group is first
+//! evaluated without changing the cache. If its checks hold and the cache has room for the result,
+//! each key that it changed is written once.
 //!
 //! # Invariants
 //!
-//! - Every key is checked against the shard's hash range, because the keys of one list need not share a hash tag, and
-//!   so may belong to different shards. [`SessionRegistry::owns`] does not suffice: it accepts every name in a shard
-//!   that was never split.
-//! - No list writes to a Redis database that has no pool of its own. Its keys would be in the common pool, which
-//!   could evict a key that a Redis client uses as a lock.
+//! - Every key is checked against the shard's hash range, because the keys of one list need not
+//!   share a hash tag, and so may belong to different shards. [`SessionRegistry::owns`] does not
+//!   suffice: it accepts every name in a shard that was never split.
+//! - No list writes to a Redis database that has no pool of its own. Its keys would be in the
+//!   common pool, which could evict a key that a Redis client uses as a lock.
 
 use super::budget::Growth;
 use super::{COMMON, Cache, ChangeKind, Lookup};
@@ -181,7 +181,8 @@ impl Cache {
         draft
     }
 
-    /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` is needed for several writes.
+    /// Checks that the cache budgets have room for all writes of one atomic group. `earlier` is
+    /// needed for several writes.
     pub(super) fn find_room(
         &mut self,
         registry: &mut SessionRegistry,
@@ -232,7 +233,8 @@ impl Cache {
         self.write(registry, Lookup { key, probe, found }, entry.kept, &entry.tail, deadline);
     }
 
-    /// Atomically reads the entries of the requested keys, in order: as many as fit into a reply, and at least one.
+    /// Atomically reads the entries of the requested keys, in order: as many as fit into a reply,
+    /// and at least one.
     pub(in crate::machine) fn read_with_ttls(
         &self,
         registry: &SessionRegistry,
@@ -277,7 +279,8 @@ impl Cache {
 }
 
 impl<'a> Fetch<'a> {
-    /// Decodes a `CacheFetch` or a `CacheFetchIn`. Returns `None` for another kind, or if the keys are invalid.
+    /// Decodes a `CacheFetch` or a `CacheFetchIn`. Returns `None` for another kind, or if the keys
+    /// are invalid.
     pub(in crate::machine) fn of(ask: ReadAsk<'a>) -> Option<Fetch<'a>> {
         let (key, more, epoch, hold) = match ask.kind {
             CacheFetch::KIND => {
@@ -302,8 +305,8 @@ pub(super) fn decode_list(list: &[u8]) -> Option<Vec<Keyed<'_>>> {
     ops.ok().filter(|ops| list.len() <= APPLY_BYTES_MAX && (1..=APPLY_OPS_MAX).contains(&ops.len()))
 }
 
-/// The remaining TTL of an entry that has not expired, in milliseconds. It is rounded up to at least 1, because callers
-/// take 0 to mean that the key does not exist.
+/// The remaining TTL of an entry that has not expired, in milliseconds. It is rounded up to at
+/// least 1, because callers take 0 to mean that the key does not exist.
 fn remaining_ms(deadline: Elapsed, now: Elapsed) -> u64 {
     match deadline {
         Elapsed::MAX => NO_EXPIRY,
@@ -311,8 +314,8 @@ fn remaining_ms(deadline: Elapsed, now: Elapsed) -> u64 {
     }
 }
 
-/// True if every key is in the shard's hash range. A key can be outside it if the sender has an outdated shard layout,
-/// or if the shard split while the request was in flight.
+/// True if every key is in the shard's hash range. A key can be outside it if the sender has an
+/// outdated shard layout, or if the shard split while the request was in flight.
 fn has_every_key<'a>(range: Range, mut keys: impl Iterator<Item = &'a [u8]>) -> bool {
     range.modulus == 1 || keys.all(|key| range.contains(key))
 }

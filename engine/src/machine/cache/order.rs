@@ -1,31 +1,36 @@
-//! The order in which a pool's cache entries were last written, which eviction scans from oldest to newest. It is
-//! stored as a queue of slots (indices into the entry table).
+//! The order in which a pool's cache entries were last written, which eviction scans from oldest to
+//! newest. It is stored as a queue of slots (indices into the entry table).
 //!
-//! An overwrite moves an entry to the end of the queue. In a linked list, that would take CPU cache misses on the
-//! entry's two neighbours. Here, the old place is only marked as vacant, by clearing one bit in a dense bitmap.
+//! An overwrite moves an entry to the end of the queue. In a linked list, that would take CPU cache
+//! misses on the entry's two neighbours. Here, the old place is only marked as vacant, by clearing
+//! one bit in a dense bitmap.
 //!
-//! The queue is a list of *runs*, which are arrays of 16 places. A run is freed when its last entry leaves, so a scan
-//! never crosses an empty run: an entry's successor is in the same run or in the next one.
+//! The queue is a list of *runs*, which are arrays of 16 places. A run is freed when its last entry
+//! leaves, so a scan never crosses an empty run: an entry's successor is in the same run or in the
+//! next one.
 //!
 //! # Cost
 //!
-//! The queue takes about 17 bytes per entry under random writes, and 78 if each entry is alone in its run. Runs are
-//! therefore merged once they average fewer than three entries and take a thirteenth of the pool's budget.
+//! The queue takes about 17 bytes per entry under random writes, and 78 if each entry is alone in
+//! its run. Runs are therefore merged once they average fewer than three entries and take a
+//! thirteenth of the pool's budget.
 
 use crate::machine::collections::slab::{Linked, Links, List, Slab};
 use crate::machine::collections::slice::Slice;
 use alloc::vec::Vec;
 
-/// The capacity of a run, which is a block of entries that are adjacent in the order. A `u16` bitmap tracks its
-/// occupied places.
+/// The capacity of a run, which is a block of entries that are adjacent in the order. A `u16`
+/// bitmap tracks its occupied places.
 const RUN: u32 = u16::BITS;
 
-/// An entry's position in `EntryOrder`: its run (a fixed-size block of slots), and its index in that run.
+/// An entry's position in `EntryOrder`: its run (a fixed-size block of slots), and its index in
+/// that run.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Rank(u32);
 
-/// The maximum number of cache entries in a shard. A [`Rank`] identifies a place in the eviction order with 32 bits.
-/// Places are allocated `RUN` at a time, and in the worst case each such group contains only one entry.
+/// The maximum number of cache entries in a shard. A [`Rank`] identifies a place in the eviction
+/// order with 32 bits. Places are allocated `RUN` at a time, and in the worst case each such group
+/// contains only one entry.
 pub(super) const ENTRIES_MAX: usize = (u32::MAX / RUN) as usize;
 
 /// The slots of a pool's entries, oldest first.
@@ -35,8 +40,8 @@ pub(super) struct EntryOrder {
     /// A bitmap of occupied places for each run. Every run in the list has at least one bit set.
     live: Vec<u16>,
     len: usize,
-    /// The index in `runs` at which `merge_next` continues: it tries to merge this run with its successor. If this run
-    /// has been freed, merging restarts at the first run.
+    /// The index in `runs` at which `merge_next` continues: it tries to merge this run with its
+    /// successor. If this run has been freed, merging restarts at the first run.
     merged: u32,
 }
 
@@ -149,14 +154,16 @@ impl EntryOrder {
         }
     }
 
-    /// True if the runs are so sparse that merging them is worthwhile. `budget` is the pool's memory budget.
+    /// True if the runs are so sparse that merging them is worthwhile. `budget` is the pool's
+    /// memory budget.
     #[inline]
     pub(super) fn is_sparse(&self, budget: u64) -> bool {
         self.list.len() as u64 > budget >> 10 && 3 * self.list.len() > self.len
     }
 
-    /// Does one step of compacting the order: merges the run at the cursor `merged` with its successor, if their
-    /// entries fit in one run. Calls `moved` with each entry's slot and new rank. The entries stay in the same order.
+    /// Does one step of compacting the order: merges the run at the cursor `merged` with its
+    /// successor, if their entries fit in one run. Calls `moved` with each entry's slot and new
+    /// rank. The entries stay in the same order.
     #[cold]
     pub(super) fn merge_next(&mut self, mut moved: impl FnMut(u32, Rank)) {
         let Some(first) = self.list.first() else { return };
@@ -183,8 +190,8 @@ impl EntryOrder {
         self.merged = run;
     }
 
-    /// Prefetches the bitmap that [`EntryOrder::remove`] changes. The result only keeps the load from being optimized
-    /// away.
+    /// Prefetches the bitmap that [`EntryOrder::remove`] changes. The result only keeps the load
+    /// from being optimized away.
     #[inline]
     pub(super) fn touch(&self, Rank(rank): Rank) -> u8 {
         self.live[(rank / RUN) as usize] as u8

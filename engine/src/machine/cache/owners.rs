@@ -1,29 +1,32 @@
-//! Write-back caching: entries that a near cache (a cache in a client's memory) owns. The owner reads and writes them
-//! in its own memory, so the shard's value may be stale.
+//! Write-back caching: entries that a near cache (a cache in a client's memory) owns. The owner
+//! reads and writes them in its own memory, so the shard's value may be stale.
 //!
 //! # How it works
 //!
-//! - The first write goes through to the shard, and gives the near cache an ownership lease. Like any write, it is
-//!   proposed only after all cached copies have been invalidated.
-//! - From then on, other readers and writers get `busy`, and the leader asks the owner to give the entry up.
-//! - The owner sends its value to the shard in a *write-back*. Each write-back must name the version that the owner's
-//!   previous write created, so write-backs cannot be reordered.
-//! - If the lease expires, the owner may have had a newer value. The entry is removed, and watchers see it as *lost*.
-//! - If ownership was taken by a `CacheUpdate`, the entry keeps its expiry time through all write-backs. Every lease on
-//!   the entry ends before that time.
+//! - The first write goes through to the shard, and gives the near cache an ownership lease. Like
+//!   any write, it is proposed only after all cached copies have been invalidated.
+//! - From then on, other readers and writers get `busy`, and the leader asks the owner to give the
+//!   entry up.
+//! - The owner sends its value to the shard in a *write-back*. Each write-back must name the
+//!   version that the owner's previous write created, so write-backs cannot be reordered.
+//! - If the lease expires, the owner may have had a newer value. The entry is removed, and watchers
+//!   see it as *lost*.
+//! - If ownership was taken by a `CacheUpdate`, the entry keeps its expiry time through all
+//!   write-backs. Every lease on the entry ends before that time.
 //!
-//! Ownership is stored in an `EntryOwner`, apart from the entry. So if the entry expires or is evicted while it is
-//! owned, other clients stay locked out.
+//! Ownership is stored in an `EntryOwner`, apart from the entry. So if the entry expires or is
+//! evicted while it is owned, other clients stay locked out.
 //!
 //! # Invariants
 //!
-//! - An entry has at most one owner. No other near cache has a copy meanwhile, because an owned entry cannot be read.
+//! - An entry has at most one owner. No other near cache has a copy meanwhile, because an owned
+//!   entry cannot be read.
 //! - No read returns a value that an owner may have overwritten.
 //!
 //! # Sources
 //!
-//! Goodman: Using cache memory to reduce processor-memory traffic, 1983: the first write goes through. Gray, Cheriton:
-//! Leases, 1989.
+//! Goodman: Using cache memory to reduce processor-memory traffic, 1983: the first write goes
+//! through. Gray, Cheriton: Leases, 1989.
 
 use super::{Cache, ChangeKind, Lookup, Precondition};
 use crate::ids::SessionId;
@@ -48,8 +51,8 @@ pub(super) struct EntryOwner {
     pub near_cache: SessionId,
     /// The version of the owner's last write that reached the shard.
     pub version: u64,
-    /// The id of the lease's timer. The version cannot serve as this id, because it already identifies the entry's
-    /// expiry timer.
+    /// The id of the lease's timer. The version cannot serve as this id, because it already
+    /// identifies the entry's expiry timer.
     pub number: u64,
     pub deadline: Elapsed,
     /// The entry's expiry time, if write-backs preserve it.
@@ -85,7 +88,8 @@ impl Cache {
         if self.owned() == 0 { None } else { Some(self.owners[self.owners.find(key)?].near_cache) }
     }
 
-    /// True if a write must wait because its key is owned or blocked. Only write-backs may change such an entry.
+    /// True if a write must wait because its key is owned or blocked. Only write-backs may change
+    /// such an entry.
     #[inline]
     pub(super) fn must_wait(&self, write: &CacheRequest<'_>) -> bool {
         let is_taken = |key| self.owner_of(key).is_some() || self.is_blocked(key);
@@ -94,7 +98,8 @@ impl Cache {
             && Request::Cache(*write).name().is_some_and(is_taken)
     }
 
-    /// Writes an entry, and makes the near cache its owner if the policy and the limit on owners allow that.
+    /// Writes an entry, and makes the near cache its owner if the policy and the limit on owners
+    /// allow that.
     #[inline(never)]
     pub(super) fn own(
         &mut self,
@@ -118,8 +123,8 @@ impl Cache {
         }
     }
 
-    /// Writes an entry and keeps its TTL. The writing near cache becomes the entry's owner if it requests ownership and
-    /// the entry is not about to expire.
+    /// Writes an entry and keeps its TTL. The writing near cache becomes the entry's owner if it
+    /// requests ownership and the entry is not about to expire.
     #[inline(never)]
     pub(super) fn update(
         &mut self,
@@ -139,7 +144,8 @@ impl Cache {
         }
     }
 
-    /// Writes an entry that expires at `ends`. If `ends` is `None`, behaves like a put without a TTL.
+    /// Writes an entry that expires at `ends`. If `ends` is `None`, behaves like a put without a
+    /// TTL.
     fn put_until(
         &mut self,
         registry: &mut SessionRegistry,
@@ -169,8 +175,8 @@ impl Cache {
         self.sharing(key).0 == NearCacheMode::WriteBack && self.owned() < OWNED_ENTRIES_MAX
     }
 
-    /// Returns the near cache that owns `key`, if that cache must now give up ownership: either the namespace has left
-    /// write-back mode, or the entry expires within two lease periods.
+    /// Returns the near cache that owns `key`, if that cache must now give up ownership: either the
+    /// namespace has left write-back mode, or the entry expires within two lease periods.
     pub(in crate::machine) fn overstaying(
         &self,
         registry: &SessionRegistry,
@@ -182,8 +188,8 @@ impl Cache {
         (!may_stay).then_some(owner.near_cache)
     }
 
-    /// Applies a write-back from the near cache that owns an entry. A refusal must leave the ownership lease unchanged,
-    /// because the near cache continues to rely on it.
+    /// Applies a write-back from the near cache that owns an entry. A refusal must leave the
+    /// ownership lease unchanged, because the near cache continues to rely on it.
     #[inline(never)]
     pub(super) fn write_back(
         &mut self,
@@ -194,9 +200,10 @@ impl Cache {
         let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
         let ends = self.owners[slot].ends;
-        // Refuse to renew the lease if the entry expires within one lease period. The leader has already asked the
-        // owner to give the entry up, one period earlier. Leave the current lease in place, because ending it would let
-        // other clients use the entry while the owner still does.
+        // Refuse to renew the lease if the entry expires within one lease period. The leader has
+        // already asked the owner to give the entry up, one period earlier. Leave the current lease
+        // in place, because ending it would let other clients use the entry while the owner still
+        // does.
         if back == WriteBackAction::Kept && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
             return Outcome::refused(Code::NotOwner);
         }
@@ -216,7 +223,8 @@ impl Cache {
         }
     }
 
-    /// Ends an expired ownership lease. The entry is removed, because the owner may have had a newer value.
+    /// Ends an expired ownership lease. The entry is removed, because the owner may have had a
+    /// newer value.
     pub(in crate::machine) fn expire_owner(&mut self, registry: &mut SessionRegistry, slot: u32) {
         let EntryOwner { key, deadline, .. } = self.remove_owner(registry, slot);
         assert!(deadline <= registry.clock(), "a lease never ends early");

@@ -1,11 +1,12 @@
-//! Prefetches the entries that a loop iteration is about to read or write into the CPU's cache. Changes no state.
+//! Prefetches the entries that a loop iteration is about to read or write into the CPU's cache.
+//! Changes no state.
 //!
-//! A lookup is four dependent memory loads: the hash bucket, the slot number in it, the entry's block, and the entry's
-//! place in the eviction order. With 100,000 entries, each load misses the CPU's cache. Without prefetching, these
-//! stalls take half of a loaded node's time.
+//! A lookup is four dependent memory loads: the hash bucket, the slot number in it, the entry's
+//! block, and the entry's place in the eviction order. With 100,000 entries, each load misses the
+//! CPU's cache. Without prefetching, these stalls take half of a loaded node's time.
 //!
-//! So this module does the first load for a whole group of keys, then the second, and so on. The CPU overlaps
-//! independent loads, and waits about as long for a few dozen as for one.
+//! So this module does the first load for a whole group of keys, then the second, and so on. The
+//! CPU overlaps independent loads, and waits about as long for a few dozen as for one.
 
 use super::Cache;
 use crate::machine::collections::table::{PREFETCH_MAX, Probe};
@@ -30,8 +31,8 @@ impl Prefetched {
 }
 
 impl Cache {
-    /// Prefetches the entries of the first [`PREFETCH_MAX`] keys into the CPU cache, and stores the keys' hashes in
-    /// `prefetched`.
+    /// Prefetches the entries of the first [`PREFETCH_MAX`] keys into the CPU cache, and stores the
+    /// keys' hashes in `prefetched`.
     pub(in crate::machine) fn prefetch<'k>(
         &self,
         keys: impl Iterator<Item = &'k [u8]>,
@@ -45,15 +46,17 @@ impl Cache {
         }
     }
 
-    /// Prefetches the entries of a request's keys into the CPU cache, and returns each key's hash as a `Probe`.
+    /// Prefetches the entries of a request's keys into the CPU cache, and returns each key's hash
+    /// as a `Probe`.
     pub(super) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Probe> {
         let probes: Vec<_> = keys.map(|key| self.entries.probe(key)).collect();
         probes.chunks(PREFETCH_MAX).filter(|it| it.len() > 2).for_each(|it| self.fetch(it));
         probes
     }
 
-    /// Warms the CPU cache for the lookups in `probes`, running each lookup step for all of them before the next step.
-    /// The memory loads of one step are independent, so the CPU overlaps them.
+    /// Warms the CPU cache for the lookups in `probes`, running each lookup step for all of them
+    /// before the next step. The memory loads of one step are independent, so the CPU overlaps
+    /// them.
     fn fetch(&self, probes: &[Probe]) {
         black_box(probes.iter().map(|probe| self.entries.touch_bucket(probe)).sum::<usize>());
         let (mut slots, mut entries) = ([None; PREFETCH_MAX], [None; PREFETCH_MAX]);

@@ -1,13 +1,14 @@
 //! The versions of removed entries, for [`Op::AbsentSince`](wire::cache::ops::Op::AbsentSince).
 //!
-//! `AbsentSince` checks that a key has stayed absent since an earlier read. An absent key has no version, so comparing
-//! versions would miss a key that was written and then removed. A shard therefore hashes keys into buckets, and keeps
-//! the highest version that was removed from each bucket. Removing one key can fail the check of another key in the
-//! same bucket. The caller then reads again and retries.
+//! `AbsentSince` checks that a key has stayed absent since an earlier read. An absent key has no
+//! version, so comparing versions would miss a key that was written and then removed. A shard
+//! therefore hashes keys into buckets, and keeps the highest version that was removed from each
+//! bucket. Removing one key can fail the check of another key in the same bucket. The caller then
+//! reads again and retries.
 //!
-//! The table is created by the shard's first `AbsentSince` check, so other workloads do not pay for it. It is
-//! replicated state, and is stored in the head of a snapshot as `length u32 | version u64 for each bucket`. The length
-//! is 0 if the table does not exist yet.
+//! The table is created by the shard's first `AbsentSince` check, so other workloads do not pay for
+//! it. It is replicated state, and is stored in the head of a snapshot as
+//! `length u32 | version u64 for each bucket`. The length is 0 if the table does not exist yet.
 
 use super::Cache;
 use crate::machine::codec::{Corrupt, RowReader, put_count};
@@ -17,13 +18,15 @@ use wire::bytes::Put;
 
 const BUCKETS: usize = 1024;
 
-/// The highest version of a removed entry, for each bucket of keys. Empty until the shard's first `AbsentSince` check.
+/// The highest version of a removed entry, for each bucket of keys. Empty until the shard's first
+/// `AbsentSince` check.
 #[derive(Default)]
 pub(super) struct Removals(Vec<u64>);
 
 impl Removals {
-    /// Allocates the buckets, unless they exist. Earlier removals were not recorded, so any key may just have been
-    /// removed. Every bucket therefore starts at a number above all versions issued so far.
+    /// Allocates the buckets, unless they exist. Earlier removals were not recorded, so any key may
+    /// just have been removed. Every bucket therefore starts at a number above all versions issued
+    /// so far.
     pub(super) fn start(&mut self, registry: &mut SessionRegistry) {
         if self.0.is_empty() {
             self.0.resize(BUCKETS, registry.issue());
@@ -48,7 +51,8 @@ impl Removals {
     }
 }
 
-/// A key's bucket. All replicas must agree on it, so the hash tables' per-process secret cannot be used.
+/// A key's bucket. All replicas must agree on it, so the hash tables' per-process secret cannot be
+/// used.
 fn bucket(key: &[u8]) -> usize {
     wire::crc::sum(key) as usize % BUCKETS
 }

@@ -2,27 +2,31 @@
 //!
 //! # How it works
 //!
-//! - Reads are not logged, so replicas cannot agree on them. The leader chooses the victims, and lists them in a
-//!   [`kind::EVICT`](crate::entry::kind::EVICT) log entry. [`budget`](super::budget) decides when.
-//! - The policy is S3-FIFO on a single list in version order. The most recently written entries, up to a tenth of the
-//!   budget, are *young*, and the rest are *old*. An entry that was not read while young is evicted. A clock *hand*
-//!   sweeps the old entries, and evicts those that were not read since its last pass.
-//! - A key that was evicted young is remembered for a while as a *ghost*. Writing it again counts as a read.
-//! - A *lap* of the hand covers the entries that were old when the lap began. Entries that become old meanwhile wait
-//!   for the next lap.
-//! - The hand spares [recent](super::recency) entries. It also spares entries that a near cache has a copy of, because
-//!   the leader does not see the reads of a copy.
-//! - If more than a quarter of a pool is spared because of near-cache copies, the next lap is a *probe*, which
-//!   invalidates all copies. The hand then pauses, so that near caches can fetch again what they still use. A new
-//!   leader's hand pauses too, because that leader has seen no reads yet. During a pause, only young entries are
-//!   evicted.
-//! - After several laps without a victim, the hand stops sparing copied entries, and then recent ones. So it always
-//!   finds a victim.
-//! - Under [`Eviction::Lru`], no entry is evicted young, and the hand never pauses. It evicts by [age](super::ages), and a
-//!   copy in a near cache counts as a use.
+//! - Reads are not logged, so replicas cannot agree on them. The leader chooses the victims, and
+//!   lists them in a [`kind::EVICT`](crate::entry::kind::EVICT) log entry.
+//!   [`budget`](super::budget) decides when.
+//! - The policy is S3-FIFO on a single list in version order. The most recently written entries, up
+//!   to a tenth of the budget, are *young*, and the rest are *old*. An entry that was not read
+//!   while young is evicted. A clock *hand* sweeps the old entries, and evicts those that were not
+//!   read since its last pass.
+//! - A key that was evicted young is remembered for a while as a *ghost*. Writing it again counts
+//!   as a read.
+//! - A *lap* of the hand covers the entries that were old when the lap began. Entries that become
+//!   old meanwhile wait for the next lap.
+//! - The hand spares [recent](super::recency) entries. It also spares entries that a near cache has
+//!   a copy of, because the leader does not see the reads of a copy.
+//! - If more than a quarter of a pool is spared because of near-cache copies, the next lap is a
+//!   *probe*, which invalidates all copies. The hand then pauses, so that near caches can fetch
+//!   again what they still use. A new leader's hand pauses too, because that leader has seen no
+//!   reads yet. During a pause, only young entries are evicted.
+//! - After several laps without a victim, the hand stops sparing copied entries, and then recent
+//!   ones. So it always finds a victim.
+//! - Under [`Eviction::Lru`], no entry is evicted young, and the hand never pauses. It evicts by
+//!   [age](super::ages), and a copy in a near cache counts as a use.
 //! - Each pool has its own hand and ghosts.
 //!
-//! None of this is replicated or stored in a snapshot. A leader that has seen no reads evicts the oldest entries.
+//! None of this is replicated or stored in a snapshot. A leader that has seen no reads evicts the
+//! oldest entries.
 //!
 //! # Invariants
 //!
@@ -53,56 +57,63 @@ use wire::message::Eviction;
 pub(super) const YOUNG: u64 = 10;
 /// The maximum number of entries that one eviction round inspects.
 const INSPECTED_MAX: usize = 4 * CACHE_SCANNED_MAX;
-/// If more than `1 / COPIED` of a pool's bytes had copies in near caches during one pass of the eviction scan, the next
-/// pass invalidates those copies. The leader cannot see near-cache reads, so it learns which entries are in use from
-/// those that are fetched again.
+/// If more than `1 / COPIED` of a pool's bytes had copies in near caches during one pass of the
+/// eviction scan, the next pass invalidates those copies. The leader cannot see near-cache reads,
+/// so it learns which entries are in use from those that are fetched again.
 const COPIED: u64 = 4;
-/// The number of consecutive passes of the eviction scan without a victim, after which even entries that have a copy in
-/// a near cache may be evicted. That many passes bring every read count down to 0, even for entries that near caches
-/// fetched again after the scan invalidated their copies.
+/// The number of consecutive passes of the eviction scan without a victim, after which even entries
+/// that have a copy in a near cache may be evicted. That many passes bring every read count down to
+/// 0, even for entries that near caches fetched again after the scan invalidated their copies.
 const COPIES_SPARED_LAPS: u8 = READS_MAX + 3;
-/// The number of consecutive passes of the eviction scan without a victim, after which even recently read entries may
-/// be evicted.
+/// The number of consecutive passes of the eviction scan without a victim, after which even
+/// recently read entries may be evicted.
 const RECENT_SPARED_LAPS: u8 = COPIES_SPARED_LAPS + 1;
-/// The minimum and maximum size of the ghost table, which remembers recently evicted keys. Both are powers of two.
+/// The minimum and maximum size of the ghost table, which remembers recently evicted keys. Both are
+/// powers of two.
 const GHOSTS_MIN: usize = 1 << 10;
 const GHOSTS_MAX: usize = 1 << 20;
 
 /// The inputs and results of one round in which the leader chooses cache entries to evict.
 #[derive(Default)]
 pub struct EvictionRound {
-    /// True shortly after an election, or after the eviction scan has invalidated the near caches' copies. The leader
-    /// has then seen too few reads to know which entries are in use, so the scan of older entries pauses.
+    /// True shortly after an election, or after the eviction scan has invalidated the near caches'
+    /// copies. The leader has then seen too few reads to know which entries are in use, so the scan
+    /// of older entries pauses.
     pub awaits_readers: bool,
     /// The chosen victims, in the format of [`read_victims`].
     pub victims: Vec<u8>,
-    /// The keys whose near-cache copies must be invalidated, to find out which of them are fetched again.
+    /// The keys whose near-cache copies must be invalidated, to find out which of them are fetched
+    /// again.
     pub probed: Vec<Box<[u8]>>,
     /// True if the round stopped at its work limit, so that the next round may start without delay.
     pub is_cut_short: bool,
 }
 
-/// The state of one pass of the eviction scan (the clock hand) over the entries that were not recently written.
+/// The state of one pass of the eviction scan (the clock hand) over the entries that were not
+/// recently written.
 #[derive(Clone, Copy, Default)]
 struct Lap {
     /// The highest entry version that this lap of the eviction scan covers.
     end: u64,
-    /// The number of consecutive laps of the eviction scan that found nothing to evict, including the current lap.
+    /// The number of consecutive laps of the eviction scan that found nothing to evict, including
+    /// the current lap.
     without_victim: u8,
     /// The total cost of the entries that this lap has passed and that have a copy in a near cache.
     copied_bytes: u64,
     spares_copies: bool,
     spares_recent: bool,
-    /// True if this lap of the eviction scan invalidates near-cache copies. The scan pauses after such a lap.
+    /// True if this lap of the eviction scan invalidates near-cache copies. The scan pauses after
+    /// such a lap.
     probes: bool,
 }
 
 impl Lap {
-    /// Returns the next lap of the eviction scan. It ends at entry version `end`. `bytes` is the pool's current size.
+    /// Returns the next lap of the eviction scan. It ends at entry version `end`. `bytes` is the
+    /// pool's current size.
     fn next(self, end: u64, bytes: u64) -> Lap {
-        // Decide whether the next lap is a probe, which invalidates all near-cache copies to find out which are still
-        // in use. Do not probe twice in a row, nor after repeated laps without a victim: the copies that were fetched
-        // again after a probe are known to be in use.
+        // Decide whether the next lap is a probe, which invalidates all near-cache copies to find
+        // out which are still in use. Do not probe twice in a row, nor after repeated laps without
+        // a victim: the copies that were fetched again after a probe are known to be in use.
         let probes = !self.probes && self.without_victim <= 1 && self.copied_bytes > bytes / COPIED;
         let without_victim = self.without_victim.saturating_add(1);
         let spares_copies = without_victim <= COPIES_SPARED_LAPS;
@@ -111,14 +122,15 @@ impl Lap {
     }
 }
 
-/// The leader's replacement state for one pool. Tracking starts when the pool first runs out of room.
+/// The leader's replacement state for one pool. Tracking starts when the pool first runs out of
+/// room.
 #[derive(Default)]
 pub(super) struct Replacement {
-    /// True if the policy is [`Eviction::Lru`], and false for S3-FIFO. Only S3-FIFO evicts a new entry early if it has
-    /// not been read.
+    /// True if the policy is [`Eviction::Lru`], and false for S3-FIFO. Only S3-FIFO evicts a new
+    /// entry early if it has not been read.
     pub(super) is_lru: bool,
-    /// The highest version that counts as old. Entries with higher versions are young: they were written recently, and
-    /// have not yet been considered for eviction.
+    /// The highest version that counts as old. Entries with higher versions are young: they were
+    /// written recently, and have not yet been considered for eviction.
     last_old_version: u64,
     /// The slot of the first entry, in version order, whose version is above `last_old_version`.
     young: Option<u32>,
@@ -128,12 +140,13 @@ pub(super) struct Replacement {
     lap: Lap,
     /// The ages that the hand has seen. It exists only under LRU.
     census: Option<Census>,
-    /// The ghosts of S3-FIFO: a direct-mapped table of fingerprints of keys that were evicted soon after being written.
-    /// If such a key is written again, the write counts as a read. 0 marks a vacant slot. The table is empty until the
-    /// pool first runs out of room.
+    /// The ghosts of S3-FIFO: a direct-mapped table of fingerprints of keys that were evicted soon
+    /// after being written. If such a key is written again, the write counts as a read. 0 marks a
+    /// vacant slot. The table is empty until the pool first runs out of room.
     ghosts: Vec<u32>,
-    /// A simulation of the other eviction policy (LRU if the pool uses S3-FIFO, and the reverse), for comparing their
-    /// hit rates. It is in a `RefCell` because reads update it through a shared reference.
+    /// A simulation of the other eviction policy (LRU if the pool uses S3-FIFO, and the reverse),
+    /// for comparing their hit rates. It is in a `RefCell` because reads update it through a shared
+    /// reference.
     shadow: Option<Box<RefCell<Shadow>>>,
 }
 
@@ -143,13 +156,15 @@ impl Replacement {
         !self.ghosts.is_empty()
     }
 
-    /// Starts tracking entries for eviction. All existing entries count as old, not as recently inserted.
+    /// Starts tracking entries for eviction. All existing entries count as old, not as recently
+    /// inserted.
     fn begin(&mut self, entries: usize, newest: u64, bytes_max: u64) {
         let places = entries.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
         (self.last_old_version, self.ghosts) = (newest, alloc::vec![0; places]);
-        // Pause the eviction scan of old entries, because the leader has not yet seen which of them are read. `rests`
-        // pauses the scan after a lap that has `probes` set, so pretend that such a lap has just ended.
+        // Pause the eviction scan of old entries, because the leader has not yet seen which of them
+        // are read. `rests` pauses the scan after a lap that has `probes` set, so pretend that such
+        // a lap has just ended.
         self.lap.probes = true;
         self.census = self.is_lru.then(Census::new);
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
@@ -157,8 +172,8 @@ impl Replacement {
         self.shadow = Some(Box::new(RefCell::new(shadow)));
     }
 
-    /// Calls `update` on the shadow cache, which simulates the eviction policy that is not in use. Does nothing if
-    /// there is none.
+    /// Calls `update` on the shadow cache, which simulates the eviction policy that is not in use.
+    /// Does nothing if there is none.
     #[inline]
     pub(super) fn update_shadow(&self, update: impl FnOnce(&mut Shadow)) {
         if let Some(shadow) = &self.shadow {
@@ -183,8 +198,8 @@ impl Replacement {
         self.young_bytes += cost;
     }
 
-    /// Must be called before an entry is removed from `order`. Subtracts a young entry's cost from `young_bytes`, and
-    /// moves the `young` and `hand` cursors past the entry if they point at it.
+    /// Must be called before an entry is removed from `order`. Subtracts a young entry's cost from
+    /// `young_bytes`, and moves the `young` and `hand` cursors past the entry if they point at it.
     pub(super) fn on_unlinked(&mut self, slot: u32, entry: &CacheEntry, order: &EntryOrder) {
         if entry.version > self.last_old_version {
             assert!(self.young_bytes >= entry.cost(), "young entries are counted");
@@ -201,7 +216,8 @@ impl Replacement {
         self.hand.is_none_or(|slot| entries[slot].version > self.lap.end)
     }
 
-    /// True if the eviction scan should pause, because it has just finished a lap that invalidated near-cache copies.
+    /// True if the eviction scan should pause, because it has just finished a lap that invalidated
+    /// near-cache copies.
     fn rests(&self, entries: &EntryTable) -> bool {
         !self.is_lru && self.lap.probes && self.is_lap_over(entries)
     }
@@ -213,8 +229,8 @@ impl Replacement {
         (place & (self.ghosts.len() - 1), part | 1)
     }
 
-    /// Removes a key from the ghost table, which remembers keys that were evicted soon after being written. Returns
-    /// true if the key was there.
+    /// Removes a key from the ghost table, which remembers keys that were evicted soon after being
+    /// written. Returns true if the key was there.
     fn take_ghost(&mut self, key: &Probe) -> bool {
         let (place, part) = self.ghost(key);
         let is_known = self.ghosts[place] == part;
@@ -235,8 +251,8 @@ impl Pool {
         }
     }
 
-    /// Records a new key in this pool. If the ghost table shows that the key was recently evicted, its entry counts as
-    /// already read.
+    /// Records a new key in this pool. If the ghost table shows that the key was recently evicted,
+    /// its entry counts as already read.
     #[inline]
     pub(super) fn note_added(&mut self, key: &Probe, entry: &CacheEntry) {
         if self.replacement.is_lru {
@@ -251,7 +267,8 @@ impl Pool {
         }
     }
 
-    /// Chooses entries to evict until their total cost reaches `wanted` bytes, or the round reaches its limits.
+    /// Chooses entries to evict until their total cost reaches `wanted` bytes, or the round reaches
+    /// its limits.
     fn choose(
         &mut self,
         entries: &EntryTable,
@@ -278,8 +295,9 @@ impl Pool {
             inspected += 1;
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
             let rests = awaits_readers && self.replacement.rests(entries);
-            // `freed == 0` lets the scan wrap around only if this round has no victim yet. Victims stay in the pool
-            // until the `EVICT` entry is applied, so a second pass would choose them again.
+            // `freed == 0` lets the scan wrap around only if this round has no victim yet. Victims
+            // stay in the pool until the `EVICT` entry is applied, so a second pass would choose
+            // them again.
             let Some((slot, is_young)) = self.next_candidate(entries, rests, freed == 0) else {
                 return;
             };
@@ -287,8 +305,8 @@ impl Pool {
             let stays = match is_young {
                 // Under LRU, only the hand evicts.
                 true if self.replacement.is_lru => true,
-                // Keep a recently written entry if it was read or is in a near cache. It joins the older entries, with
-                // its read count reset to 0.
+                // Keep a recently written entry if it was read or is in a near cache. It joins the
+                // older entries, with its read count reset to 0.
                 true => self.recency.pass(entry, READS_MAX).0 > 0 || is_copied(entry.key()),
                 false => self.hand_spares(entry, is_copied(entry.key()), choice),
             };
@@ -306,7 +324,8 @@ impl Pool {
         }
     }
 
-    /// Advances the eviction scan (the clock hand) past an old entry. Returns true if the entry is kept.
+    /// Advances the eviction scan (the clock hand) past an old entry. Returns true if the entry is
+    /// kept.
     fn hand_spares(
         &mut self,
         entry: &CacheEntry,
@@ -334,7 +353,8 @@ impl Pool {
         spares
     }
 
-    /// Returns the slot of the next eviction candidate, and whether it comes from the young (recently written) entries.
+    /// Returns the slot of the next eviction candidate, and whether it comes from the young
+    /// (recently written) entries.
     fn next_candidate(
         &mut self,
         entries: &EntryTable,
@@ -390,8 +410,8 @@ impl Pool {
 }
 
 impl Cache {
-    /// The hit counts of the shadow caches, which simulate the eviction policy that is not in use, summed over all
-    /// pools.
+    /// The hit counts of the shadow caches, which simulate the eviction policy that is not in use,
+    /// summed over all pools.
     pub(in crate::machine) fn shadows(&self) -> ShadowStatus {
         let mut all = ShadowStatus::default();
         for pool in &self.pools {
@@ -436,8 +456,8 @@ impl Cache {
         }
     }
 
-    /// Evicts the victims that the leader chose. Local read counts must play no part here, because they differ between
-    /// replicas.
+    /// Evicts the victims that the leader chose. Local read counts must play no part here, because
+    /// they differ between replicas.
     pub(in crate::machine) fn evict_chosen(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,13 +1,15 @@
-//! A shadow cache, which estimates the hit rate of the eviction policy that a pool does not use (LRU or S3-FIFO). It
-//! simulates that policy on a sample of the keys, without values.
+//! A shadow cache, which estimates the hit rate of the eviction policy that a pool does not use
+//! (LRU or S3-FIFO). It simulates that policy on a sample of the keys, without values.
 //!
-//! The shadow's budget is the pool's, scaled down by the sampling rate. It starts empty when the pool first runs out of
-//! room, and counts hits once it is full. If a read hits in the real pool but misses in the shadow, the shadow inserts
-//! the entry, because a client would write the entry after a real miss. None of this is replicated.
+//! The shadow's budget is the pool's, scaled down by the sampling rate. It starts empty when the
+//! pool first runs out of room, and counts hits once it is full. If a read hits in the real pool
+//! but misses in the shadow, the shadow inserts the entry, because a client would write the entry
+//! after a real miss. None of this is replicated.
 //!
 //! # Sources
 //!
-//! Waldspurger, Saemundsson, Ahmad, Park: Cache modeling and optimization using miniature simulations, 2017.
+//! Waldspurger, Saemundsson, Ahmad, Park: Cache modeling and optimization using miniature
+//! simulations, 2017.
 
 use super::recency::READS_MAX;
 use super::replacement::YOUNG;
@@ -16,9 +18,11 @@ use crate::status::ShadowStatus;
 use alloc::collections::BTreeMap;
 use wire::message::Eviction;
 
-/// The approximate upper bound on the initial number of sampled entries. The sampling rate is derived from it.
+/// The approximate upper bound on the initial number of sampled entries. The sampling rate is
+/// derived from it.
 const SAMPLE_ENTRIES: usize = 2048;
-/// The hard limit on sampled entries. The sample can outgrow its initial size if cache entries become smaller.
+/// The hard limit on sampled entries. The sample can outgrow its initial size if cache entries
+/// become smaller.
 const SAMPLE_ENTRIES_MAX: usize = 4 * SAMPLE_ENTRIES;
 
 /// The indices of the three S3-FIFO queues.
@@ -50,7 +54,8 @@ struct ShadowEntry {
 }
 
 impl Shadow {
-    /// Creates a shadow cache for a pool that holds `entries` entries and `bytes_max` bytes when full.
+    /// Creates a shadow cache for a pool that holds `entries` entries and `bytes_max` bytes when
+    /// full.
     pub fn new(policy: Eviction, entries: usize, bytes_max: u64) -> Shadow {
         let one_in = entries.div_ceil(SAMPLE_ENTRIES).next_power_of_two() as u64;
         let (keys, queues, counts) = Default::default();
@@ -66,7 +71,8 @@ impl Shadow {
         }
     }
 
-    /// Records a read. `found` is the entry's cost if the read was a hit in the real pool, and `None` if it was a miss.
+    /// Records a read. `found` is the entry's cost if the read was a hit in the real pool, and
+    /// `None` if it was a miss.
     #[inline(never)]
     pub fn on_read(&mut self, key: &Probe, found: Option<u64>) {
         let Some(key) = self.sampled(key) else { return };

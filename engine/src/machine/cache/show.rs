@@ -1,6 +1,7 @@
 //! Reads that cover many entries: lists, multi-key reads and watches.
 //!
-//! The cost of one page of a list, or one batch of changes, is bounded regardless of the number of entries.
+//! The cost of one page of a list, or one batch of changes, is bounded regardless of the number of
+//! entries.
 
 use super::changes::LoggedChange;
 use super::{Cache, ChangeKind};
@@ -47,7 +48,8 @@ impl Cache {
         self.changes.last()
     }
 
-    /// The state of an entry. The fields about near-cache copies are left for the leader to fill in.
+    /// The state of an entry. The fields about near-cache copies are left for the leader to fill
+    /// in.
     pub(in crate::machine) fn show(
         &self,
         registry: &SessionRegistry,
@@ -128,14 +130,15 @@ impl Cache {
         let end = registry.issued() + 1;
         let (mut cursor, mut rows) = (end, Vec::new());
         if watch.cursor > 0 {
-            // Refuse a cursor beyond `end`. This shard never issued it; it may come from another cluster.
+            // Refuse a cursor beyond `end`. This shard never issued it; it may come from another
+            // cluster.
             let known =
                 self.changes.since(watch.cursor, watch.prefix).filter(|_| watch.cursor <= end);
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
             for (inspected, change) in changes.enumerate() {
                 let is_full = inspected >= CACHE_SCANNED_MAX || rows.len() >= CACHE_LIST_BYTES_MAX;
-                // Also skip keys that this shard does not own. After a split, its change log still has the earlier
-                // changes of keys that now belong to the other shard.
+                // Also skip keys that this shard does not own. After a split, its change log still
+                // has the earlier changes of keys that now belong to the other shard.
                 let is_watched = change.key.starts_with(watch.prefix) && registry.owns(change.key);
                 if is_full || (is_watched && !self.append_change(&change, &mut rows)) {
                     cursor = change.number;
@@ -152,7 +155,8 @@ impl Cache {
         View::Answer { kind: CacheChanges::KIND, body }
     }
 
-    /// Appends a change to `rows`. Returns false if the reply has no room left for the change's value.
+    /// Appends a change to `rows`. Returns false if the reply has no room left for the change's
+    /// value.
     fn append_change(&self, change: &LoggedChange<'_>, rows: &mut Vec<u8>) -> bool {
         let &LoggedChange { number, became, key } = change;
         let (mut became, mut value) = (became, &[][..]);

@@ -1,4 +1,5 @@
-//! Collections shared by the services. They grow without long pauses, and can be snapshotted and freed incrementally.
+//! Collections shared by the services. They grow without long pauses, and can be snapshotted and
+//! freed incrementally.
 
 pub(super) mod slab;
 pub(super) mod slice;

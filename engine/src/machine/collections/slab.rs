@@ -1,11 +1,12 @@
-//! Storage for the state machine's rows, and intrusive lists through them. A row is addressed by its *slot*, an integer
-//! index.
+//! Storage for the state machine's rows, and intrusive lists through them. A row is addressed by
+//! its *slot*, an integer index.
 //!
-//! A [`Slab`] grows by adding fixed-size arrays, so growth copies nothing and a row keeps its slot for life. A [`List`]
-//! links rows of one slab, with O(1) append and removal.
+//! A [`Slab`] grows by adding fixed-size arrays, so growth copies nothing and a row keeps its slot
+//! for life. A [`List`] links rows of one slab, with O(1) append and removal.
 //!
-//! Slots depend on the history of insertions, and differ between replicas. So no reply, order of processing or encoded
-//! row may depend on a slot. The one exception is the order in which a snapshot lists its rows.
+//! Slots depend on the history of insertions, and differ between replicas. So no reply, order of
+//! processing or encoded row may depend on a slot. The one exception is the order in which a
+//! snapshot lists its rows.
 
 use super::slice::Slice;
 use alloc::boxed::Box;
@@ -30,7 +31,8 @@ pub(in crate::machine) trait Slots: IndexMut<u32> {
 pub(in crate::machine) struct Slab<T> {
     /// Chunks are allocated at full size, so that indexing needs only one bounds check.
     chunks: Vec<Box<[Cell<T>; CHUNK_ROWS as usize]>>,
-    /// The number of slots that have ever been used. Higher slots are free, but are not on the free list.
+    /// The number of slots that have ever been used. Higher slots are free, but are not on the free
+    /// list.
     slots: u32,
     /// The head of the free list: the most recently freed slot, or [`NIL`].
     free: u32,
@@ -57,11 +59,11 @@ impl<T> Slab<T> {
         self.slots as usize
     }
 
-    /// Frees as many rows as the `slice` budget allows, highest slots first. Returns true once no row is left. After
-    /// the first call, the slab can only be freed further.
+    /// Frees as many rows as the `slice` budget allows, highest slots first. Returns true once no
+    /// row is left. After the first call, the slab can only be freed further.
     ///
-    /// `empty` is called for each row. It frees the memory that the row owns and charges that work to the budget. It
-    /// returns false if it needs another call to finish.
+    /// `empty` is called for each row. It frees the memory that the row owns and charges that work
+    /// to the budget. It returns false if it needs another call to finish.
     pub(in crate::machine) fn free_slice(
         &mut self,
         slice: &mut Slice,

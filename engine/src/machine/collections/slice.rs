@@ -1,10 +1,12 @@
-//! Budgets for work that is spread over many loop iterations: writing a snapshot, loading one, and freeing a large state.
+//! Budgets for work that is spread over many loop iterations: writing a snapshot, loading one, and
+//! freeing a large state.
 
 use crate::limits::{SLICE_BYTES_MAX, SLICE_ROWS_MAX};
 use alloc::collections::BTreeMap;
 
-/// The ratio by which freeing memory is cheaper than copying it: freeing 16 bytes is charged like copying one. Freeing
-/// is charged at all because returning pages to the operating system takes time.
+/// The ratio by which freeing memory is cheaper than copying it: freeing 16 bytes is charged like
+/// copying one. Freeing is charged at all because returning pages to the operating system takes
+/// time.
 const FREED_PER_COPIED_BYTE: usize = 16;
 
 /// The budget for one slice, that is, for the part of a long job that runs in one loop iteration.
@@ -17,7 +19,8 @@ pub struct Slice {
 }
 
 impl Slice {
-    /// The budget for one loop iteration: about 0.1 ms on average. A slice overruns it by a few rows at most.
+    /// The budget for one loop iteration: about 0.1 ms on average. A slice overruns it by a few
+    /// rows at most.
     pub const SHORT: Slice = Slice { rows: SLICE_ROWS_MAX, bytes: SLICE_BYTES_MAX };
     /// An unlimited budget.
     pub const WHOLE: Slice = Slice { rows: usize::MAX, bytes: usize::MAX };
@@ -27,7 +30,8 @@ impl Slice {
         self.bytes = self.bytes.saturating_sub(bytes / FREED_PER_COPIED_BYTE);
     }
 
-    /// Deducts `rows` and `bytes` from the slice's work budget. Returns false once the budget is used up.
+    /// Deducts `rows` and `bytes` from the slice's work budget. Returns false once the budget is
+    /// used up.
     pub(in crate::machine) fn spend(&mut self, rows: usize, bytes: usize) -> bool {
         self.rows = self.rows.saturating_sub(rows);
         self.bytes = self.bytes.saturating_sub(bytes);
@@ -44,7 +48,8 @@ pub enum SliceProgress {
     Done,
 }
 
-/// Charges the slice for freeing a row of `bytes`. Always returns true, so that it can end a `free_slice` callback.
+/// Charges the slice for freeing a row of `bytes`. Always returns true, so that it can end a
+/// `free_slice` callback.
 pub(in crate::machine) fn charge_freed_row(bytes: u64, slice: &mut Slice) -> bool {
     slice.spend_freed(usize::try_from(bytes).unwrap_or(usize::MAX));
     true

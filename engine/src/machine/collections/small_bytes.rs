@@ -1,13 +1,14 @@
 //! A byte string that is stored inline while it is short.
 //!
-//! Most names and notes are short, so they need no allocation, and comparing a key follows no pointer. This type stores
-//! 22 bytes inline. A `smallvec` of the same size stores only 16, which is too few for most names.
+//! Most names and notes are short, so they need no allocation, and comparing a key follows no
+//! pointer. This type stores 22 bytes inline. A `smallvec` of the same size stores only 16, which
+//! is too few for most names.
 
 use alloc::boxed::Box;
 use core::ops::Deref;
 
-/// The maximum number of bytes stored inline. With this capacity the type takes 24 bytes, no more than a tag and a
-/// boxed slice need anyway.
+/// The maximum number of bytes stored inline. With this capacity the type takes 24 bytes, no more
+/// than a tag and a boxed slice need anyway.
 const INLINE_MAX: usize = 22;
 
 /// An immutable byte string.

@@ -1,12 +1,14 @@
 //! An ordered collection of many small items, with almost no memory overhead.
 //!
-//! Items are stored in short sorted arrays, called runs, which a B-tree indexes. A B-tree of single items would stay
-//! half empty when filled in order, and one long array would be copied whenever it grows.
+//! Items are stored in short sorted arrays, called runs, which a B-tree indexes. A B-tree of single
+//! items would stay half empty when filled in order, and one long array would be copied whenever it
+//! grows.
 
 use super::slice::{Slice, free_map_slice};
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// The maximum number of items in one run. Removing an item from the middle moves up to half of them.
+/// The maximum number of items in one run. Removing an item from the middle moves up to half of
+/// them.
 const RUN_MAX: usize = 64;
 
 /// An item with a sort key.
@@ -22,7 +24,8 @@ impl Ranked for u64 {
 
 /// Items in order of rank. Ranks are unique.
 pub(in crate::machine) struct Sorted<T> {
-    /// All sorted runs except the last, each keyed by the highest rank that belongs in it. No run is empty.
+    /// All sorted runs except the last, each keyed by the highest rank that belongs in it. No run
+    /// is empty.
     runs: BTreeMap<u64, VecDeque<T>>,
     last: VecDeque<T>,
 }
@@ -114,7 +117,8 @@ impl<T: Ranked> Sorted<T> {
         }
     }
 
-    /// Frees as many sorted runs as the work budget `slice` allows. Returns true once only the last run is left.
+    /// Frees as many sorted runs as the work budget `slice` allows. Returns true once only the last
+    /// run is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         free_map_slice(&mut self.runs, slice)
     }
@@ -124,8 +128,8 @@ impl<T: Ranked> Sorted<T> {
 #[inline]
 fn place<T: Ranked>(run: &VecDeque<T>, rank: u64) -> usize {
     let Some(last) = run.back().filter(|_| run[0].rank() < rank) else { return 0 };
-    // Ranks are usually consecutive, so first guess the index by counting back from the run's last rank. A binary
-    // search would miss the CPU cache at each step.
+    // Ranks are usually consecutive, so first guess the index by counting back from the run's last
+    // rank. A binary search would miss the CPU cache at each step.
     let gap = usize::try_from(last.rank().saturating_sub(rank)).unwrap_or(usize::MAX);
     match (run.len() - 1).checked_sub(gap) {
         Some(guess) if run[guess].rank() == rank => guess,

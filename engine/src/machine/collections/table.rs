@@ -1,17 +1,19 @@
 //! The hash table that holds all replicated rows.
 //!
-//! A hash keyed by this process's [`Secret`] selects one of [`BUCKETS`] small buckets. A bucket is a
-//! `hashbrown::HashTable` of *slots*, which are indices into the row storage, [`Slots`]. So a table grows one bucket at
-//! a time, without a long pause. Growth does not change a row's slot, so lists and timers can refer to rows by slot.
+//! A hash keyed by this process's [`Secret`] selects one of [`BUCKETS`] small buckets. A bucket is
+//! a `hashbrown::HashTable` of *slots*, which are indices into the row storage, [`Slots`]. So a
+//! table grows one bucket at a time, without a long pause. Growth does not change a row's slot, so
+//! lists and timers can refer to rows by slot.
 //!
 //! # Invariants
 //!
 //! - Clients cannot choose colliding keys, because they do not know the secret.
-//! - Iteration is by slot only ([`Walk`]). A slot is unrelated to its key's hash, so a snapshot reveals nothing about the secret.
-//! - A row that a running snapshot has yet to write is saved before it changes. [`Table::row_mut`] and
-//!   [`Table::remove`] assert that. While no snapshot is running, this costs one branch.
-//! - A bucket stores 32 bits of each row's hash, so growing a bucket reads no row, and a lookup of a missing key almost
-//!   never does.
+//! - Iteration is by slot only ([`Walk`]). A slot is unrelated to its key's hash, so a snapshot
+//!   reveals nothing about the secret.
+//! - A row that a running snapshot has yet to write is saved before it changes. [`Table::row_mut`]
+//!   and [`Table::remove`] assert that. While no snapshot is running, this costs one branch.
+//! - A bucket stores 32 bits of each row's hash, so growing a bucket reads no row, and a lookup of
+//!   a missing key almost never does.
 
 use super::slab::{Slab, Slots};
 use super::slice::Slice;
@@ -23,19 +25,22 @@ use alloc::vec::Vec;
 use core::ops::Index;
 use hashbrown::HashTable;
 
-/// The maximum number of keys that are prefetched into the CPU cache together. A CPU core can have about this many
-/// memory reads in flight.
+/// The maximum number of keys that are prefetched into the CPU cache together. A CPU core can have
+/// about this many memory reads in flight.
 pub const PREFETCH_MAX: usize = 32;
-/// The number of buckets in a table, a power of two. With a million rows, each bucket has about a thousand.
+/// The number of buckets in a table, a power of two. With a million rows, each bucket has about a
+/// thousand.
 const BUCKETS: usize = 1 << BUCKETS_BITS;
 const BUCKETS_BITS: u32 = 10;
 /// The number of consecutive integer keys that are placed in the same hash bucket.
 const NEIGHBOURS: u64 = 64;
-/// An empty bucket's allocation is kept for reuse only up to this many bytes, because clearing a larger one is slow.
+/// An empty bucket's allocation is kept for reuse only up to this many bytes, because clearing a
+/// larger one is slow.
 const SPARE_BYTES_MAX: usize = 4 << 10;
 /// The spare capacity that a bucket may keep without being shrunk.
 const TRIMMED_ABOVE: usize = 16;
-/// The multiplier (2^64 / phi) that spreads a stored 32-bit hash over the 64 bits that hashbrown uses.
+/// The multiplier (2^64 / phi) that spreads a stored 32-bit hash over the 64 bits that hashbrown
+/// uses.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A key by which rows are looked up.
@@ -55,8 +60,9 @@ impl Key for SessionId {
     }
 }
 
-/// Integer keys are issued by the state machine, not chosen by clients, so their hash needs no secret. Consecutive keys
-/// are usually used together, so this hash puts them next to each other in one bucket, which saves CPU cache misses.
+/// Integer keys are issued by the state machine, not chosen by clients, so their hash needs no
+/// secret. Consecutive keys are usually used together, so this hash puts them next to each other in
+/// one bucket, which saves CPU cache misses.
 impl Key for u64 {
     fn hash(&self, _: &Secret) -> u64 {
         (self / NEIGHBOURS).wrapping_mul(SPREAD).wrapping_add(self % NEIGHBOURS)
@@ -78,8 +84,8 @@ struct BucketEntry {
 }
 
 impl BucketEntry {
-    /// Expands the tag to a 64-bit hash for hashbrown. That crate takes the table position from the low bits, and the
-    /// control byte from the high bits.
+    /// Expands the tag to a 64-bit hash for hashbrown. That crate takes the table position from the
+    /// low bits, and the control byte from the high bits.
     fn spread(&self) -> u64 {
         u64::from(self.tag).wrapping_mul(SPREAD) >> 32 << 32 | u64::from(self.tag)
     }
@@ -100,13 +106,15 @@ impl Probe {
         Probe { tag, bucket }
     }
 
-    /// The probe for the `nth` of several rows that have the same key. Each such probe finds only its own row.
+    /// The probe for the `nth` of several rows that have the same key. Each such probe finds only
+    /// its own row.
     #[inline]
     pub(in crate::machine) fn beside(self, nth: u8) -> Probe {
         Probe { tag: self.tag ^ u32::from(nth), ..self }
     }
 
-    /// Returns the key's hash as one integer. Different keys get the same integer only by a random collision.
+    /// Returns the key's hash as one integer. Different keys get the same integer only by a random
+    /// collision.
     pub(in crate::machine) fn number(&self) -> u64 {
         u64::from(self.bucket) << 32 | u64::from(self.tag)
     }
@@ -129,8 +137,8 @@ impl Probe {
 pub(in crate::machine) struct Table<R: Row + ?Sized, S: Slots<Output = R> = Slab<R>> {
     secret: Secret,
     buckets: Box<[HashTable<BucketEntry>]>,
-    /// The allocations of buckets that became empty. The most recent is reused first, as it is likely still in the CPU
-    /// cache.
+    /// The allocations of buckets that became empty. The most recent is reused first, as it is
+    /// likely still in the CPU cache.
     spare: Vec<HashTable<BucketEntry>>,
     rows: S,
     /// The running snapshot's iteration over this table, if any.
@@ -152,7 +160,8 @@ impl<R: Row> Table<R> {
         self.insert_by(probe, |rows| rows.insert(row))
     }
 
-    /// Removes the row at `slot`. If a running snapshot needs the row, the caller must save the row first.
+    /// Removes the row at `slot`. If a running snapshot needs the row, the caller must save the row
+    /// first.
     pub(in crate::machine) fn remove(&mut self, slot: u32) -> R {
         self.remove_at(self.probe(self.rows[slot].key()), slot)
     }
@@ -162,8 +171,8 @@ impl<R: Row> Table<R> {
         self.remove_by(probe, slot, Slab::remove)
     }
 
-    /// Frees as much of the table as the work budget `slice` allows ([`Slab::free_slice`]). Returns true once nothing
-    /// is left.
+    /// Frees as much of the table as the work budget `slice` allows ([`Slab::free_slice`]). Returns
+    /// true once nothing is left.
     pub(in crate::machine) fn free_slice(
         &mut self,
         slice: &mut Slice,
@@ -208,14 +217,15 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         Probe::of(key.hash(&self.secret))
     }
 
-    /// Prefetches the probe's bucket into the CPU cache, ahead of [`Table::find`]. The return value exists only to keep
-    /// the compiler from removing the memory read.
+    /// Prefetches the probe's bucket into the CPU cache, ahead of [`Table::find`]. The return value
+    /// exists only to keep the compiler from removing the memory read.
     pub(in crate::machine) fn touch_bucket(&self, probe: &Probe) -> usize {
         self.buckets[probe.bucket()].len()
     }
 
-    /// The second step of prefetching: finds the slot number that probably belongs to the probe's row, without
-    /// comparing keys. Returns a reference, so that the caller can load the slot numbers of many keys together.
+    /// The second step of prefetching: finds the slot number that probably belongs to the probe's
+    /// row, without comparing keys. Returns a reference, so that the caller can load the slot
+    /// numbers of many keys together.
     #[inline]
     pub(in crate::machine) fn guess(&self, probe: &Probe) -> Option<&u32> {
         self.buckets[probe.bucket()].find(probe.spread(), |_| true).map(|entry| &entry.slot)
@@ -246,8 +256,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         entry.slot
     }
 
-    /// Removes the row at `slot` by calling `take`. If a running snapshot needs the row, the caller must save the row
-    /// first.
+    /// Removes the row at `slot` by calling `take`. If a running snapshot needs the row, the caller
+    /// must save the row first.
     #[inline]
     pub(in crate::machine) fn remove_by<T>(
         &mut self,
@@ -272,8 +282,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         row
     }
 
-    /// Shrinks the probe's bucket if it is less than a quarter full. Otherwise a table would keep the memory of its
-    /// peak size.
+    /// Shrinks the probe's bucket if it is less than a quarter full. Otherwise a table would keep
+    /// the memory of its peak size.
     #[inline]
     pub(in crate::machine) fn trim(&mut self, probe: &Probe) {
         let bucket = &mut self.buckets[probe.bucket()];
@@ -282,7 +292,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         }
     }
 
-    /// Borrows the row at `slot` mutably. If a running snapshot needs the row, the caller must save the row first.
+    /// Borrows the row at `slot` mutably. If a running snapshot needs the row, the caller must save
+    /// the row first.
     #[inline(always)]
     pub(in crate::machine) fn row_mut(&mut self, slot: u32) -> &mut R {
         assert!(!self.owes(slot), "a row is saved before it changes");
@@ -294,7 +305,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         self.rows.get(slot)
     }
 
-    /// Borrows the storage mutably. Only fields that snapshots do not store may be changed through it.
+    /// Borrows the storage mutably. Only fields that snapshots do not store may be changed through
+    /// it.
     #[inline]
     pub(in crate::machine) fn rows_mut(&mut self) -> &mut S {
         &mut self.rows
@@ -311,13 +323,15 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
 
     // ---- Incremental snapshots ----
 
-    /// Begins an incremental walk over the rows for a snapshot. The walk sees the rows as they are now.
+    /// Begins an incremental walk over the rows for a snapshot. The walk sees the rows as they are
+    /// now.
     pub(in crate::machine) fn begin_walk(&mut self) {
         assert!(self.walk.is_none(), "one walk at a time");
         self.walk = Some(Box::new(Walk::new(self.rows.slots())));
     }
 
-    /// True if the running snapshot has yet to write the row at `slot`. Such a row must be saved before it changes.
+    /// True if the running snapshot has yet to write the row at `slot`. Such a row must be saved
+    /// before it changes.
     #[inline]
     pub(in crate::machine) fn owes(&self, slot: u32) -> bool {
         match &self.walk {
@@ -332,14 +346,15 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         walk.save(slot, bytes);
     }
 
-    /// Records that the running snapshot has written only part of the row at `slot`, so that the row must still be
-    /// saved before it changes. `None` means that no row is partly written.
+    /// Records that the running snapshot has written only part of the row at `slot`, so that the
+    /// row must still be saved before it changes. `None` means that no row is partly written.
     pub(in crate::machine) fn set_open(&mut self, slot: Option<u32>) {
         let walk = self.walk.as_mut().expect("a row is handed out by a walk");
         walk.open = slot;
     }
 
-    /// Advances the running snapshot's walk over the rows by one step. The walk is over after [`WalkStep::End`].
+    /// Advances the running snapshot's walk over the rows by one step. The walk is over after
+    /// [`WalkStep::End`].
     pub(in crate::machine) fn advance_walk(&mut self) -> WalkStep {
         let Some(walk) = &mut self.walk else { return WalkStep::End };
         let next = walk.next(&self.rows);
@@ -349,8 +364,8 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         next
     }
 
-    /// Frees as much of the table as the work budget `slice` allows, calling `free_rows` to free the row storage.
-    /// Returns true once nothing is left.
+    /// Frees as much of the table as the work budget `slice` allows, calling `free_rows` to free
+    /// the row storage. Returns true once nothing is left.
     pub(in crate::machine) fn free_slice_with(
         &mut self,
         slice: &mut Slice,
@@ -471,8 +486,8 @@ mod tests {
 
     #[test]
     fn the_cluster_id_does_not_let_a_client_choose_colliding_keys() {
-        // Build keys that collide under a seed derived from the cluster id, which clients know. The table must still
-        // spread them, because its hash is keyed with a secret.
+        // Build keys that collide under a seed derived from the cluster id, which clients know. The
+        // table must still spread them, because its hash is keyed with a secret.
         let seed = xxhash_rust::xxh64::xxh64(&[7; 16], 0);
         let keys: Vec<Vec<u8>> = (0..1_000).map(|n| colliding(seed, n)).collect();
         let hashes: BTreeSet<u64> =

@@ -1,15 +1,19 @@
-//! A copy-on-write iteration over a table as it was at one moment, while the table keeps changing. It lets a snapshot
-//! be written in small steps between log entries.
+//! A copy-on-write iteration over a table as it was at one moment, while the table keeps changing.
+//! It lets a snapshot be written in small steps between log entries.
 //!
-//! A walk *owes* the snapshot every row that existed when the walk began, until it has yielded that row. Before an owed
-//! row changes, the row is encoded and the bytes are saved. Rows that are inserted later are not owed. So a write
-//! copies only the row that it changes, and each row is copied at most once.
+//! A walk *owes* the snapshot every row that existed when the walk began, until it has yielded that
+//! row. Before an owed row changes, the row is encoded and the bytes are saved. Rows that are
+//! inserted later are not owed. So a write copies only the row that it changes, and each row is
+//! copied at most once.
 //!
 //! # Invariants
 //!
-//! - Rows come one at a time, by slot. The cost of a step depends neither on the number of rows nor on their keys.
-//! - A slot that the walk has not reached yet is marked in `Walk::excluded` once its row was saved or newly inserted.
-//! - Only rows that were not yet emitted are saved, so the saved bytes never exceed the size of the snapshot itself.
+//! - Rows come one at a time, by slot. The cost of a step depends neither on the number of rows nor
+//!   on their keys.
+//! - A slot that the walk has not reached yet is marked in `Walk::excluded` once its row was saved
+//!   or newly inserted.
+//! - Only rows that were not yet emitted are saved, so the saved bytes never exceed the size of the
+//!   snapshot itself.
 
 use super::slab::Slots;
 use super::slice::Slice;
@@ -24,16 +28,16 @@ const PAGE_SLOTS: usize = 64 * PAGE_WORDS;
 const SKIPPED_MAX: usize = 64;
 type Page = [u64; PAGE_WORDS];
 
-/// An incremental scan of a table as it was when the scan began: its position, and copies of rows that changed before
-/// being visited.
+/// An incremental scan of a table as it was when the scan began: its position, and copies of rows
+/// that changed before being visited.
 pub(in crate::machine) struct Walk {
     /// The number of slots when the walk began.
     slots: usize,
     /// The next slot to visit.
     at: usize,
-    /// A bitmap of the slots whose current row the walk must not yield, because the row was inserted after the walk
-    /// began, or its original is in `saved`. The bitmap's pages are allocated lazily, so that a walk over millions of
-    /// rows starts at once.
+    /// A bitmap of the slots whose current row the walk must not yield, because the row was
+    /// inserted after the walk began, or its original is in `saved`. The bitmap's pages are
+    /// allocated lazily, so that a walk over millions of rows starts at once.
     excluded: Vec<Option<Box<Page>>>,
     /// The encoded rows that were saved before they changed, by slot.
     saved: BTreeMap<u32, Box<[u8]>>,

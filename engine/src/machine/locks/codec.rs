@@ -10,8 +10,9 @@
 //!           1 = total permits u32    2 = fence u64 | value    4 = closed until u64 | fence u64
 //! ```
 //!
-//! Grants are in fence order. A lock can have as many grants as there are sessions, so they are written and read one at
-//! a time. If the lock changes while it is partly written, its remaining grants are saved first.
+//! Grants are in fence order. A lock can have as many grants as there are sessions, so they are
+//! written and read one at a time. If the lock changes while it is partly written, its remaining
+//! grants are saved first.
 
 use super::retained::LockExtras;
 use super::{Grant, Lock, Locks};
@@ -51,10 +52,11 @@ const CLOSED: u8 = 4;
 /// A lock that has been only partly written to the snapshot in progress.
 pub(super) struct PartialLock {
     lock: u32,
-    /// The slot of the next grant to write, as long as the lock has not changed during the snapshot.
+    /// The slot of the next grant to write, as long as the lock has not changed during the
+    /// snapshot.
     next: Option<u32>,
-    /// The encoded part of the lock's row that was still unwritten when the lock changed; empty if it has not changed.
-    /// The first `at` of these bytes have since been written.
+    /// The encoded part of the lock's row that was still unwritten when the lock changed; empty if
+    /// it has not changed. The first `at` of these bytes have since been written.
     saved: Box<[u8]>,
     at: usize,
 }
@@ -136,8 +138,8 @@ impl Locks {
         if slice.spend(0, bytes) { SliceProgress::Done } else { SliceProgress::More }
     }
 
-    /// Preserves a lock's current state for the snapshot in progress. Must be called before the lock or one of its
-    /// grants changes.
+    /// Preserves a lock's current state for the snapshot in progress. Must be called before the
+    /// lock or one of its grants changes.
     #[inline]
     pub(super) fn save_lock(&mut self, registry: &SessionRegistry, slot: u32) {
         if self.locks.owes(slot) {

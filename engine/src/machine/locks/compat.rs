@@ -1,6 +1,7 @@
-//! Compatibility with feature levels below `Level::BOUNDED_WORK`. At those levels, an operation on a lock first ends
-//! all of the lock's overdue grants, however many there are. The loop that does so is in `apply/compat.rs`, because a
-//! grant's session may have to be ended too, which involves the other services.
+//! Compatibility with feature levels below `Level::BOUNDED_WORK`. At those levels, an operation on
+//! a lock first ends all of the lock's overdue grants, however many there are. The loop that does
+//! so is in `apply/compat.rs`, because a grant's session may have to be ended too, which involves
+//! the other services.
 
 use super::Locks;
 use crate::machine::ApplyContext;
@@ -8,7 +9,8 @@ use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 
 impl Locks {
-    /// Returns the fencing tokens of the named lock's expired grants. A grant expires with its lease or its session.
+    /// Returns the fencing tokens of the named lock's expired grants. A grant expires with its
+    /// lease or its session.
     #[cold]
     pub(in crate::machine) fn due(&self, registry: &SessionRegistry, name: &[u8]) -> Vec<u64> {
         let Some(lock) = self.locks.find(name) else { return Vec::new() };
@@ -17,7 +19,8 @@ impl Locks {
         due.map(|grant| self.grants[grant].fence()).collect()
     }
 
-    /// Ends a grant whose lease has expired. If its session has expired instead, returns that session for the caller to end.
+    /// Ends a grant whose lease has expired. If its session has expired instead, returns that
+    /// session for the caller to end.
     #[cold]
     pub(in crate::machine) fn end_due(
         &mut self,

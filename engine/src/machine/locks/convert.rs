@@ -1,13 +1,15 @@
 //! Conversion: upgrading a shared grant to exclusive, or downgrading an exclusive grant to shared.
 //!
-//! - An upgrade waits at the front of the waitlist until the other holders have released the lock, because no other
-//!   waiter could be served first. Two upgrades would each wait for the other's shared grant, so the second is refused
-//!   at once.
-//! - An upgraded grant gets a new fence (fencing token), because others have held the lock since the old fence was
-//!   issued.
-//! - A downgraded grant keeps its fence. The same entry serves the waiters that can now share the lock.
-//! - A grant that was acquired re-entrantly several times is not converted, because the callers of the other acquires
-//!   rely on its mode and fence. For the same reason, an owner cannot acquire the lock again while its upgrade waits.
+//! - An upgrade waits at the front of the waitlist until the other holders have released the lock,
+//!   because no other waiter could be served first. Two upgrades would each wait for the other's
+//!   shared grant, so the second is refused at once.
+//! - An upgraded grant gets a new fence (fencing token), because others have held the lock since
+//!   the old fence was issued.
+//! - A downgraded grant keeps its fence. The same entry serves the waiters that can now share the
+//!   lock.
+//! - A grant that was acquired re-entrantly several times is not converted, because the callers of
+//!   the other acquires rely on its mode and fence. For the same reason, an owner cannot acquire
+//!   the lock again while its upgrade waits.
 
 use super::deadlocks::member_of;
 use super::{Grant, Locks, owner_of};
@@ -49,8 +51,8 @@ impl Locks {
             self.save_lock(registry, lock);
             self.locks.row_mut(lock).mode = LockMode::Shared;
             if registry.level() >= Level::LOCK_FIXES {
-                // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES` the hold time is
-                // kept, and applies again if the grant is later upgraded.
+                // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES`
+                // the hold time is kept, and applies again if the grant is later upgraded.
                 self.grants[slot].forget_hold();
             }
             self.advance(registry, lock, context);
@@ -59,14 +61,16 @@ impl Locks {
         if self.has_single_grant(lock) {
             let outcome = self.upgrade(registry, lock, owner);
             if registry.level() >= Level::LOCK_FIXES {
-                // The lock is now exclusive, so cancel any deferred job that was going to admit a shared waiter.
+                // The lock is now exclusive, so cancel any deferred job that was going to admit a
+                // shared waiter.
                 self.update_unserved(registry, lock);
             }
             return Verdict::Now(outcome);
         }
         let first = registry.first_in(&self.locks[lock].waitlist);
         let upgrader = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
-        // Refuse if another holder is already waiting to upgrade, because each would wait for the other to release.
+        // Refuse if another holder is already waiting to upgrade, because each would wait for the
+        // other to release.
         if let Some(other) = upgrader.map(owner_of) {
             let members = [owner, other].map(|it| member_of(registry, it, name));
             registry.note_deadlock(&Detail::cycle(members.into()));
@@ -81,8 +85,8 @@ impl Locks {
         let deadline = context.now + millis(wait_ms);
         let waiter = self.start_wait(registry, lock, call, ask, deadline, &note);
         if registry.level() >= Level::EXTENDED_LOCKS {
-            // The upgrade has gone ahead of all other waiters and cannot be served yet, so cancel any deferred job that
-            // was going to serve the previous first waiter.
+            // The upgrade has gone ahead of all other waiters and cannot be served yet, so cancel
+            // any deferred job that was going to serve the previous first waiter.
             self.update_unserved(registry, lock);
         }
         Verdict::Later(waiter)
@@ -93,7 +97,8 @@ impl Locks {
         self.locks[lock].grants.len() == 1
     }
 
-    /// True if an owner's upgrade can stop waiting: the owner is the only holder, or no longer holds the lock.
+    /// True if an owner's upgrade can stop waiting: the owner is the only holder, or no longer
+    /// holds the lock.
     pub(super) fn ends_upgrade(&self, lock: u32, owner: Owner) -> bool {
         self.has_single_grant(lock) || self.grant_of(lock, owner).is_none()
     }
@@ -105,8 +110,8 @@ impl Locks {
         first.is_some_and(|first| owner_of(first).is(owner))
     }
 
-    /// Upgrades a lock's only grant to exclusive, with a new fencing token. Refuses if `owner` no longer holds the
-    /// lock.
+    /// Upgrades a lock's only grant to exclusive, with a new fencing token. Refuses if `owner` no
+    /// longer holds the lock.
     pub(super) fn upgrade(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,26 +1,32 @@
-//! Deadlock detection within one shard: cycles of transactions that hold locks and wait for each other.
+//! Deadlock detection within one shard: cycles of transactions that hold locks and wait for each
+//! other.
 //!
 //! # How it works
 //!
-//! - A cycle can close only when a holder begins to wait, or when a waiting transaction gets a grant. Such a transaction is a suspect,
-//!   and is checked in the same entry ([`Locks::break_cycles`]). Other transactions cost nothing.
-//! - A waiter counts as waiting for all holders of the lock. Even a shared waiter waits for shared holders, because it
-//!   is queued behind an exclusive waiter that does.
-//! - A waiter for a semaphore waits for no particular holder, because any of them may return the permits that it needs.
+//! - A cycle can close only when a holder begins to wait, or when a waiting transaction gets a
+//!   grant. Such a transaction is a suspect, and is checked in the same entry
+//!   ([`Locks::break_cycles`]). Other transactions cost nothing.
+//! - A waiter counts as waiting for all holders of the lock. Even a shared waiter waits for shared
+//!   holders, because it is queued behind an exclusive waiter that does.
+//! - A waiter for a semaphore waits for no particular holder, because any of them may return the
+//!   permits that it needs.
 //! - A breadth-first search from the suspect finds the shortest cycle.
-//! - The cycle's youngest transaction, by (start time, session, number), has its wait refused. It keeps its locks until
-//!   its client releases them. If the suspect is not the youngest, it keeps waiting.
+//! - The cycle's youngest transaction, by (start time, session, number), has its wait refused. It
+//!   keeps its locks until its client releases them. If the suspect is not the youngest, it keeps
+//!   waiting.
 //!
 //! # Invariants
 //!
 //! - Detection is part of applying a log entry, so every replica refuses the same wait.
 //! - Only a transaction in a cycle is refused.
 //!
-//! Leaders find the cycles that cross shards or exceed [`CYCLE_VISITS_MAX`], and end a wait with an entry (`apply/deadlocks.rs`).
+//! Leaders find the cycles that cross shards or exceed [`CYCLE_VISITS_MAX`], and end a wait with an
+//! entry (`apply/deadlocks.rs`).
 //!
 //! # Sources
 //!
-//! Rosenkrantz, Stearns, Lewis: System level concurrency control for distributed database systems, 1978: the youngest yields.
+//! Rosenkrantz, Stearns, Lewis: System level concurrency control for distributed database systems,
+//! 1978: the youngest yields.
 
 use super::{FEW_GRANTS, Locks, owner_of};
 use crate::ids::SessionId;
@@ -38,16 +44,18 @@ use wire::Code;
 use wire::detail::{self, Detail, Member};
 use wire::message::LockMode;
 
-/// An owner that the cycle search has reached: the search's starting owner waits for it, directly or transitively.
+/// An owner that the cycle search has reached: the search's starting owner waits for it, directly
+/// or transitively.
 struct Reached {
     owner: Owner,
-    /// The edge by which the search reached this owner: a wait's slot, and the index of that wait's owner in the list
-    /// of reached owners.
+    /// The edge by which the search reached this owner: a wait's slot, and the index of that wait's
+    /// owner in the list of reached owners.
     by: Option<(u32, usize)>,
 }
 
 impl Locks {
-    /// Queues an owner for the deadlock check if it both holds and awaits locks, and so may have completed a cycle.
+    /// Queues an owner for the deadlock check if it both holds and awaits locks, and so may have
+    /// completed a cycle.
     #[inline]
     pub(super) fn suspect(&mut self, registry: &SessionRegistry, owner: Owner) {
         if owner.transaction.is_tracked() && registry.holds_and_waits(owner) {
@@ -70,8 +78,8 @@ impl Locks {
     #[cold]
     fn check_suspects(&mut self, registry: &mut SessionRegistry, context: &mut ApplyContext<'_>) {
         let mut budget = CYCLE_VISITS_MAX;
-        // `suspects` can grow during this loop: refusing a wait may grant the lock to other waiters, which must then be
-        // checked for cycles too.
+        // `suspects` can grow during this loop: refusing a wait may grant the lock to other
+        // waiters, which must then be checked for cycles too.
         while let Some(owner) = self.suspects.pop() {
             while let Some(cycle) = self.find_cycle(registry, owner, &mut budget) {
                 self.refuse_youngest(registry, cycle, context);
@@ -79,8 +87,8 @@ impl Locks {
         }
     }
 
-    /// Finds the shortest deadlock cycle through a transaction. Each returned wait is blocked by the owner of the next
-    /// wait.
+    /// Finds the shortest deadlock cycle through a transaction. Each returned wait is blocked by
+    /// the owner of the next wait.
     fn find_cycle(
         &self,
         registry: &SessionRegistry,
@@ -117,12 +125,12 @@ impl Locks {
         holders.filter(move |holder| !holder.is(own))
     }
 
-    /// True if this wait cannot be granted until every current holder has released the lock. Returns false in two
-    /// cases:
+    /// True if this wait cannot be granted until every current holder has released the lock.
+    /// Returns false in two cases:
     ///
     /// - The wait is for semaphore permits, which any one holder may return.
-    /// - From `Level::LOCK_FIXES` on: the lock's first waiter can already be granted, or has expired. The next log
-    ///   entries will advance the waitlist, and may grant this wait too.
+    /// - From `Level::LOCK_FIXES` on: the lock's first waiter can already be granted, or has
+    ///   expired. The next log entries will advance the waitlist, and may grant this wait too.
     fn is_blocked_by_all_holders(&self, registry: &SessionRegistry, wait: u32) -> bool {
         let waitlist = &self.locks[lock_of(registry, wait)].waitlist;
         let moves = waitlist.unserved() > 0 || registry.first_is_over(waitlist, registry.clock());
@@ -167,7 +175,8 @@ impl Locks {
 // ---- Queries for cross-shard deadlock detection ----
 
 impl Locks {
-    /// The start time of the oldest grant of the awaited lock; [`Elapsed::MAX`] if the lock has no holder.
+    /// The start time of the oldest grant of the awaited lock; [`Elapsed::MAX`] if the lock has no
+    /// holder.
     pub(in crate::machine) fn oldest_grant_time(
         &self,
         registry: &SessionRegistry,
@@ -190,8 +199,8 @@ impl Locks {
         held.map(|grant| self.grants[grant].fence())
     }
 
-    /// The owners that block a wait, with their fences. If the lock has more than `most` holders, only the next `most`
-    /// after `cursor` are returned, and the cursor advances round-robin.
+    /// The owners that block a wait, with their fences. If the lock has more than `most` holders,
+    /// only the next `most` after `cursor` are returned, and the cursor advances round-robin.
     pub(in crate::machine) fn blocking_holders(
         &self,
         registry: &SessionRegistry,
@@ -220,8 +229,8 @@ impl Locks {
     }
 }
 
-/// Rebuilds the cycle that the search found, as a list of waiter slots: the waits that lead from the search's starting
-/// owner to `reached[last]`, and then `wait`, which closes the cycle.
+/// Rebuilds the cycle that the search found, as a list of waiter slots: the waits that lead from
+/// the search's starting owner to `reached[last]`, and then `wait`, which closes the cycle.
 fn path_to(reached: &[Reached], last: usize, wait: u32) -> Vec<u32> {
     let mut path = Vec::from([wait]);
     let mut at = last;
@@ -241,7 +250,8 @@ fn lock_of(registry: &SessionRegistry, wait: u32) -> u32 {
     }
 }
 
-/// A key that orders waits by their transaction's age. The youngest transaction has the greatest key.
+/// A key that orders waits by their transaction's age. The youngest transaction has the greatest
+/// key.
 fn age(registry: &SessionRegistry, wait: u32) -> (u64, SessionId, u64) {
     let Owner { session, transaction } = owner_of(registry.waiter(wait));
     (transaction.begun_ms, registry.session_id(session), transaction.id)

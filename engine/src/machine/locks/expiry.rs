@@ -1,5 +1,5 @@
-//! Lazy expiry: each operation on a lock first ends the lock's overdue grants and waits. The operation therefore sees
-//! the true state even when timers are late.
+//! Lazy expiry: each operation on a lock first ends the lock's overdue grants and waits. The
+//! operation therefore sees the true state even when timers are late.
 
 use super::Locks;
 use crate::level::Level;
@@ -13,8 +13,8 @@ use wire::message::LockMode;
 const CHECKED_GRANTS_MAX: usize = 64;
 
 impl Locks {
-    /// Finds a lock, ends its overdue grants and waits, and runs its deferred work. Stops when the current log entry's
-    /// step budget runs out.
+    /// Finds a lock, ends its overdue grants and waits, and runs its deferred work. Stops when the
+    /// current log entry's step budget runs out.
     pub(super) fn find_and_expire(
         &mut self,
         registry: &mut SessionRegistry,
@@ -24,15 +24,17 @@ impl Locks {
     ) -> LockLookup {
         let Some(lock) = self.locks.find_at(probe, name) else { return LockLookup::Free };
         let is_nothing_due = !registry.is_overdue(context.now) && !registry.has_unfinished();
-        // Below feature level `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that was due.
+        // Below feature level `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that
+        // was due.
         if is_nothing_due || registry.level() < Level::BOUNDED_WORK {
             return LockLookup::Held(lock);
         }
         self.expire_due(registry, lock, name, context)
     }
 
-    /// Ends a lock's expired grants, oldest first, and serves its waiters. Stops at the first live grant, because that
-    /// grant alone keeps the lock held. For a semaphore, later grants are checked too.
+    /// Ends a lock's expired grants, oldest first, and serves its waiters. Stops at the first live
+    /// grant, because that grant alone keeps the lock held. For a semaphore, later grants are
+    /// checked too.
     fn expire_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -68,8 +70,8 @@ impl Locks {
         }
     }
 
-    /// Returns a lock's oldest grant, if it has expired. For a semaphore, returns the first expired grant among the
-    /// oldest `CHECKED_GRANTS_MAX`.
+    /// Returns a lock's oldest grant, if it has expired. For a semaphore, returns the first expired
+    /// grant among the oldest `CHECKED_GRANTS_MAX`.
     fn first_expired_grant(&self, registry: &SessionRegistry, lock: u32) -> Option<u32> {
         let row = &self.locks[lock];
         let is_semaphore = row.mode == LockMode::Counted && registry.level() >= Level::LOCK_FIXES;
@@ -108,7 +110,8 @@ impl Locks {
 pub(super) enum LockLookup {
     /// The lock has no row, and so no holder.
     Free,
-    /// The lock is stored in this slot, and no overdue grant or wait has to end before the operation proceeds.
+    /// The lock is stored in this slot, and no overdue grant or wait has to end before the
+    /// operation proceeds.
     Held(u32),
     /// The step budget ran out before all of the lock's overdue grants and waits were ended.
     Unfinished(u32),

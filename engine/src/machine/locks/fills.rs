@@ -1,7 +1,9 @@
-//! Cancels a fill when its key is written, so that a value computed before the write cannot replace it.
+//! Cancels a fill when its key is written, so that a value computed before the write cannot replace
+//! it.
 //!
-//! The command that writes the key also ends the filler's grant. The filler's own writes are guarded by that grant, so
-//! they are refused from then on. The lock's waiters are served, and find the written value or compute a new one.
+//! The command that writes the key also ends the filler's grant. The filler's own writes are
+//! guarded by that grant, so they are refused from then on. The lock's waiters are served, and find
+//! the written value or compute a new one.
 
 use super::Locks;
 use crate::level::Level;
@@ -61,8 +63,8 @@ impl Locks {
             return;
         }
 
-        // Slots differ between replicas, and fences do not. A downgraded grant is indexed only on the replicas that have
-        // not loaded a snapshot since.
+        // Slots differ between replicas, and fences do not. A downgraded grant is indexed only on
+        // the replicas that have not loaded a snapshot since.
         slots.sort_unstable_by_key(|slot| self.grants[*slot].fence());
         slots.dedup();
         slots.retain(|slot| self.locks[self.grants[*slot].lock].mode == LockMode::Exclusive);

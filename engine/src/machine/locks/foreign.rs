@@ -31,8 +31,8 @@ impl Locks {
         registry.waitlist_slots(&self.locks[lock].waitlist).next()
     }
 
-    /// Drops as many of a lock's grants as the step budget allows. Once none are left, drops its value, its minimum
-    /// hold time and its row.
+    /// Drops as many of a lock's grants as the step budget allows. Once none are left, drops its
+    /// value, its minimum hold time and its row.
     pub(in crate::machine) fn drop_lock(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,7 +1,7 @@
 //! A grant: an owner's hold on a lock.
 //!
-//! A shard can have millions of grants, and every acquire and release touches one. So a grant fits in one CPU cache
-//! line, and its rarely used fields are boxed.
+//! A shard can have millions of grants, and every acquire and release touches one. So a grant fits
+//! in one CPU cache line, and its rarely used fields are boxed.
 
 use crate::machine::collections::slab::{Linked, Links};
 use crate::machine::collections::small_bytes::SmallBytes;
@@ -18,14 +18,14 @@ pub(super) struct Grant {
     session: u32,
     transaction: u64,
     fence: NonZeroU64,
-    /// The time at which the lease expires; [`Elapsed::MAX`] = never. For a provisional grant, which no caller has
-    /// received yet, it is the time by which a poll must claim the grant.
+    /// The time at which the lease expires; [`Elapsed::MAX`] = never. For a provisional grant,
+    /// which no caller has received yet, it is the time by which a poll must claim the grant.
     pub(super) deadline: Elapsed,
-    /// The time at which the lock was granted; [`Elapsed::ZERO`] if the shard's feature level was then below
-    /// `Level::EXTENDED_LOCKS`.
+    /// The time at which the lock was granted; [`Elapsed::ZERO`] if the shard's feature level was
+    /// then below `Level::EXTENDED_LOCKS`.
     pub(super) since: Elapsed,
-    /// The re-entrancy count: the number of unreleased acquires. 0 marks a provisional grant, which no caller has
-    /// received yet (`proxied.rs`).
+    /// The re-entrancy count: the number of unreleased acquires. 0 marks a provisional grant, which
+    /// no caller has received yet (`proxied.rs`).
     pub(super) count: u32,
     /// The number of semaphore permits that the grant has taken.
     pub(super) weight: u32,
@@ -38,8 +38,8 @@ pub(super) struct Grant {
 struct Extras {
     /// The start time of the owner's transaction; 0 unless the transaction may hold several locks.
     begun_ms: u64,
-    /// The end of the minimum hold time. Other owners cannot acquire the lock until then, even if the grant ends
-    /// earlier.
+    /// The end of the minimum hold time. Other owners cannot acquire the lock until then, even if
+    /// the grant ends earlier.
     held_until: Elapsed,
     /// The holder's free-text note, for diagnosis.
     note: SmallBytes,
@@ -72,7 +72,8 @@ impl Grant {
         }
     }
 
-    /// True once a caller has claimed the grant by receiving it in a reply. Until then the grant is provisional.
+    /// True once a caller has claimed the grant by receiving it in a reply. Until then the grant is
+    /// provisional.
     #[inline]
     pub(super) fn is_claimed(&self) -> bool {
         self.count > 0
@@ -129,7 +130,8 @@ impl Grant {
     }
 }
 
-/// Converts a fence, which is never 0, to `NonZeroU64`. The niche lets the slab mark a free slot without an extra byte.
+/// Converts a fence, which is never 0, to `NonZeroU64`. The niche lets the slab mark a free slot
+/// without an extra byte.
 fn fence_number(fence: u64) -> NonZeroU64 {
     NonZeroU64::new(fence).expect("the first number that is issued is 1")
 }

@@ -1,7 +1,8 @@
 //! Hand-over: an exclusive holder releases a lock to a chosen waiter, ahead of the other waiters.
 //!
-//! - The recipient is named by its session's public owner number, as `LockShow` reports it. It must be among the
-//!   waiters that `LockShow` lists, which are the first `LOCK_PARTIES_SHOWN_MAX`. So a long waitlist is never searched.
+//! - The recipient is named by its session's public owner number, as `LockShow` reports it. It must
+//!   be among the waiters that `LockShow` lists, which are the first `LOCK_PARTIES_SHOWN_MAX`. So a
+//!   long waitlist is never searched.
 //! - If the recipient no longer waits, the request is refused and the holder keeps the lock.
 //! - A hand-over cancels the grant's minimum hold time, as a downgrade does.
 
@@ -46,8 +47,8 @@ impl Locks {
         Outcome::Done { token: 0 }
     }
 
-    /// Finds the first wait that belongs to the session with owner number `to` and can be granted once the lock is
-    /// free.
+    /// Finds the first wait that belongs to the session with owner number `to` and can be granted
+    /// once the lock is free.
     fn find_recipient(
         &self,
         registry: &SessionRegistry,

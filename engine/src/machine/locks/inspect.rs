@@ -1,4 +1,5 @@
-//! Helpers for tests and the simulator: they check the locks' invariants, and list the locks' rows in sorted order.
+//! Helpers for tests and the simulator: they check the locks' invariants, and list the locks' rows
+//! in sorted order.
 
 use super::codec::put_lock_with_grants;
 use super::permits::Permits;

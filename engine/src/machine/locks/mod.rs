@@ -1,38 +1,46 @@
-//! Shared and exclusive locks, granted strictly first come, first served to sessions or their transactions.
+//! Shared and exclusive locks, granted strictly first come, first served to sessions or their
+//! transactions.
 //!
 //! # How it works
 //!
-//! - An acquire is granted at once if nobody waits and its mode is compatible with the holders'. Otherwise it waits, or
-//!   is refused if it has no wait time. A shared acquire queues behind a waiting exclusive one, so neither starves.
-//! - **Owners.** A grant belongs to a transaction of a session, or to the session itself if the call names no
-//!   transaction. Transactions of the same session exclude each other like any other owners.
-//! - **Re-entrancy.** An owner that acquires a lock that it holds succeeds at once, with the same fence, and the
-//!   grant's count rises. An exclusive grant covers a shared acquire, and the longer lease applies. Each release lowers
-//!   the count, and the grant ends at zero. An exclusive acquire by a shared holder is refused, because it would wait
-//!   for itself.
-//! - **Conversion** (`convert.rs`) upgrades a shared grant ahead of the waiters, or downgrades an exclusive one.
+//! - An acquire is granted at once if nobody waits and its mode is compatible with the holders'.
+//!   Otherwise it waits, or is refused if it has no wait time. A shared acquire queues behind a
+//!   waiting exclusive one, so neither starves.
+//! - **Owners.** A grant belongs to a transaction of a session, or to the session itself if the
+//!   call names no transaction. Transactions of the same session exclude each other like any other
+//!   owners.
+//! - **Re-entrancy.** An owner that acquires a lock that it holds succeeds at once, with the same
+//!   fence, and the grant's count rises. An exclusive grant covers a shared acquire, and the longer
+//!   lease applies. Each release lowers the count, and the grant ends at zero. An exclusive acquire
+//!   by a shared holder is refused, because it would wait for itself.
+//! - **Conversion** (`convert.rs`) upgrades a shared grant ahead of the waiters, or downgrades an
+//!   exclusive one.
 //! - **Semaphores** (`permits.rs`) admit grants in counted mode while permits are left.
-//! - **Retained state** (`retained.rs`): a lock's value and minimum hold time can outlast its last grant.
-//! - **Deadlock cycles** among transactions are broken by the entry that closes them (`deadlocks.rs`).
-//! - **A lease** that expires ends its grant, regardless of the re-entrancy count. A grant without a lease lasts as
-//!   long as its session.
-//! - **Provisional grants** (`proxied.rs`) serve clients that wait by polling through a gateway. A grant that is made
-//!   between two polls lapses unless the next poll claims it.
+//! - **Retained state** (`retained.rs`): a lock's value and minimum hold time can outlast its last
+//!   grant.
+//! - **Deadlock cycles** among transactions are broken by the entry that closes them
+//!   (`deadlocks.rs`).
+//! - **A lease** that expires ends its grant, regardless of the re-entrancy count. A grant without
+//!   a lease lasts as long as its session.
+//! - **Provisional grants** (`proxied.rs`) serve clients that wait by polling through a gateway. A
+//!   grant that is made between two polls lapses unless the next poll claims it.
 //! - **Revocation** (`take.rs`) ends another owner's grant by force.
 //! - **Fills** (`fills.rs`) are grants that a write to a cache key ends.
 //! - **Resuming** (`resume.rs`) moves a grant to the new session of a restarted client.
 //! - **Hand-over** (`hand_over.rs`) releases a lock to a chosen waiter.
 //! - **Reads** (`show.rs`) list locks, holders and waiters.
 //! - **Notices** (`notice.rs`) tell a holder that others wait, or that it has lost the lock.
-//! - **Fences** (fencing tokens) come from the state machine's counter, so they increase across all its locks.
+//! - **Fences** (fencing tokens) come from the state machine's counter, so they increase across all
+//!   its locks.
 //! - A waiter whose wait or session has expired gets no grant, even if its timer has not fired yet.
 //!
 //! # Invariants
 //!
-//! - A lock has one exclusive grant, or only shared grants, or only counted ones. An owner has at most one of them.
+//! - A lock has one exclusive grant, or only shared grants, or only counted ones. An owner has at
+//!   most one of them.
 //! - A holder waits for its own lock only to upgrade it, and at most one upgrade waits at a time.
-//! - A lock without holders has no waiters and no row, with two exceptions: it has retained state, or the work of
-//!   serving its next waiter was deferred (`apply/deferred.rs`).
+//! - A lock without holders has no waiters and no row, with two exceptions: it has retained state,
+//!   or the work of serving its next waiter was deferred (`apply/deferred.rs`).
 //!
 //! # Left out
 //!
@@ -98,17 +106,18 @@ const FEW_GRANTS: usize = 8;
 pub(super) struct Locks {
     locks: Table<Lock>,
     grants: Slab<Grant>,
-    /// Maps (lock slot, owner) to a grant's slot, for locks with more than [`FEW_GRANTS`]. Slots differ between
-    /// replicas, so no outcome may depend on the order of this map.
+    /// Maps (lock slot, owner) to a grant's slot, for locks with more than [`FEW_GRANTS`]. Slots
+    /// differ between replicas, so no outcome may depend on the order of this map.
     grant_index: BTreeMap<(u32, (u32, u64)), u32>,
-    /// Owners that started a wait or got a grant during the current log entry, and so may have created a deadlock
-    /// cycle.
+    /// Owners that started a wait or got a grant during the current log entry, and so may have
+    /// created a deadlock cycle.
     suspects: Vec<Owner>,
-    /// Metrics since this state was created or loaded: expired leases, and calls refused because of a deadlock.
+    /// Metrics since this state was created or loaded: expired leases, and calls refused because of
+    /// a deadlock.
     leases_expired: u64,
     pub(super) deadlocks: u64,
-    /// Three limits from the cluster's settings: the number of locks, the total number of grants and waiting calls, and
-    /// the number of waiters per lock.
+    /// Three limits from the cluster's settings: the number of locks, the total number of grants
+    /// and waiting calls, and the number of waiters per lock.
     locks_max: usize,
     claims_max: usize,
     waiters_max: usize,
@@ -116,7 +125,8 @@ pub(super) struct Locks {
     walk_level: Level,
     /// The lock that the snapshot in progress has only partly written, if any.
     open: Option<PartialLock>,
-    /// The slot of a lock that is partly read from a snapshot, and the number of its grants still to read.
+    /// The slot of a lock that is partly read from a snapshot, and the number of its grants still
+    /// to read.
     read: Option<(u32, u32)>,
 }
 
@@ -186,7 +196,8 @@ impl Locks {
         self.claims_max = GRANTS_MAX.max(GRANTS_MAX / LOCKS_MAX * locks_max);
     }
 
-    /// Returns the number of locks that are held, store a value, or are unavailable until a minimum hold time ends.
+    /// Returns the number of locks that are held, store a value, or are unavailable until a minimum
+    /// hold time ends.
     pub(super) fn len(&self) -> usize {
         self.locks.len()
     }
@@ -247,8 +258,8 @@ impl Locks {
                 Verdict::Now(self.hand_over(registry, call, it, context))
             }
             LockRequest::LockResume(it) => Verdict::Now(self.resume(registry, call, it, context)),
-            // These do not reach here: `apply/` unwraps `LockGuarded` and the `…As` calls, and reads are never
-            // proposed.
+            // These do not reach here: `apply/` unwraps `LockGuarded` and the `…As` calls, and
+            // reads are never proposed.
             LockRequest::LockGuarded(_)
             | LockRequest::LockAcquireAs(_)
             | LockRequest::LockConvertAs(_)
@@ -334,7 +345,8 @@ impl Locks {
         row.waitlist.is_empty() && row.admits(claim) && !self.is_closed(lock)
     }
 
-    /// Adds a call to a lock's waitlist, and marks its owner for the deadlock check. Returns the waiter's slot.
+    /// Adds a call to a lock's waitlist, and marks its owner for the deadlock check. Returns the
+    /// waiter's slot.
     fn start_wait(
         &mut self,
         registry: &mut SessionRegistry,
@@ -355,7 +367,8 @@ impl Locks {
         waiter
     }
 
-    /// Decrements a grant's acquire count, and stores `value` if given. Only an exclusive holder may store a value.
+    /// Decrements a grant's acquire count, and stores `value` if given. Only an exclusive holder
+    /// may store a value.
     fn release(
         &mut self,
         registry: &mut SessionRegistry,
@@ -365,7 +378,8 @@ impl Locks {
         value: Option<&[u8]>,
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        // Unlike an acquire, skip `find_and_expire`: a release depends only on the caller's own grant.
+        // Unlike an acquire, skip `find_and_expire`: a release depends only on the caller's own
+        // grant.
         let slot = match self.grant_with_fence(registry, session, name, fence, context) {
             Ok(slot) => slot,
             Err(code) => {
@@ -391,7 +405,8 @@ impl Locks {
         Outcome::Done { token: 0 }
     }
 
-    /// Finds a session's grant by lock name and fence. If its lease has expired, ends the grant and returns an error.
+    /// Finds a session's grant by lock name and fence. If its lease has expired, ends the grant and
+    /// returns an error.
     fn grant_with_fence(
         &mut self,
         registry: &mut SessionRegistry,
@@ -484,7 +499,8 @@ impl Locks {
         }
     }
 
-    /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant becomes claimed.
+    /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant
+    /// becomes claimed.
     fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
         let (owner, &Grant { lock, count, weight, .. }) =
             (self.grants[slot].owner(), &self.grants[slot]);
@@ -507,8 +523,9 @@ impl Locks {
         grant.hold_until(held_until(claim.hold_min_ms, now));
         let (fence, before) = (grant.fence(), grant.deadline);
         let requested = lease_deadline(claim.lease_ms, now);
-        // If this acquire claims a provisional grant (one made between two polls), `before` was only the time limit for
-        // claiming it, so the requested lease replaces it. For a re-entrant acquire, the longer lease applies.
+        // If this acquire claims a provisional grant (one made between two polls), `before` was
+        // only the time limit for claiming it, so the requested lease replaces it. For a re-entrant
+        // acquire, the longer lease applies.
         let deadline = if is_claim { requested } else { requested.max(before) };
         if deadline != before {
             grant.deadline = deadline;
@@ -534,7 +551,8 @@ impl Locks {
         lock
     }
 
-    /// Removes a grant from its lock and its session, disarms its timer, and records it in the history.
+    /// Removes a grant from its lock and its session, disarms its timer, and records it in the
+    /// history.
     #[inline(always)]
     fn take_grant(&mut self, registry: &mut SessionRegistry, slot: u32, end: EndReason) -> Grant {
         let lock = self.grants[slot].lock;
@@ -595,8 +613,8 @@ impl Locks {
         }
     }
 
-    /// Serves waiters in order, while the lock admits them and the step budget lasts. Then removes the lock's row if it
-    /// is unused.
+    /// Serves waiters in order, while the lock admits them and the step budget lasts. Then removes
+    /// the lock's row if it is unused.
     pub(super) fn advance(
         &mut self,
         registry: &mut SessionRegistry,
@@ -648,15 +666,17 @@ impl Locks {
             self.make_provisional(registry, lock, owner, until);
         }
         registry.end_wait(self.waitlist(lock), waiter, outcome, context);
-        // The new holder may have other waiting calls. Answer any that wait for this same lock. Those that wait for
-        // other locks may now form a cycle, so queue the holder for the deadlock check.
+        // The new holder may have other waiting calls. Answer any that wait for this same lock.
+        // Those that wait for other locks may now form a cycle, so queue the holder for the
+        // deadlock check.
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);
         }
     }
 
-    /// Schedules a deferred job if the lock's first waiter can be served now, and otherwise cancels any such job.
+    /// Schedules a deferred job if the lock's first waiter can be served now, and otherwise cancels
+    /// any such job.
     fn update_unserved(&mut self, registry: &mut SessionRegistry, lock: u32) {
         let unserved = self.admitted(registry, lock);
         let row = &self.locks[lock];
@@ -666,7 +686,8 @@ impl Locks {
         }
     }
 
-    /// Answers the other waiting calls of an owner that has just got the lock, as if they were new re-entrant acquires.
+    /// Answers the other waiting calls of an owner that has just got the lock, as if they were new
+    /// re-entrant acquires.
     fn grant_other_waits(
         &mut self,
         registry: &mut SessionRegistry,
@@ -716,8 +737,9 @@ impl Locks {
         grants.iter(&self.grants).find(|grant| self.grants[*grant].owner().is(owner))
     }
 
-    /// Finds the non-provisional grant with this fencing token that a session, or any of its transactions, holds on a
-    /// lock. The session indexes its grants by token, so the lock's name is only compared, not hashed.
+    /// Finds the non-provisional grant with this fencing token that a session, or any of its
+    /// transactions, holds on a lock. The session indexes its grants by token, so the lock's name
+    /// is only compared, not hashed.
     fn numbered_grant(
         &self,
         registry: &SessionRegistry,
@@ -740,7 +762,8 @@ impl Locks {
         grants.iter(&self.grants).find(|slot| self.grants[*slot].session() == session)
     }
 
-    /// True if the first waiter can be answered now: with a grant, or with a refusal because it can never succeed.
+    /// True if the first waiter can be answered now: with a grant, or with a refusal because it can
+    /// never succeed.
     fn admits_next(&self, lock: u32, next: &Waiter) -> bool {
         match next.wait.ask {
             WaitRequest::Lock { ref claim, .. } => {
@@ -754,7 +777,8 @@ impl Locks {
         }
     }
 
-    /// Returns the ticket of the lock's first waiter if that waiter can be served now, and 0 otherwise.
+    /// Returns the ticket of the lock's first waiter if that waiter can be served now, and 0
+    /// otherwise.
     fn admitted(&self, registry: &SessionRegistry, lock: u32) -> u64 {
         let next = registry.first_in(&self.locks[lock].waitlist);
         next.filter(|next| self.admits_next(lock, next)).map_or(0, |next| next.ticket)

@@ -1,7 +1,8 @@
-//! Notices to a holder that watches its lock: that others are waiting, or that it has lost the lock.
+//! Notices to a holder that watches its lock: that others are waiting, or that it has lost the
+//! lock.
 //!
-//! A notice depends on the applied state and not on a clock, so only an entry can change it. The holder tracks the
-//! expiry of its lease and session with its own clock.
+//! A notice depends on the applied state and not on a clock, so only an entry can change it. The
+//! holder tracks the expiry of its lease and session with its own clock.
 
 use super::show::{count, since_ms};
 use super::{Locks, owner_of};
@@ -13,7 +14,8 @@ use wire::Code;
 use wire::message::{LockMode, LockNotice, LockWatch};
 
 impl Locks {
-    /// Answers a lock holder's `LockWatch` request. Returns a notice, or [`View::Quiet`] if there is nothing to report.
+    /// Answers a lock holder's `LockWatch` request. Returns a notice, or [`View::Quiet`] if there
+    /// is nothing to report.
     pub(in crate::machine) fn watch(
         &self,
         registry: &SessionRegistry,
@@ -36,7 +38,8 @@ impl Locks {
             };
         };
         assert!(self.grants[grant].lock == lock, "it is a grant of this lock");
-        // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first in the waitlist.
+        // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first
+        // in the waitlist.
         let upgrades = self.upgrades(registry, lock, self.grants[grant].owner());
         let own = usize::from(upgrades);
         let waitlist = &self.locks[lock].waitlist;
@@ -58,7 +61,8 @@ impl Locks {
         }
     }
 
-    /// Returns the fencing token of the shared grant that is waiting to upgrade to exclusive mode, if there is one.
+    /// Returns the fencing token of the shared grant that is waiting to upgrade to exclusive mode,
+    /// if there is one.
     pub(in crate::machine) fn upgrading_fence(
         &self,
         registry: &SessionRegistry,

@@ -1,13 +1,14 @@
 //! Semaphores: locks that admit concurrent grants while permits are left.
 //!
-//! - A semaphore is a lock in *counted* mode. Each grant takes as many permits as its weight. Wait order, leases,
-//!   fences and transactions work as for other locks.
-//! - The latest acquire sets the total number of permits, so the total can change while the semaphore is in use. An
-//!   increase serves waiters at once. After a decrease, holders keep their grants, and waiters wait until enough
-//!   permits are returned.
-//! - A waiter whose weight exceeds the new total is refused when it reaches the front. Otherwise it would block the
-//!   waitlist for ever.
-//! - A wait for permits is never part of a deadlock cycle, because any holder may return the permits that it needs.
+//! - A semaphore is a lock in *counted* mode. Each grant takes as many permits as its weight. Wait
+//!   order, leases, fences and transactions work as for other locks.
+//! - The latest acquire sets the total number of permits, so the total can change while the
+//!   semaphore is in use. An increase serves waiters at once. After a decrease, holders keep their
+//!   grants, and waiters wait until enough permits are returned.
+//! - A waiter whose weight exceeds the new total is refused when it reaches the front. Otherwise it
+//!   would block the waitlist for ever.
+//! - A wait for permits is never part of a deadlock cycle, because any holder may return the
+//!   permits that it needs.
 
 use super::{Lock, Locks};
 use crate::machine::ApplyContext;
@@ -16,8 +17,8 @@ use wire::Code;
 use wire::message::LockMode;
 
 impl Claim {
-    /// Returns an error code if the claim's fields are inconsistent with each other or with `permits`, the semaphore's
-    /// total.
+    /// Returns an error code if the claim's fields are inconsistent with each other or with
+    /// `permits`, the semaphore's total.
     pub(super) fn validate(&self, permits: u32) -> Option<Code> {
         let counted = self.mode == LockMode::Counted;
         if counted && (self.weight == 0 || self.hold_min_ms > 0) {
@@ -77,15 +78,16 @@ impl Lock {
         u64::from(taken) + u64::from(weight) <= u64::from(permits)
     }
 
-    /// False if `claim` asks for more than the total number of permits, and so can never be granted.
+    /// False if `claim` asks for more than the total number of permits, and so can never be
+    /// granted.
     pub(super) fn has_enough(&self, claim: &Claim) -> bool {
         claim.mode != LockMode::Counted || claim.weight <= self.permits().permits
     }
 }
 
 impl Locks {
-    /// Sets a semaphore's total number of permits, and serves the waiters for which there are now enough. Does nothing
-    /// if the semaphore is not in the lock table.
+    /// Sets a semaphore's total number of permits, and serves the waiters for which there are now
+    /// enough. Does nothing if the semaphore is not in the lock table.
     pub(super) fn set_permits(
         &mut self,
         registry: &mut SessionRegistry,
@@ -102,8 +104,8 @@ impl Locks {
     }
 }
 
-/// Checks a re-entrant acquire against the semaphore rules, and returns the error code if they refuse it. `held` and
-/// `weight` describe the existing grant.
+/// Checks a re-entrant acquire against the semaphore rules, and returns the error code if they
+/// refuse it. `held` and `weight` describe the existing grant.
 pub(super) fn reentry_refusal(held: LockMode, weight: u32, claim: &Claim) -> Option<Code> {
     match (held, claim.mode) {
         (LockMode::Counted, LockMode::Counted) => {

@@ -1,16 +1,17 @@
 //! Lock behaviour that is specific to a gateway's calls, which `apply/proxied.rs` dispatches.
 //!
-//! A gateway's client can wait for a lock by repeating its acquire, which is called *polling*. Between polls, its wait
-//! keeps its position for a limited time, and is called a *ticket*. A ticket may reach the front of the waitlist while
-//! no poll is pending. There is then no call to answer, and the caller may never return. So the grant is *provisional*:
-//! it excludes others, but has an acquire count of 0 and lapses when the ticket would have expired. The owner's next
+//! A gateway's client can wait for a lock by repeating its acquire, which is called *polling*.
+//! Between polls, its wait keeps its position for a limited time, and is called a *ticket*. A
+//! ticket may reach the front of the waitlist while no poll is pending. There is then no call to
+//! answer, and the caller may never return. So the grant is *provisional*: it excludes others, but
+//! has an acquire count of 0 and lapses when the ticket would have expired. The owner's next
 //! acquire *claims* it, which starts its lease and its minimum hold time.
 //!
 //! # Invariants
 //!
 //! - A grant that was returned to a caller is claimed, and never becomes provisional again.
-//! - Nobody can rely on a provisional grant: its owner's listing omits it, and its fencing token cannot be used to
-//!   release the lock, confirm the grant or guard a write.
+//! - Nobody can rely on a provisional grant: its owner's listing omits it, and its fencing token
+//!   cannot be used to release the lock, confirm the grant or guard a write.
 
 use super::Locks;
 use crate::machine::context::{SessionCall, Verdict};
@@ -21,8 +22,8 @@ use wire::locks::history::EndReason;
 use wire::message::{LockAcquireFor, LockMode, LockReleaseAs, ReleaseScope};
 
 impl Locks {
-    /// Acquires a lock. If the transaction already holds it, the call is a retry: it extends the grant's lease, but
-    /// does not raise the re-entrancy count.
+    /// Acquires a lock. If the transaction already holds it, the call is a retry: it extends the
+    /// grant's lease, but does not raise the re-entrancy count.
     pub(in crate::machine) fn acquire_once(
         &mut self,
         registry: &mut SessionRegistry,
@@ -36,14 +37,15 @@ impl Locks {
             let owner = Owner { session: call.session, transaction };
             let grant = self.locks.find(acquire.name).and_then(|lock| self.grant_of(lock, owner));
             let grant = &mut self.grants[grant.expect("it was just granted")];
-            // If this call was a retry, `acquire` counted it as re-entrant. Undo that, so that one release frees the
-            // grant however often the acquire was retried.
+            // If this call was a retry, `acquire` counted it as re-entrant. Undo that, so that one
+            // release frees the grant however often the acquire was retried.
             grant.count = (grant.count - 1).max(1);
         }
         verdict
     }
 
-    /// Marks an owner's newly issued grant as provisional, meaning that no caller has received it yet.
+    /// Marks an owner's newly issued grant as provisional, meaning that no caller has received it
+    /// yet.
     #[cold]
     pub(super) fn make_provisional(
         &mut self,
@@ -60,11 +62,13 @@ impl Locks {
         self.lapse_at(registry, slot, until);
     }
 
-    /// Returns the outcome of a wait whose owner has just received the grant in `slot` through another wait. It is used
-    /// if the wait's client is between two polls, so that there is no call to answer.
+    /// Returns the outcome of a wait whose owner has just received the grant in `slot` through
+    /// another wait. It is used if the wait's client is between two polls, so that there is no call
+    /// to answer.
     ///
-    /// The grant's re-entrancy count is not raised, because the client's next poll will raise it. If no caller has
-    /// received the grant yet, the grant is kept until at least `until`, so that the next poll can still claim it.
+    /// The grant's re-entrancy count is not raised, because the client's next poll will raise it.
+    /// If no caller has received the grant yet, the grant is kept until at least `until`, so that
+    /// the next poll can still claim it.
     #[cold]
     pub(super) fn await_claim(
         &mut self,
@@ -88,9 +92,9 @@ impl Locks {
 
     /// Cancels the acquire with idempotency key `key`, whose owner has the grant in `slot`.
     ///
-    /// If no caller has received the grant yet, ends it and returns `None`. Otherwise the grant is kept. The result is
-    /// then its fencing token if the cancelled acquire had obtained or re-entered the grant, and `None` if only other
-    /// acquires had.
+    /// If no caller has received the grant yet, ends it and returns `None`. Otherwise the grant is
+    /// kept. The result is then its fencing token if the cancelled acquire had obtained or
+    /// re-entered the grant, and `None` if only other acquires had.
     pub(in crate::machine) fn cancel_grant(
         &mut self,
         registry: &mut SessionRegistry,
@@ -111,7 +115,8 @@ impl Locks {
         None
     }
 
-    /// Releases an owner's grant: either one reentrant acquire or the whole grant, depending on the request's scope.
+    /// Releases an owner's grant: either one reentrant acquire or the whole grant, depending on the
+    /// request's scope.
     pub(in crate::machine) fn release_for(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,11 +1,11 @@
 //! Resuming: a restarted client moves a grant from its previous session to its new one.
 //!
-//! - A session's id is a secret of its client. So the old id and the fence prove ownership, and no separate token is
-//!   stored.
-//! - The grant moves in one entry, so no waiter can get the lock in between. It keeps its mode, permits and minimum
-//!   hold time.
-//! - The grant gets a new fence, and its re-entrancy count is reset to 1. A call with the old fence is told that the
-//!   grant was revoked (`sessions/revoked.rs`).
+//! - A session's id is a secret of its client. So the old id and the fence prove ownership, and no
+//!   separate token is stored.
+//! - The grant moves in one entry, so no waiter can get the lock in between. It keeps its mode,
+//!   permits and minimum hold time.
+//! - The grant gets a new fence, and its re-entrancy count is reset to 1. A call with the old fence
+//!   is told that the grant was revoked (`sessions/revoked.rs`).
 
 use super::rules::lease_deadline;
 use super::{Grant, Locks};
@@ -61,8 +61,8 @@ impl Locks {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);
         }
-        // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that owner no longer holds
-        // the lock.
+        // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that
+        // owner no longer holds the lock.
         self.advance(registry, lock, context);
         Outcome::Done { token }
     }

@@ -1,14 +1,15 @@
 //! State that a lock retains without a holder: its value, and the rest of a minimum hold time.
 //!
-//! - **Value.** An exclusive holder may store a value when it releases the lock. Nothing else changes the value, so a
-//!   holder reads the same one for as long as it holds the lock.
-//! - **Minimum hold.** An exclusive grant may exclude other owners for a minimum time from its start. If the grant ends
-//!   sooner, by release, lease expiry or the end of its session, the lock is *closed* for the remaining time. A closed
-//!   lock is granted to nobody, unless an operator reopens it (`take.rs`). An outage counts towards that time, as it does
-//!   towards a TTL.
+//! - **Value.** An exclusive holder may store a value when it releases the lock. Nothing else
+//!   changes the value, so a holder reads the same one for as long as it holds the lock.
+//! - **Minimum hold.** An exclusive grant may exclude other owners for a minimum time from its
+//!   start. If the grant ends sooner, by release, lease expiry or the end of its session, the lock
+//!   is *closed* for the remaining time. A closed lock is granted to nobody, unless an operator
+//!   reopens it (`take.rs`). An outage counts towards that time, as it does towards a TTL.
 //!
-//! A lock that has a value or is closed keeps its row in the table. Values, minimum holds and semaphore permits are
-//! rare, so they are boxed in `LockExtras` and cost other locks only one pointer.
+//! A lock that has a value or is closed keeps its row in the table. Values, minimum holds and
+//! semaphore permits are rare, so they are boxed in `LockExtras` and cost other locks only one
+//! pointer.
 
 use super::permits::Permits;
 use super::{Lock, Locks};
@@ -21,18 +22,21 @@ use alloc::vec::Vec;
 /// The rarely used fields of a lock.
 #[derive(Default)]
 pub(super) struct LockExtras {
-    /// A semaphore's permits. Unlike the other fields, they do not keep the row alive after its last grant.
+    /// A semaphore's permits. Unlike the other fields, they do not keep the row alive after its
+    /// last grant.
     pub(super) permits: Permits,
     /// The value that an exclusive holder last stored; empty if there is none.
     pub(super) value: Box<[u8]>,
     /// The fencing token of the grant that stored `value`; 0 if no value was stored.
     pub(super) written: u64,
-    /// Set if a grant ended before its minimum hold time: the end of that time, and the grant's fencing token.
+    /// Set if a grant ended before its minimum hold time: the end of that time, and the grant's
+    /// fencing token.
     pub(super) closed: Option<(Elapsed, u64)>,
 }
 
 impl Lock {
-    /// True if the lock has a stored value or a running minimum hold time, and so needs its row even without holders.
+    /// True if the lock has a stored value or a running minimum hold time, and so needs its row
+    /// even without holders.
     pub(super) fn has_retained_state(&self) -> bool {
         self.extras.as_ref().is_some_and(|it| !it.value.is_empty() || it.closed.is_some())
     }
@@ -44,18 +48,20 @@ impl Locks {
         self.opens_at(lock).is_some()
     }
 
-    /// If an ended grant's minimum hold time is blocking the lock, returns the time at which the lock becomes
-    /// available.
+    /// If an ended grant's minimum hold time is blocking the lock, returns the time at which the
+    /// lock becomes available.
     pub(super) fn opens_at(&self, lock: u32) -> Option<Elapsed> {
         self.locks[lock].extras.as_ref()?.closed.map(|(until, _)| until)
     }
 
-    /// Returns the fencing token of the ended grant whose minimum hold time still blocks new grants of a lock.
+    /// Returns the fencing token of the ended grant whose minimum hold time still blocks new grants
+    /// of a lock.
     pub(super) fn closed_by(&self, lock: u32) -> Option<u64> {
         self.locks[lock].extras.as_ref()?.closed.map(|(_, fence)| fence)
     }
 
-    /// Blocks new grants of a lock after an exclusive grant has ended, until that grant's minimum hold time has passed.
+    /// Blocks new grants of a lock after an exclusive grant has ended, until that grant's minimum
+    /// hold time has passed.
     pub(super) fn close(
         &mut self,
         registry: &mut SessionRegistry,
@@ -69,8 +75,8 @@ impl Locks {
         registry.arm(until, fence, Timer::LockOpens(lock));
     }
 
-    /// Takes an outage off every minimum hold time that is still running. This visits all locks, but only once after an
-    /// outage, before the shard serves again.
+    /// Takes an outage off every minimum hold time that is still running. This visits all locks,
+    /// but only once after an outage, before the shard serves again.
     pub(in crate::machine) fn shorten_holds(
         &mut self,
         registry: &mut SessionRegistry,
@@ -96,7 +102,8 @@ impl Locks {
         }
     }
 
-    /// Handles the expiry of a minimum hold time: makes the lock available again and serves its waiters.
+    /// Handles the expiry of a minimum hold time: makes the lock available again and serves its
+    /// waiters.
     pub(in crate::machine) fn on_hold_expired(
         &mut self,
         registry: &mut SessionRegistry,
@@ -107,8 +114,8 @@ impl Locks {
         self.advance(registry, lock, context);
     }
 
-    /// Makes a lock available again after its minimum hold time has passed. The caller must then call
-    /// [`Locks::advance`].
+    /// Makes a lock available again after its minimum hold time has passed. The caller must then
+    /// call [`Locks::advance`].
     pub(super) fn open(&mut self, registry: &mut SessionRegistry, lock: u32) {
         assert!(
             self.opens_at(lock) <= Some(registry.clock()),
@@ -117,8 +124,8 @@ impl Locks {
         self.force_open(registry, lock);
     }
 
-    /// Makes a lock available again, even if its minimum hold time has not passed. The caller must then call
-    /// [`Locks::advance`].
+    /// Makes a lock available again, even if its minimum hold time has not passed. The caller must
+    /// then call [`Locks::advance`].
     pub(super) fn force_open(&mut self, registry: &mut SessionRegistry, lock: u32) {
         self.save_lock(registry, lock);
         let extras = self.locks.row_mut(lock).extras.as_mut();
@@ -141,7 +148,8 @@ impl Locks {
         self.drop_extras(lock);
     }
 
-    /// Frees a lock's `LockExtras` once the lock has no retained state and its permits are the default.
+    /// Frees a lock's `LockExtras` once the lock has no retained state and its permits are the
+    /// default.
     fn drop_extras(&mut self, lock: u32) {
         let row = self.locks.row_mut(lock);
         if !row.has_retained_state() && row.permits() == Permits::default() {
@@ -149,7 +157,8 @@ impl Locks {
         }
     }
 
-    /// Returns a lock's stored value. The value's version is the fencing token of the grant that stored it.
+    /// Returns a lock's stored value. The value's version is the fencing token of the grant that
+    /// stored it.
     pub(in crate::machine) fn value(&self, name: &[u8]) -> View<'_> {
         let lock = self.locks.find(name).map(|lock| &self.locks[lock]);
         let extras = lock.and_then(|lock| lock.extras.as_deref());
@@ -160,8 +169,8 @@ impl Locks {
     }
 }
 
-/// Returns when the minimum hold time ends for a grant that starts at `now`, or [`Elapsed::ZERO`] if `hold_min_ms` is
-/// 0.
+/// Returns when the minimum hold time ends for a grant that starts at `now`, or [`Elapsed::ZERO`]
+/// if `hold_min_ms` is 0.
 pub(super) fn held_until(hold_min_ms: u32, now: Elapsed) -> Elapsed {
     if hold_min_ms == 0 {
         return Elapsed::ZERO;

@@ -4,7 +4,8 @@ use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::message::{LockAcquire, LockAcquireFor, LockAcquireIn, LockMode};
 
-/// Returns the error code for an operation that needs an exclusive grant, or `None` if `held` is exclusive.
+/// Returns the error code for an operation that needs an exclusive grant, or `None` if `held` is
+/// exclusive.
 pub(super) fn refusal_unless_exclusive(held: LockMode) -> Option<Code> {
     match held {
         LockMode::Exclusive => None,
@@ -13,8 +14,8 @@ pub(super) fn refusal_unless_exclusive(held: LockMode) -> Option<Code> {
     }
 }
 
-/// The end of a lease that starts `now`. With `lease_ms` 0 there is no lease, and the grant lasts as long as its
-/// session.
+/// The end of a lease that starts `now`. With `lease_ms` 0 there is no lease, and the grant lasts
+/// as long as its session.
 pub(super) fn lease_deadline(lease_ms: u32, now: Elapsed) -> Elapsed {
     if lease_ms == 0 {
         return Elapsed::MAX;
@@ -22,7 +23,8 @@ pub(super) fn lease_deadline(lease_ms: u32, now: Elapsed) -> Elapsed {
     now + millis(lease_ms)
 }
 
-/// Converts an acquire without a transaction to the general form. The session itself becomes the owner.
+/// Converts an acquire without a transaction to the general form. The session itself becomes the
+/// owner.
 #[inline(always)]
 pub(super) fn without_transaction(
     LockAcquire { call, wait_ms, lease_ms, mode, name }: LockAcquire<'_>,
@@ -33,7 +35,8 @@ pub(super) fn without_transaction(
     with_default_options(acquire)
 }
 
-/// Converts an acquire to the general form, with defaults for the fields that `Level::EXTENDED_LOCKS` added.
+/// Converts an acquire to the general form, with defaults for the fields that
+/// `Level::EXTENDED_LOCKS` added.
 #[inline(always)]
 pub(super) fn with_default_options(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
     let LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, .. } = acquire;

@@ -31,8 +31,9 @@ impl Locks {
         self.locks.find(name).is_none()
     }
 
-    /// Continues an incremental count of a tenant's locks. A held lock counts for the principal of its oldest grant. A
-    /// lock without holders counts for every tenant that has the right to use it.
+    /// Continues an incremental count of a tenant's locks. A held lock counts for the principal of
+    /// its oldest grant. A lock without holders counts for every tenant that has the right to use
+    /// it.
     pub(in crate::machine) fn count_of(
         &self,
         registry: &SessionRegistry,

@@ -2,9 +2,11 @@
 //!
 //! # How it works
 //!
-//! - A read of one lock returns its oldest grants and first waiters, and the total of each. If one of these grants or
-//!   waits has expired at the time of the read, the read is delayed until a log entry has ended that grant or wait.
-//! - A list pages through the rows by slot (`machine/pagination.rs`), and shows each as of the last applied entry.
+//! - A read of one lock returns its oldest grants and first waiters, and the total of each. If one
+//!   of these grants or waits has expired at the time of the read, the read is delayed until a log
+//!   entry has ended that grant or wait.
+//! - A list pages through the rows by slot (`machine/pagination.rs`), and shows each as of the last
+//!   applied entry.
 //!
 //! # Invariants
 //!
@@ -125,7 +127,8 @@ impl Locks {
         &self.locks[self.grants[grant].lock].name
     }
 
-    /// Lists one page of an owner's grants. The cursor is a fencing token, so it stays valid after a leader change.
+    /// Lists one page of an owner's grants. The cursor is a fencing token, so it stays valid after
+    /// a leader change.
     fn list_owned(
         &self,
         registry: &SessionRegistry,
@@ -140,8 +143,9 @@ impl Locks {
         for (_, object) in &owned {
             let Owned::Grant(slot) = *object else { continue };
             let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
-            // Skip locks that a split has moved to another shard. Also skip a grant that no acquire call has returned
-            // yet. The caller would conclude that it holds the lock, but the grant lapses unless an acquire claims it.
+            // Skip locks that a split has moved to another shard. Also skip a grant that no acquire
+            // call has returned yet. The caller would conclude that it holds the lock, but the
+            // grant lapses unless an acquire claims it.
             if registry.is_foreign_row(&lock.name) || !grant.is_claimed() {
                 continue;
             }
@@ -158,7 +162,8 @@ impl Locks {
         View::Answer { kind: LockRows::KIND, body }
     }
 
-    /// Builds the listing row for the lock in `slot`, if the slot is in use and the lock matches the request's filters.
+    /// Builds the listing row for the lock in `slot`, if the slot is in use and the lock matches
+    /// the request's filters.
     fn row_at<'a>(
         &'a self,
         registry: &'a SessionRegistry,
@@ -176,8 +181,9 @@ impl Locks {
                 let lock = self.locks.get(slot)?;
                 let party = match lock.grants.first() {
                     Some(oldest) => held_by(registry, &self.grants[oldest], lock.mode, now),
-                    // List a lock without grants only while an ended grant's minimum hold time blocks it. Skip a row
-                    // that exists only for its stored value, or for a waiter that has yet to be served.
+                    // List a lock without grants only while an ended grant's minimum hold time
+                    // blocks it. Skip a row that exists only for its stored value, or for a waiter
+                    // that has yet to be served.
                     None => {
                         let (opens, fence) = lock.extras.as_ref()?.closed?;
                         closed_placeholder(opens, fence, now)
@@ -209,8 +215,8 @@ fn held_by<'a>(
         number: grant.fence(),
         since_ms: since_ms(grant.since, now),
         left_ms: left_ms(grant.deadline, now),
-        // Show at least one acquire. A grant that no caller has received yet has a count of 0, and clients would
-        // mistake its holder for a waiter.
+        // Show at least one acquire. A grant that no caller has received yet has a count of 0, and
+        // clients would mistake its holder for a waiter.
         acquires: grant.count.max(1),
         weight: grant.weight,
         mode,
@@ -218,7 +224,8 @@ fn held_by<'a>(
     }
 }
 
-/// Builds the placeholder holder that is listed for a released lock whose minimum hold time has not ended yet.
+/// Builds the placeholder holder that is listed for a released lock whose minimum hold time has not
+/// ended yet.
 fn closed_placeholder(opens: Elapsed, fence: u64, now: Elapsed) -> Party<'static> {
     Party {
         owner: 0,
@@ -256,8 +263,8 @@ fn awaited_by<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) 
     }
 }
 
-/// The ids under which an owner is shown to clients: a number derived from its secret session id, and its transaction
-/// number.
+/// The ids under which an owner is shown to clients: a number derived from its secret session id,
+/// and its transaction number.
 fn public_ids(registry: &SessionRegistry, owner: Owner) -> (u64, u64) {
     (detail::owner(registry.session_id(owner.session).0), owner.transaction.id)
 }

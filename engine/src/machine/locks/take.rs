@@ -1,12 +1,12 @@
 //! Revocation: an operator takes a lock away from its holder by force.
 //!
-//! - A call revokes one grant: the oldest, or another of the `LOCK_PARTIES_SHOWN_MAX` oldest, which `LockShow` lists.
-//!   So an entry's work is bounded, however many owners share the lock.
-//! - The grant ends as if its lease had expired, and waiters are served. Its session learns of the revocation when it
-//!   next uses the fence (`sessions/revoked.rs`).
-//! - From [`Level::MINIMUM_HOLDS`] on, revocation also ends the minimum hold time, and reopens a lock that is *closed*:
-//!   it has no holder, but its last grant's minimum hold time is still running. Below that level, the lock stays closed
-//!   until that time ends.
+//! - A call revokes one grant: the oldest, or another of the `LOCK_PARTIES_SHOWN_MAX` oldest, which
+//!   `LockShow` lists. So an entry's work is bounded, however many owners share the lock.
+//! - The grant ends as if its lease had expired, and waiters are served. Its session learns of the
+//!   revocation when it next uses the fence (`sessions/revoked.rs`).
+//! - From [`Level::MINIMUM_HOLDS`] on, revocation also ends the minimum hold time, and reopens a
+//!   lock that is *closed*: it has no holder, but its last grant's minimum hold time is still
+//!   running. Below that level, the lock stays closed until that time ends.
 
 use super::Locks;
 use super::expiry::LockLookup;
@@ -50,8 +50,8 @@ impl Locks {
         Verdict::Now(Outcome::Done { token: fence })
     }
 
-    /// Reopens a lock that is closed because its last grant's minimum hold time has not ended. `by` is the caller's
-    /// session.
+    /// Reopens a lock that is closed because its last grant's minimum hold time has not ended. `by`
+    /// is the caller's session.
     fn reopen(
         &mut self,
         registry: &mut SessionRegistry,
@@ -72,8 +72,8 @@ impl Locks {
         Outcome::Done { token: fence }
     }
 
-    /// Finds the live grant with this fencing token, among the grants that `LockShow` lists. Token 0 selects the oldest
-    /// grant.
+    /// Finds the live grant with this fencing token, among the grants that `LockShow` lists. Token
+    /// 0 selects the oldest grant.
     fn shown_grant(&self, registry: &SessionRegistry, lock: u32, fence: u64) -> Option<u32> {
         let shown = self.locks[lock].grants.iter(&self.grants).take(LOCK_PARTIES_SHOWN_MAX);
         let mut shown = shown.filter(|grant| !self.is_grant_expired(registry, *grant));

@@ -1,7 +1,7 @@
 //! Changes of the settings and of the number of shards, and the reasons to refuse them.
 //!
-//! The checks here need only the replicated state. The leader runs them before it proposes a change, to explain a refusal, and each
-//! replica runs them again when it applies the change.
+//! The checks here need only the replicated state. The leader runs them before it proposes a
+//! change, to explain a refusal, and each replica runs them again when it applies the change.
 
 use super::{Meta, MetaChange, RespLayout};
 use crate::ids::NodeId;
@@ -45,7 +45,8 @@ impl Refusal {
 }
 
 impl Meta {
-    /// Checks that no shard split is in progress. `what` names the refused operation in the error message.
+    /// Checks that no shard split is in progress. `what` names the refused operation in the error
+    /// message.
     ///
     /// # Errors
     /// [`Code::ChangeInProgress`] if shards are splitting.
@@ -65,9 +66,10 @@ impl Meta {
         Err(Refusal::new(Code::ChangeInProgress, text))
     }
 
-    /// Refuses to drain `node` while its replacement is not ready. A new node cannot take replicas until it has
-    /// announced its `Profile`. If there is such a node, and the other voting nodes are too few for some shard's
-    /// replicas, draining now would leave that shard with fewer replicas. Only the leader checks this.
+    /// Refuses to drain `node` while its replacement is not ready. A new node cannot take replicas
+    /// until it has announced its `Profile`. If there is such a node, and the other voting nodes
+    /// are too few for some shard's replicas, draining now would leave that shard with fewer
+    /// replicas. Only the leader checks this.
     ///
     /// # Errors
     /// [`Code::Busy`].
@@ -183,8 +185,9 @@ impl Meta {
         self.placement().ok_or_else(|| Refusal::new(Code::Busy, text.into()))
     }
 
-    /// Checks new settings against the nodes and their zones. A higher replication factor needs a voting node for each
-    /// replica, and no zone may get a majority of the replicas. A lower factor is always allowed.
+    /// Checks new settings against the nodes and their zones. A higher replication factor needs a
+    /// voting node for each replica, and no zone may get a majority of the replicas. A lower factor
+    /// is always allowed.
     fn check_zones(&self, new: &Settings) -> Result<(), Refusal> {
         let (nodes, wanted, zone) = (self.candidates(), new.replicas as usize, &new.leader_zone);
         let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
@@ -233,8 +236,8 @@ impl Meta {
     }
 }
 
-/// Returns, for each node, the sum of `of_shard(shard)` over the data shards of which the node has a replica, voting or
-/// not.
+/// Returns, for each node, the sum of `of_shard(shard)` over the data shards of which the node has
+/// a replica, voting or not.
 pub fn sum_by_node(placement: &[Replicas], of_shard: impl Fn(u32) -> u64) -> BTreeMap<NodeId, u64> {
     let mut sums = BTreeMap::<_, u64>::new();
     for (shard, replicas) in (0..).zip(&placement[1..]) {

@@ -1,6 +1,6 @@
-//! The part of the meta shard's state that comes with [`Level::SCALING`]: settings, split progress, profiles and the
-//! placement. A *profile* has the properties that a node announces, such as its zone. The *placement* assigns each
-//! shard's replicas to nodes.
+//! The part of the meta shard's state that comes with [`Level::SCALING`]: settings, split progress,
+//! profiles and the placement. A *profile* has the properties that a node announces, such as its
+//! zone. The *placement* assigns each shard's replicas to nodes.
 //!
 //! ```text
 //! META_SETTINGS  settings, as in wire::cluster
@@ -12,15 +12,16 @@
 //! group          leader u16 | voters u8 | voters x u16 | observers u8 | observers x u16, as positions among the profiles
 //! ```
 //!
-//! This state is created by the `META_SETTINGS` entry, in which the leader records the settings given at bootstrap. The stored
-//! placement starts as the one that lower levels compute by consistent hashing, so reaching the level moves no replica.
+//! This state is created by the `META_SETTINGS` entry, in which the leader records the settings
+//! given at bootstrap. The stored placement starts as the one that lower levels compute by
+//! consistent hashing, so reaching the level moves no replica.
 //!
 //! # Invariants
 //!
 //! - Only nodes with a profile are placed, and at least one node that is not drained has one.
 //! - The shard layout advances one split at a time, up to the target number of shards.
-//! - While shards split, the placement changes only if a node is drained or a replica move is redirected away from a
-//!   node that is down. The placement is balanced after the last split.
+//! - While shards split, the placement changes only if a node is drained or a replica move is
+//!   redirected away from a node that is down. The placement is balanced after the last split.
 
 use super::{Corrupt, Meta, MetaChange, Node, Standing};
 use crate::ids::NodeId;
@@ -34,7 +35,8 @@ use wire::bytes::{Put, Reader};
 use wire::cluster::{Profile, Settings, check_zone};
 use wire::layout::{Layout, Range};
 
-/// The shard layout, node profiles and replica placement. They exist once a `META_SETTINGS` entry has been applied.
+/// The shard layout, node profiles and replica placement. They exist once a `META_SETTINGS` entry
+/// has been applied.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Growth {
     pub layout: Layout,
@@ -42,7 +44,8 @@ pub(super) struct Growth {
     /// The number of shards at which splitting pauses; 0 = it does not.
     pub pause_at: u32,
     pub profiles: BTreeMap<NodeId, Profile>,
-    /// The replica placement of the meta shard, followed by that of each of the `target` data shards.
+    /// The replica placement of the meta shard, followed by that of each of the `target` data
+    /// shards.
     pub placement: Arc<[Replicas]>,
 }
 
@@ -68,7 +71,8 @@ impl Meta {
         self.growth.as_ref().is_some_and(|it| it.layout.count() == it.pause_at)
     }
 
-    /// Applies a `SplitPause`. The shard that is being split cannot go back, so the pause begins after it.
+    /// Applies a `SplitPause`. The shard that is being split cannot go back, so the pause begins
+    /// after it.
     pub(super) fn pause_split(&mut self, pauses: bool) -> MetaChange {
         let Some(growth) = &mut self.growth else { return MetaChange::None };
         let next = growth.layout.count() + 1;
@@ -85,14 +89,14 @@ impl Meta {
         1 + self.target_shards()
     }
 
-    /// The cluster's settings. Until [`Meta::has_settings`] is true, a field of 0 means that the bootstrap value
-    /// applies.
+    /// The cluster's settings. Until [`Meta::has_settings`] is true, a field of 0 means that the
+    /// bootstrap value applies.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// True once the settings are recorded in the log. That happens right after the upgrade to [`Level::SCALING`], and
-    /// before any change to the settings.
+    /// True once the settings are recorded in the log. That happens right after the upgrade to
+    /// [`Level::SCALING`], and before any change to the settings.
     pub fn has_settings(&self) -> bool {
         self.growth.is_some()
     }
@@ -103,19 +107,20 @@ impl Meta {
         match (self.has_settings(), own.replicas) {
             (true, _) => own,
             (false, 0) => bootstrap.clone(),
-            // Settings exist although the log has not recorded any, so they were restored from a backup. Use them,
-            // except for the cache size, which a restore does not keep.
+            // Settings exist although the log has not recorded any, so they were restored from a
+            // backup. Use them, except for the cache size, which a restore does not keep.
             (false, _) => Settings { cache_total_bytes: bootstrap.cache_total_bytes, ..own },
         }
     }
 
-    /// Returns a node's profile. It is `None` until [`Meta::has_settings`] is true, and for a new node that has not
-    /// announced its profile yet.
+    /// Returns a node's profile. It is `None` until [`Meta::has_settings`] is true, and for a new
+    /// node that has not announced its profile yet.
     pub fn profile(&self, node: NodeId) -> Option<&Profile> {
         self.growth.as_ref()?.profiles.get(&node)
     }
 
-    /// The stored replica placement, indexed by Raft group id. `None` until [`Meta::has_settings`] is true.
+    /// The stored replica placement, indexed by Raft group id. `None` until [`Meta::has_settings`]
+    /// is true.
     pub fn placement(&self) -> Option<&[Replicas]> {
         self.growth.as_ref().map(|growth| &*growth.placement)
     }
@@ -135,8 +140,9 @@ impl Meta {
         }
     }
 
-    /// Rebalances the placement, unless shards are splitting. Moving replicas then would delay the splits, because a
-    /// shard cannot split while its replicas move. The placement is rebalanced after the last split anyway.
+    /// Rebalances the placement, unless shards are splitting. Moving replicas then would delay the
+    /// splits, because a shard cannot split while its replicas move. The placement is rebalanced
+    /// after the last split anyway.
     pub(super) fn rebalance_unless_splitting(&mut self) {
         if self.splitting().is_none() {
             self.rebalance();
@@ -229,8 +235,8 @@ impl Meta {
         }
     }
 
-    /// Reads the output of `write_growth`. A layout base of 0 means that `META_SETTINGS` was not applied yet, and
-    /// nothing follows.
+    /// Reads the output of `write_growth`. A layout base of 0 means that `META_SETTINGS` was not
+    /// applied yet, and nothing follows.
     pub(super) fn read_growth(&mut self, from: &mut Reader<'_>) -> Result<(), Corrupt> {
         self.settings = Settings::read(from).map_err(|_| Corrupt::Malformed)?;
         if let base @ 1.. = from.u32()? {

@@ -31,7 +31,8 @@ fn grown(nodes: u32) -> Meta {
     meta
 }
 
-/// Applies an entry, and checks that a refusal changes nothing and that the state survives a snapshot.
+/// Applies an entry, and checks that a refusal changes nothing and that the state survives a
+/// snapshot.
 fn apply(meta: &mut Meta, kind: Kind, write: impl FnOnce(&mut Vec<u8>)) -> Option<Code> {
     let before = meta.clone();
     let outcome = meta.apply(kind, &payload(write));
@@ -224,7 +225,8 @@ fn more_replicas_need_as_many_nodes_and_zones() {
     );
 }
 
-/// Creates a cluster with one node for each character of `zones`. The character is that node's zone.
+/// Creates a cluster with one node for each character of `zones`. The character is that node's
+/// zone.
 fn zoned(zones: &str, level: Level) -> Meta {
     let mut meta = grown(zones.len() as u32);
     meta.apply(kind::LEVEL, &level.encode());
@@ -254,8 +256,8 @@ fn five_replicas_fit_in_three_zones_if_no_zone_gets_a_majority() {
     }
 }
 
-/// Applies a `META_REDIRECT` entry for every shard, reporting that node `down` blocks its replica move. The current
-/// voters are taken from `before`.
+/// Applies a `META_REDIRECT` entry for every shard, reporting that node `down` blocks its replica
+/// move. The current voters are taken from `before`.
 fn redirect_all(meta: &mut Meta, before: &Meta, down: u32) {
     for (group, had) in (0..).map(GroupId).zip(before.placement().unwrap()) {
         let blocked = Blocked { group, voters: had.nodes.clone(), down: [NodeId(down)].into() };

@@ -1,12 +1,13 @@
-//! The log entries that redirect a replica move away from a node that is down, and that rebalance the placement
-//! afterwards.
+//! The log entries that redirect a replica move away from a node that is down, and that rebalance
+//! the placement afterwards.
 //!
 //! ```text
 //! META_REDIRECT   group u32 | voters u32 | voters x node u32 | to the end: node u32 of each node that is down
 //! META_REBALANCE  no payload
 //! ```
 //!
-//! Both exist from [`Level::ZONE_SHARING`] on, and change only the placement. The state does not record which nodes are down.
+//! Both exist from [`Level::ZONE_SHARING`] on, and change only the placement. The state does not
+//! record which nodes are down.
 
 use super::{Meta, MetaChange};
 use crate::ids::{GroupId, NodeId};
@@ -16,16 +17,17 @@ use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 
 impl Meta {
-    /// Returns the replicas that a `META_REDIRECT` entry would assign to the blocked group, or `None` if nothing would
-    /// change.
+    /// Returns the replicas that a `META_REDIRECT` entry would assign to the blocked group, or
+    /// `None` if nothing would change.
     pub fn redirected(&self, blocked: &Blocked) -> Option<Replicas> {
         let before = self.placement().filter(|_| self.level >= Level::ZONE_SHARING)?;
         placement::redirect(before, &self.candidates(), &self.settings, blocked)
     }
 
-    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change. That entry exists to
-    /// repair the imbalance left by redirected replica moves. So the result is also `None` while the placement is still
-    /// the initial one from consistent hashing, which no redirect has changed.
+    /// Returns the placement that `META_REBALANCE` would store, or `None` if nothing would change.
+    /// That entry exists to repair the imbalance left by redirected replica moves. So the result is
+    /// also `None` while the placement is still the initial one from consistent hashing, which no
+    /// redirect has changed.
     pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
         let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
         let (before, nodes) = (self.placement().filter(|_| is_allowed)?, self.candidates());
@@ -37,7 +39,8 @@ impl Meta {
         (after != before && ring() != before).then_some(after)
     }
 
-    /// Applies a `META_REDIRECT` entry, which changes the placement of a group whose replica move is blocked.
+    /// Applies a `META_REDIRECT` entry, which changes the placement of a group whose replica move
+    /// is blocked.
     pub(super) fn record_redirect(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let mut from = Reader::new(payload);
         let (group, count) = (GroupId(from.u32().ok()?), from.u32().ok()?);

@@ -1,7 +1,7 @@
 //! The layout of the Redis databases, and the progress of a conversion.
 //!
-//! An operator only says which layout is wanted. The servers convert the keys, and record each step as a new [`Epoch`], which
-//! reaches the shards with the settings.
+//! An operator only says which layout is wanted. The servers convert the keys, and record each step
+//! as a new [`Epoch`], which reaches the shards with the settings.
 //!
 //! ```text
 //! in a snapshot  epoch u64 | wanted layout u8 | refusal length u32 | refusal, UTF-8
@@ -56,7 +56,8 @@ impl Meta {
         &self.resp_layout
     }
 
-    /// Checks that no conversion is wanted or in progress. A conversion lists each shard, so it excludes splits.
+    /// Checks that no conversion is wanted or in progress. A conversion lists each shard, so it
+    /// excludes splits.
     pub(super) fn check_not_converting(&self) -> Result<(), Refusal> {
         if self.resp_layout.is_settled() {
             return Ok(());

@@ -6,8 +6,8 @@
 //! accepted: 2 | group u32 | last number u64
 //! ```
 //!
-//! The outbox is small and its messages are immutable, so a snapshot simply takes a shallow copy of all rows when it
-//! begins.
+//! The outbox is small and its messages are immutable, so a snapshot simply takes a shallow copy of
+//! all rows when it begins.
 
 use super::{Outbox, Sent};
 use crate::ids::GroupId;

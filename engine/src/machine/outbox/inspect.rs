@@ -13,8 +13,8 @@ impl Outbox {
         put_sorted(out, self.each_row().map(|next| row(|out| next.put(out))));
     }
 
-    /// Checks the invariants of the outbox of a shard that is at feature level `level` and has split off at most
-    /// `children` shards.
+    /// Checks the invariants of the outbox of a shard that is at feature level `level` and has
+    /// split off at most `children` shards.
     ///
     /// # Panics
     /// When an invariant does not hold.

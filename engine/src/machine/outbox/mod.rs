@@ -1,21 +1,22 @@
 //! The outbox: messages from one shard to another, each applied exactly once and in order.
 //!
-//! An entry that concerns another shard puts a message into the outbox. The message stays in the replicated state until
-//! a later entry records its acknowledgement. The transport may repeat, delay or reorder messages. Sequence numbers
-//! make delivery exactly-once:
+//! An entry that concerns another shard puts a message into the outbox. The message stays in the
+//! replicated state until a later entry records its acknowledgement. The transport may repeat,
+//! delay or reorder messages. Sequence numbers make delivery exactly-once:
 //!
 //! 1. The sender numbers its messages to each receiver consecutively from 1.
-//! 2. The receiver remembers the highest number that it has accepted from each sender, and accepts only the next one.
-//! 3. The receiver acknowledges only after its entry is committed. An entry in the sender then removes the acknowledged
-//!    messages.
+//! 2. The receiver remembers the highest number that it has accepted from each sender, and accepts
+//!    only the next one.
+//! 3. The receiver acknowledges only after its entry is committed. An entry in the sender then
+//!    removes the acknowledged messages.
 //!
 //! # Invariants
 //!
 //! - The messages waiting for a receiver have consecutive numbers, ending at the last one assigned.
 //! - No message is accepted twice, or before its predecessor.
-//! - At most [`OUTBOX_MESSAGES_MAX`] messages wait, with [`OUTBOX_BYTES_MAX`] bytes in total. An entry that would
-//!   exceed that is refused as `Busy`. Up to [`OUTBOX_BATCH_MAX`] further messages may wait to be forwarded to each
-//!   shard that was split off from this one.
+//! - At most [`OUTBOX_MESSAGES_MAX`] messages wait, with [`OUTBOX_BYTES_MAX`] bytes in total. An
+//!   entry that would exceed that is refused as `Busy`. Up to [`OUTBOX_BATCH_MAX`] further messages
+//!   may wait to be forwarded to each shard that was split off from this one.
 //! - Below [`Level::OUTBOX`](crate::level::Level::OUTBOX) the outbox is empty.
 //!
 //! Each service defines its own messages. Those of topics are in `queues/topics/control.rs`.
@@ -32,7 +33,8 @@ use crate::limits::{
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
-/// One shard's unacknowledged messages, and the sequence numbers that it has accepted from other shards.
+/// One shard's unacknowledged messages, and the sequence numbers that it has accepted from other
+/// shards.
 #[derive(Default)]
 pub(super) struct Outbox {
     /// The outgoing messages, by receiver.
@@ -72,12 +74,14 @@ impl Outbox {
         Ok(())
     }
 
-    /// True if there is room to forward a message to a child shard, one that was split off from this shard.
+    /// True if there is room to forward a message to a child shard, one that was split off from
+    /// this shard.
     ///
-    /// Each child has its own allowance, separate from the outbox's limits. Without that allowance, shards A and B
-    /// could deadlock. Suppose that each outbox is full of messages that the other shard must forward to a child.
-    /// Neither shard has room to forward a message, so neither accepts one, and neither outbox drains. Forwarding
-    /// itself cannot deadlock, because it goes only to higher-numbered shards.
+    /// Each child has its own allowance, separate from the outbox's limits. Without that allowance,
+    /// shards A and B could deadlock. Suppose that each outbox is full of messages that the other
+    /// shard must forward to a child. Neither shard has room to forward a message, so neither
+    /// accepts one, and neither outbox drains. Forwarding itself cannot deadlock, because it goes
+    /// only to higher-numbered shards.
     pub(super) fn can_forward(&self, to: GroupId) -> bool {
         self.sent.get(&to).is_none_or(|sent| sent.waiting.len() < OUTBOX_BATCH_MAX)
     }
@@ -113,7 +117,8 @@ impl Outbox {
         }
     }
 
-    /// Records `number` as accepted and returns true, if it is the next sequence number expected from shard `from`.
+    /// Records `number` as accepted and returns true, if it is the next sequence number expected
+    /// from shard `from`.
     pub(super) fn accept(&mut self, from: GroupId, number: u64) -> bool {
         let next = number == self.accepted(from) + 1;
         if next {
@@ -132,7 +137,8 @@ impl Outbox {
         self.count > 0
     }
 
-    /// Each destination shard that has unacknowledged messages, with the sequence number of its first such message.
+    /// Each destination shard that has unacknowledged messages, with the sequence number of its
+    /// first such message.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (GroupId, u64)> {
         self.sent.iter().filter_map(|(to, sent)| Some((*to, *sent.waiting.first_key_value()?.0)))
     }
@@ -143,8 +149,9 @@ impl Outbox {
         waiting.into_iter().flatten().map(|message| &message[..])
     }
 
-    /// Discards all messages and sequence numbers. Called when a copy of this state is used to start a new shard. A
-    /// snapshot in progress is unaffected, because it has its own copy of the rows in `walk`.
+    /// Discards all messages and sequence numbers. Called when a copy of this state is used to
+    /// start a new shard. A snapshot in progress is unaffected, because it has its own copy of the
+    /// rows in `walk`.
     pub(super) fn clear(&mut self) {
         *self = Outbox { walk: self.walk.take(), ..Outbox::default() };
     }

@@ -1,22 +1,26 @@
 //! The bodies of messages, in numbered pages.
 //!
-//! A body is appended to the *open* page, which is part of the replicated state. A full page is *sealed*: its bytes
-//! leave the state machine, which tracks only which of its bodies are in use. Applying a log entry never reads a body.
-//! So a sealed page can be stored in a file, and deleted once it is unused.
+//! A body is appended to the *open* page, which is part of the replicated state. A full page is
+//! *sealed*: its bytes leave the state machine, which tracks only which of its bodies are in use.
+//! Applying a log entry never reads a body. So a sealed page can be stored in a file, and deleted
+//! once it is unused.
 //!
 //! ```text
 //! file:  magic "TCPV" | length of all of it u32 | version u32 | group u32 | page u64 | ( place u16 | `Body` )...
 //!          | CRC-32C u32 of all before
 //! ```
 //!
-//! The version is 2. Later versions keep the magic, the length, the version and the checksum where they are. Version 1, which is
-//! written below [`Level::PAGE_SALVAGE`], has the magic "TCPG" and no version field.
+//! The version is 2. Later versions keep the magic, the length, the version and the checksum where
+//! they are. Version 1, which is written below [`Level::PAGE_SALVAGE`], has the magic "TCPG" and no
+//! version field.
 //!
 //! # Invariants
 //!
 //! - Every replica puts a body at the same place of the same page.
-//! - A body is in use as long as any message refers to it. Each subscription has its own message for a body.
-//! - A copy of a page may omit bodies, but only those that no message used any more when the copy was made.
+//! - A body is in use as long as any message refers to it. Each subscription has its own message
+//!   for a body.
+//! - A copy of a page may omit bodies, but only those that no message used any more when the copy
+//!   was made.
 
 pub(in crate::machine) mod lost;
 
@@ -41,8 +45,8 @@ const ABSENT: u32 = u32::MAX;
 pub struct BodyAt(pub(super) u64);
 
 impl BodyAt {
-    /// Marks a body that is stored in its message's row, because it was pushed below `Level::TOPICS`, which introduced
-    /// pages.
+    /// Marks a body that is stored in its message's row, because it was pushed below
+    /// `Level::TOPICS`, which introduced pages.
     pub(super) const INLINE: BodyAt = BodyAt(0);
 
     /// The page's number, from 1.
@@ -94,14 +98,14 @@ impl BodyPage {
         body.write(&mut self.bytes);
     }
 
-    /// Moves all bodies into a new page with little spare capacity. Leaves this page empty, with a capacity of
-    /// `page_bytes`.
+    /// Moves all bodies into a new page with little spare capacity. Leaves this page empty, with a
+    /// capacity of `page_bytes`.
     fn take(&mut self, page_bytes: u32) -> BodyPage {
         assert!(!self.starts.is_empty(), "a page that is sealed has a body");
         let room = Vec::with_capacity(page_bytes as usize);
         let mut bytes = core::mem::replace(&mut self.bytes, room);
-        // If much of the buffer is unused, copy it to one of the exact size. Shrinking it in place would not help,
-        // because the allocator would retain much of the spare memory.
+        // If much of the buffer is unused, copy it to one of the exact size. Shrinking it in place
+        // would not help, because the allocator would retain much of the spare memory.
         if bytes.capacity() - bytes.len() > bytes.len() / 16 {
             bytes = bytes.clone();
         }
@@ -110,14 +114,16 @@ impl BodyPage {
         page
     }
 
-    /// Encodes the page's file in the format of a feature level. With `usage`, only the bodies in use are included.
+    /// Encodes the page's file in the format of a feature level. With `usage`, only the bodies in
+    /// use are included.
     pub fn to_file(&self, name: (GroupId, u64), level: Level, usage: Option<&PageUse>) -> Vec<u8> {
         let bodies = self.bodies().filter(|(place, _)| usage.is_none_or(|usage| usage.has(*place)));
         let out = Vec::with_capacity(self.bytes.len() + 2 * self.starts.len() + 32);
         BodyPage::write_file(out, name, level, bodies)
     }
 
-    /// Encodes a page file into an empty buffer. The bodies must be ordered by their index in the page.
+    /// Encodes a page file into an empty buffer. The bodies must be ordered by their index in the
+    /// page.
     pub fn write_file<'a>(
         mut out: Vec<u8>,
         (group, page): (GroupId, u64),
@@ -145,7 +151,8 @@ impl BodyPage {
         out
     }
 
-    /// The length of the page file at the start of `bytes`; `None` if they do not start with a page header.
+    /// The length of the page file at the start of `bytes`; `None` if they do not start with a page
+    /// header.
     pub fn file_bytes(bytes: &[u8]) -> Option<usize> {
         let rest = bytes.strip_prefix(MAGIC).or_else(|| bytes.strip_prefix(MAGIC_UNVERSIONED))?;
         Some(Reader::new(rest).u32().ok()? as usize)
@@ -154,7 +161,8 @@ impl BodyPage {
     /// Decodes a page file into its Raft group and page number, and its bodies.
     ///
     /// # Errors
-    /// [`Corrupt::Version`] for an intact file of a later version. Any other error means that the file is damaged.
+    /// [`Corrupt::Version`] for an intact file of a later version. Any other error means that the
+    /// file is damaged.
     pub fn from_file(file: &[u8]) -> Result<((GroupId, u64), BodyPage), Corrupt> {
         let (summed, sum) = file.split_last_chunk::<4>().ok_or(Corrupt::Checksum)?;
         if BodyPage::file_bytes(summed) != Some(file.len())
@@ -194,7 +202,8 @@ impl BodyPage {
 pub struct PageUse {
     /// A bitmap of the bodies in use, by their index in the page.
     places: Vec<u64>,
-    /// The number of references to each body beyond the first, by its index. Empty if the page has no shared body.
+    /// The number of references to each body beyond the first, by its index. Empty if the page has
+    /// no shared body.
     shares: Vec<u32>,
     bytes: u32,
 }
@@ -249,10 +258,11 @@ impl PageUse {
 
 /// A change to a page, reported to the layer that stores sealed pages.
 pub enum PageEvent {
-    /// The page with this number is full. The state machine hands its contents over to the storage layer.
+    /// The page with this number is full. The state machine hands its contents over to the storage
+    /// layer.
     Sealed(u64, BodyPage),
-    /// The total size of the bodies in use in this sealed page has dropped below a power of two, possibly to zero. The
-    /// value is the page's number.
+    /// The total size of the bodies in use in this sealed page has dropped below a power of two,
+    /// possibly to zero. The value is the page's number.
     Shrunk(u64),
 }
 
@@ -261,8 +271,8 @@ pub enum PageEvent {
 pub struct Bodies {
     /// The number of pages sealed so far. The page that is being filled has number `count + 1`.
     pub(super) count: u64,
-    /// The number of messages that were removed because no copy of their page was left. Stored in snapshots from
-    /// [`Level::PAGE_SALVAGE`] on.
+    /// The number of messages that were removed because no copy of their page was left. Stored in
+    /// snapshots from [`Level::PAGE_SALVAGE`] on.
     pub(super) lost: u64,
     /// The size of each body multiplied by its references beyond the first, summed over all bodies.
     pub(super) shared_bytes: u64,
@@ -327,7 +337,8 @@ impl Bodies {
         self.events.push(PageEvent::Sealed(self.count, page));
     }
 
-    /// Adds a reference to a stored body, for another subscription's message or for one that was read from a snapshot.
+    /// Adds a reference to a stored body, for another subscription's message or for one that was
+    /// read from a snapshot.
     #[inline]
     pub(super) fn hold(&mut self, at: BodyAt, bytes: u32) {
         assert!(at != BodyAt::INLINE, "the body is in a page");

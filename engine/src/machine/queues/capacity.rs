@@ -1,8 +1,10 @@
-//! Capacity limits: a queue's policy, a namespace's quota, and the shard's share of the nodes' memory and disks.
+//! Capacity limits: a queue's policy, a namespace's quota, and the shard's share of the nodes'
+//! memory and disks.
 //!
-//! A queue accepts messages only while it uses less than [`QUEUE_SHARE_OF_FREE`] times the shard's remaining free
-//! space. Large queues therefore stop growing first, and leave room for small ones. Delivering a message also takes
-//! memory. Deliveries are checked in the same way, but with the larger factor `DELIVERY_SHARE_OF_FREE`.
+//! A queue accepts messages only while it uses less than [`QUEUE_SHARE_OF_FREE`] times the shard's
+//! remaining free space. Large queues therefore stop growing first, and leave room for small ones.
+//! Delivering a message also takes memory. Deliveries are checked in the same way, but with the
+//! larger factor `DELIVERY_SHARE_OF_FREE`.
 
 use super::{Queue, Queues};
 use crate::budget::node::Shortage;
@@ -19,7 +21,8 @@ use wire::message::QueueQuota;
 use wire::queues::{Draft, Policy, Quota, Row, WhenFull};
 use wire::{Code, name};
 
-/// The memory that is charged for each kind of row, including its entries in tables, indexes and timers.
+/// The memory that is charged for each kind of row, including its entries in tables, indexes and
+/// timers.
 pub(super) const HANDLE_BYTES: i64 = 48;
 pub(super) const MESSAGE_ROW_BYTES: i64 = 384;
 pub(super) const GROUP_BYTES: i64 = 384;
@@ -37,8 +40,8 @@ pub struct QueueRoom {
     pub rows_bytes: u64,
     /// The size of a page of message bodies, in bytes.
     pub page_bytes: u32,
-    /// The limit for the bodies of all queues, in bytes. `u64::MAX` means no limit, and is omitted from the encoding.
-    /// It is always `u64::MAX` below `Level::BACKLOG_BUDGETS`.
+    /// The limit for the bodies of all queues, in bytes. `u64::MAX` means no limit, and is omitted
+    /// from the encoding. It is always `u64::MAX` below `Level::BACKLOG_BUDGETS`.
     pub bodies_bytes: u64,
 }
 
@@ -115,7 +118,8 @@ impl Queues {
         (self.memory, self.room)
     }
 
-    /// The total size of the message bodies in all queues. A body that subscriptions share counts once.
+    /// The total size of the message bodies in all queues. A body that subscriptions share counts
+    /// once.
     #[inline]
     pub(in crate::machine) fn bodies_bytes(&self) -> u64 {
         self.counts.iter().map(|side| side.bytes).sum::<u64>() - self.bodies.shared_bytes
@@ -143,7 +147,8 @@ impl Queues {
         self.memory + self.queues.len() as u64 * QUEUE_BYTES
     }
 
-    /// The queues with the most memory and with the most disk space, each with the limit below which it would be full.
+    /// The queues with the most memory and with the most disk space, each with the limit below
+    /// which it would be full.
     pub(in crate::machine) fn largest(&self) -> [Option<(u64, &[u8])>; 2] {
         let largest = |all: u64, size: fn(&Queue) -> u64| {
             let (_, queue) = self.queues.iter().max_by_key(|(_, it)| size(it))?;
@@ -181,7 +186,8 @@ impl Queues {
                 return full(Code::NamespaceFull);
             }
         }
-        // Include dead letters and retained messages in the queue's size, because they use disk space too.
+        // Include dead letters and retained messages in the queue's size, because they use disk
+        // space too.
         let bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
         match row {
             None => self.validate_queues(1)?,
@@ -207,8 +213,8 @@ impl Queues {
         self.validate_memory(queue).or_else(full)
     }
 
-    /// Checks that a queue is within its share of the shard's memory. Only current usage is checked, so the call that
-    /// passes may take the queue past its share.
+    /// Checks that a queue is within its share of the shard's memory. Only current usage is
+    /// checked, so the call that passes may take the queue past its share.
     #[inline]
     pub(super) fn validate_memory(&self, queue: Option<u32>) -> Result<(), Code> {
         let has = self.sum_sub_queues(queue, |side| side.memory);
@@ -219,12 +225,12 @@ impl Queues {
 
     /// True if a queue may allocate the `MessageRow` that another delivery needs.
     ///
-    /// A queue that exceeds its share of memory may still have `QUEUE_IN_FLIGHT_MIN` messages in flight or awaiting a
-    /// retry, so that a full queue can drain.
+    /// A queue that exceeds its share of memory may still have `QUEUE_IN_FLIGHT_MIN` messages in
+    /// flight or awaiting a retry, so that a full queue can drain.
     ///
-    /// Returning false never blocks the queue permanently. Each message in flight or awaiting a retry is either
-    /// removed, or becomes ready again when its timer fires. It can then be redelivered, because it already has a
-    /// `MessageRow`.
+    /// Returning false never blocks the queue permanently. Each message in flight or awaiting a
+    /// retry is either removed, or becomes ready again when its timer fires. It can then be
+    /// redelivered, because it already has a `MessageRow`.
     #[inline]
     pub(super) fn affords_delivery(&self, queue: u32) -> bool {
         let free = self.room.rows_bytes.saturating_sub(self.memory);
@@ -248,7 +254,8 @@ impl Queues {
         self.quota_of(name).map_or(&Quota::NONE, |at| &self.quotas[at].quota)
     }
 
-    /// The principal that set the namespace's current quota, if the request would raise or remove that quota.
+    /// The principal that set the namespace's current quota, if the request would raise or remove
+    /// that quota.
     pub(in crate::machine) fn setter_of_raised(&self, it: &QueueQuota<'_>) -> Option<Setter> {
         let QuotaRow { quota: old, setter, .. } =
             &self.quotas[self.find_quota(it.namespace).ok()?];
@@ -287,7 +294,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Recomputes each queue's quota index and each quota's usage, after a quota was added or removed.
+    /// Recomputes each queue's quota index and each quota's usage, after a quota was added or
+    /// removed.
     fn recount_quotas(&mut self) {
         assert!(self.quotas.len() <= NAMESPACES_MAX, "quotas are few");
         self.quotas.iter_mut().for_each(|row| (row.messages, row.bytes) = (0, 0));

@@ -1,5 +1,5 @@
-//! Administrative changes to messages: remove, redrive, delay and reprioritize. Each call handles one page of messages,
-//! and returns a cursor for the next.
+//! Administrative changes to messages: remove, redrive, delay and reprioritize. Each call handles
+//! one page of messages, and returns a cursor for the next.
 
 use super::Queues;
 use super::bodies::BodyAt;
@@ -26,8 +26,8 @@ pub(super) struct MessageFilter<'a> {
 }
 
 impl Queues {
-    /// Returns a page of matching messages, and the message id at which the next page starts (0 if this page is the
-    /// last).
+    /// Returns a page of matching messages, and the message id at which the next page starts (0 if
+    /// this page is the last).
     pub(super) fn choose(
         &self,
         queue: u32,
@@ -51,7 +51,8 @@ impl Queues {
         (chosen, 0)
     }
 
-    /// Returns the name of a message's group. For a dead letter, returns the name of its former group.
+    /// Returns the name of a message's group. For a dead letter, returns the name of its former
+    /// group.
     pub(super) fn group_name(&self, message: &QueueMessage) -> &[u8] {
         match message.handle.group {
             NIL => self.extras(message).map_or(&[], |extras| &extras.group),
@@ -142,8 +143,8 @@ impl Queues {
         })
     }
 
-    /// Removes the messages whose bodies are missing from sealed pages, and returns their count. `has` reports whether
-    /// a body is available.
+    /// Removes the messages whose bodies are missing from sealed pages, and returns their count.
+    /// `has` reports whether a body is available.
     pub(in crate::machine) fn remove_bodiless(
         &mut self,
         registry: &mut SessionRegistry,
@@ -166,8 +167,8 @@ impl Queues {
         self.record_event(registry, message, Event::Removed, 0);
     }
 
-    /// Moves a dead letter back to the live queue as a new message. Capacity is not checked, because dead letters
-    /// already count towards the queue's size and its namespace's quota.
+    /// Moves a dead letter back to the live queue as a new message. Capacity is not checked,
+    /// because dead letters already count towards the queue's size and its namespace's quota.
     fn redrive(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let live =
             self.queues[message.queue].side(SubQueue::Live).expect("the queue is a partition");
@@ -175,8 +176,9 @@ impl Queues {
         self.unlink(registry, message);
         let MessageExtras { tag, group: name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
-        // The message rejoins its message group, unless the group has moved to another partition since the topic grew.
-        // A dead letter with `keeps_group` has prevented that move. One from below feature level 14 lacks the flag.
+        // The message rejoins its message group, unless the group has moved to another partition
+        // since the topic grew. A dead letter with `keeps_group` has prevented that move. One from
+        // below feature level 14 lacks the flag.
         let topic = self.topic_of(live);
         let joins = !name.is_empty()
             && (keeps_group

@@ -21,14 +21,15 @@ use wire::Code;
 use wire::message::{QueueAck, QueueConfigure, QueueNack, QueuePush};
 use wire::queues::{Body, Draft, Event, Policy, PolicyAction, SubQueue};
 
-/// The overhead, in bytes, that each inline message counts towards the size limit in addition to its payload.
+/// The overhead, in bytes, that each inline message counts towards the size limit in addition to
+/// its payload.
 const INLINE_OVERHEAD_BYTES: u64 = 128;
 
 // ---- Below `BOUNDED_WORK` ----
 
 impl Queues {
-    /// Returns the slot of the session that holds in-flight message `id`, if that session has expired but the
-    /// visibility timeout has not.
+    /// Returns the slot of the session that holds in-flight message `id`, if that session has
+    /// expired but the visibility timeout has not.
     #[cold]
     pub(in crate::machine) fn outlived(
         &self,
@@ -85,12 +86,13 @@ impl Queues {
         {
             return Err(Code::QueueFull);
         }
-        // Each push of a batch may create a different queue, so require room for one new queue per push.
+        // Each push of a batch may create a different queue, so require room for one new queue per
+        // push.
         if queue.is_some() { Ok(()) } else { self.validate_queues(pushed.count) }
     }
 
-    /// Acknowledges a delivery in a shard whose feature level is below `Level::TOPICS`. Unlike at later levels, waiting
-    /// consumers are not served afterwards.
+    /// Acknowledges a delivery in a shard whose feature level is below `Level::TOPICS`. Unlike at
+    /// later levels, waiting consumers are not served afterwards.
     #[cold]
     pub(super) fn ack_inline(
         &mut self,
@@ -104,7 +106,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Returns a message to its queue. Waiting consumers are served only if the message has no delay.
+    /// Returns a message to its queue. Waiting consumers are served only if the message has no
+    /// delay.
     #[cold]
     pub(super) fn nack_inline(
         &mut self,
@@ -132,8 +135,8 @@ impl MessageHandle {
 // ---- Feature levels below `TOPIC_INCARNATIONS` ----
 
 impl Queues {
-    /// Sets or removes one partition's policy without coordinating with the topic's other partitions. Returns the
-    /// policy's version.
+    /// Sets or removes one partition's policy without coordinating with the topic's other
+    /// partitions. Returns the policy's version.
     #[cold]
     pub(super) fn configure_uncoordinated(
         &mut self,
@@ -166,12 +169,12 @@ impl Queues {
         Ok(version)
     }
 
-    /// Decodes and validates the policy that a client copies to a partition other than 0. `found` is that partition's
-    /// slot, if it exists.
+    /// Decodes and validates the policy that a client copies to a partition other than 0. `found`
+    /// is that partition's slot, if it exists.
     fn adopted_policy(&self, it: &QueueConfigure<'_>, found: Option<u32>) -> Result<Policy, Code> {
         let policy = decode_policy(it.policy)?;
-        // Refuse the policy if the queue is already a partition with a different index, because it then belongs to
-        // another topic. Also refuse an index that is out of range.
+        // Refuse the policy if the queue is already a partition with a different index, because it
+        // then belongs to another topic. Also refuse an index that is out of range.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
         if before.is_some_and(|was| was.place != it.partition)
             || !(1..policy.partitions).contains(&it.partition)

@@ -18,8 +18,8 @@ impl Queues {
         self.groups.slots()
     }
 
-    /// Returns the number of slots in the memo table (deduplication ids and reader offsets). Every slot index is below
-    /// it.
+    /// Returns the number of slots in the memo table (deduplication ids and reader offsets). Every
+    /// slot index is below it.
     pub(in crate::machine) fn memo_slots(&self) -> u32 {
         self.memos.slots()
     }
@@ -33,14 +33,15 @@ impl Queues {
         })
     }
 
-    /// Returns the identity of the message group in a slot: `name` is the queue's name, and `label` is the group's.
+    /// Returns the identity of the message group in a slot: `name` is the queue's name, and `label`
+    /// is the group's.
     pub(in crate::machine) fn group_at(&self, slot: u32) -> Option<Found<'_>> {
         let group = self.groups.get(slot)?;
         Some(Found { label: group.name(), ..Found::named(&self.queues[group.queue].name) })
     }
 
-    /// Returns the identity of the `Memo` in a slot: `name` is the queue's name, and `label` is the memo's kind byte
-    /// followed by the memo's own label.
+    /// Returns the identity of the `Memo` in a slot: `name` is the queue's name, and `label` is the
+    /// memo's kind byte followed by the memo's own label.
     pub(in crate::machine) fn memo_at(&self, slot: u32) -> Option<Found<'_>> {
         let memo = self.memos.get(slot)?;
         let label = &memo.key[LabelKey::LABEL_AT - 1..];
@@ -52,8 +53,9 @@ impl Queues {
         [SubQueue::Live, SubQueue::Dead, SubQueue::Kept].map(|side| self.find(name, side))
     }
 
-    /// The slot of a queue's first waiter. The consumers in `waitlist` come before those in `overflow`, which are
-    /// served only when no other consumer waits. This order is the same on every replica.
+    /// The slot of a queue's first waiter. The consumers in `waitlist` come before those in
+    /// `overflow`, which are served only when no other consumer waits. This order is the same on
+    /// every replica.
     pub(in crate::machine) fn first_waiter(
         &self,
         registry: &SessionRegistry,
@@ -63,14 +65,15 @@ impl Queues {
         registry.waitlist_slots(&row.waitlist).chain(registry.waitlist_slots(&row.overflow)).next()
     }
 
-    /// Drops the pending creations, growths and deletions of topics that a split has moved to another shard. That shard
-    /// continues them.
+    /// Drops the pending creations, growths and deletions of topics that a split has moved to
+    /// another shard. That shard continues them.
     pub(in crate::machine) fn drop_foreign_changes(&mut self, registry: &SessionRegistry) {
         self.changes.retain(|topic, _| registry.owns(topic));
     }
 
-    /// Drops as many of a queue's schedules and messages as the step budget allows, and then the queue's policy. The
-    /// queue's row remains until all of its `Memo`s and message groups have been removed.
+    /// Drops as many of a queue's schedules and messages as the step budget allows, and then the
+    /// queue's policy. The queue's row remains until all of its `Memo`s and message groups have
+    /// been removed.
     pub(in crate::machine) fn drop_queue(
         &mut self,
         registry: &mut SessionRegistry,
@@ -99,7 +102,8 @@ impl Queues {
         }
     }
 
-    /// Ends any pause of a message group, so that the group is removed as soon as it has no messages.
+    /// Ends any pause of a message group, so that the group is removed as soon as it has no
+    /// messages.
     pub(in crate::machine) fn drop_group(
         &mut self,
         registry: &mut SessionRegistry,

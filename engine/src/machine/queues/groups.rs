@@ -1,14 +1,15 @@
-//! Message groups. A group's messages are delivered in order, and groups are served by weighted round-robin.
+//! Message groups. A group's messages are delivered in order, and groups are served by weighted
+//! round-robin.
 //!
-//! A group's *turn* is a number from the state machine's counter. The lowest turn is served first, so a new turn puts
-//! the group last. A group keeps its turn until it has had as many deliveries as its weight, even while it cannot
-//! deliver. Otherwise a group that allows one message in flight would lose its turn after every delivery, whatever its
-//! weight.
+//! A group's *turn* is a number from the state machine's counter. The lowest turn is served first,
+//! so a new turn puts the group last. A group keeps its turn until it has had as many deliveries as
+//! its weight, even while it cannot deliver. Otherwise a group that allows one message in flight
+//! would lose its turn after every delivery, whatever its weight.
 //!
 //! # Invariants
 //!
-//! - A group is listed in its queue's `turns` exactly when its first message is deliverable. That depends only on the
-//!   group's own state, so a policy change need not visit any group.
+//! - A group is listed in its queue's `turns` exactly when its first message is deliverable. That
+//!   depends only on the group's own state, so a policy change need not visit any group.
 //! - A group that has no message and is not paused has no row.
 
 use super::capacity::GROUP_BYTES;
@@ -32,14 +33,16 @@ pub(super) struct MessageGroup {
     pub(super) pending: Sorted<u64>,
     pub(super) messages: u64,
     pub(super) in_flight: u64,
-    /// The group's key in `Queue::turns`, the round-robin order. `None` if the group is not listed there.
+    /// The group's key in `Queue::turns`, the round-robin order. `None` if the group is not listed
+    /// there.
     pub(super) listed: Option<(u8, u64)>,
-    /// A moving average of the time that the group's messages wait for their first delivery, in microseconds. Not
-    /// replicated state.
+    /// A moving average of the time that the group's messages wait for their first delivery, in
+    /// microseconds. Not replicated state.
     pub(super) dwell_us: u64,
 }
 
-/// The part of a group's state that cannot be derived from its messages, and so is stored in snapshots.
+/// The part of a group's state that cannot be derived from its messages, and so is stored in
+/// snapshots.
 #[derive(Clone, Copy)]
 pub(super) struct GroupState {
     pub(super) number: u64,
@@ -49,16 +52,18 @@ pub(super) struct GroupState {
     pub(super) served: u8,
     pub(super) in_flight_max: u32,
     pub(super) is_unique: bool,
-    /// True if the group has moved to another partition, and this row contains only dead letters that were redriven
-    /// here. Those messages are still delivered in order, but the group's new messages go to the other partition.
+    /// True if the group has moved to another partition, and this row contains only dead letters
+    /// that were redriven here. Those messages are still delivered in order, but the group's new
+    /// messages go to the other partition.
     pub(super) is_detached: bool,
     /// The id of the last message that was pushed to the group.
     pub(super) last: u64,
-    /// The group's messages up to this id must be dead-lettered. Set when the policy (`OnFailure::Bury`) dead-letters a
-    /// whole group because one of its messages was dead-lettered.
+    /// The group's messages up to this id must be dead-lettered. Set when the policy
+    /// (`OnFailure::Bury`) dead-letters a whole group because one of its messages was
+    /// dead-lettered.
     pub(super) dead_letter_through: u64,
-    /// The time until which the group's deliveries are paused, or [`Elapsed::MAX`] if they are not. A timer ends the
-    /// pause.
+    /// The time until which the group's deliveries are paused, or [`Elapsed::MAX`] if they are not.
+    /// A timer ends the pause.
     pub(super) paused_until: Elapsed,
 }
 
@@ -157,14 +162,15 @@ impl Queues {
         Some(self.message(row.queue, id)).filter(|head| self.state(head) == MessageState::Ready)
     }
 
-    /// Returns a group's key in its queue's `turns`: its first message's priority and its round-robin position. Returns
-    /// `None` if the group cannot deliver a message.
+    /// Returns a group's key in its queue's `turns`: its first message's priority and its
+    /// round-robin position. Returns `None` if the group cannot deliver a message.
     pub(super) fn turn_of(&self, group: u32) -> Option<(u8, u64)> {
         let row = Some(&self.groups[group]).filter(|row| row.has_room())?;
         Some((self.group_head(group)?.handle.priority(), row.group_state.turn))
     }
 
-    /// Updates a changed group's position in its queue's round-robin order, and removes the group if it is unused.
+    /// Updates a changed group's position in its queue's round-robin order, and removes the group
+    /// if it is unused.
     pub(super) fn refresh_group(&mut self, group: u32) {
         let listed = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
@@ -190,8 +196,9 @@ impl Queues {
         }
     }
 
-    /// Counts a delivery towards its group's round-robin turn. After as many deliveries as its weight, a group moves to
-    /// the back of the order. The ungrouped messages of each priority act as one group of weight 1.
+    /// Counts a delivery towards its group's round-robin turn. After as many deliveries as its
+    /// weight, a group moves to the back of the order. The ungrouped messages of each priority act
+    /// as one group of weight 1.
     pub(super) fn take_turn(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let (queue, group) = (message.queue, message.handle.group);
         assert!(self.queues[queue].groups > 0, "without groups there are no turns");
@@ -218,14 +225,16 @@ impl Queues {
         }
     }
 
-    /// Starts to dead-letter all current messages of a group. The group's timer moves one message per step.
+    /// Starts to dead-letter all current messages of a group. The group's timer moves one message
+    /// per step.
     pub(super) fn dead_letter_group(&mut self, registry: &mut SessionRegistry, group: u32) {
         self.group_state(group).dead_letter_through = registry.issued();
         self.pause_group(registry, group, registry.clock());
     }
 
-    /// Called when message `id` returns to its group. The whole group may have been dead-lettered while this message
-    /// was in flight or delayed. If so, makes the group's timer due now, and its handler dead-letters this message too.
+    /// Called when message `id` returns to its group. The whole group may have been dead-lettered
+    /// while this message was in flight or delayed. If so, makes the group's timer due now, and its
+    /// handler dead-letters this message too.
     pub(super) fn resume_dead_lettering(
         &mut self,
         registry: &mut SessionRegistry,
@@ -249,7 +258,8 @@ impl Queues {
         registry.arm(until, group_state.number, Timer::Queue(QueueTimer::Group, group));
     }
 
-    /// Handles a group's timer: dead-letters one more message, or ends the pause. Returns the queue's slot.
+    /// Handles a group's timer: dead-letters one more message, or ends the pause. Returns the
+    /// queue's slot.
     pub(super) fn group_due(&mut self, registry: &mut SessionRegistry, group: u32) -> u32 {
         let MessageGroup { queue, group_state, ref pending, .. } = self.groups[group];
         assert!(group_state.paused_until <= registry.clock(), "a group never wakes early");

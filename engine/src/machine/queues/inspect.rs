@@ -1,4 +1,5 @@
-//! Helpers for tests and the simulator that check the queues' invariants and list their rows in sorted order.
+//! Helpers for tests and the simulator that check the queues' invariants and list their rows in
+//! sorted order.
 
 use super::bodies::BodyAt;
 use super::capacity::{GROUP_BYTES, HANDLE_BYTES, MEMO_BYTES, MESSAGE_ROW_BYTES, SCHEDULE_BYTES};
@@ -133,8 +134,8 @@ impl Queues {
         );
     }
 
-    /// Returns the memory of a queue's rows and the size of its message bodies, in bytes, each summed over its
-    /// sub-queues.
+    /// Returns the memory of a queue's rows and the size of its message bodies, in bytes, each
+    /// summed over its sub-queues.
     pub(in crate::machine) fn has(&self, name: &[u8]) -> (u64, u64) {
         let queue = self.queues.find(name);
         (

@@ -1,4 +1,5 @@
-//! Labelled records that a queue keeps for a limited time ([`Memo`]): deduplication ids, and readers' offsets.
+//! Labelled records that a queue keeps for a limited time ([`Memo`]): deduplication ids, and
+//! readers' offsets.
 
 use super::capacity::MEMO_BYTES;
 use super::{LabelKey, Queues};
@@ -9,11 +10,12 @@ use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::message::QueueMark;
 
-/// The extra time for which a reader's offset is kept beyond the retention period. The offset must outlive the retained
-/// messages, and they may expire slightly late.
+/// The extra time for which a reader's offset is kept beyond the retention period. The offset must
+/// outlive the retained messages, and they may expire slightly late.
 const POSITION_SLACK_MS: u32 = 1_000;
 
-/// The meaning of a memo's label: a deduplication id, or the name of a reader whose offset is stored.
+/// The meaning of a memo's label: a deduplication id, or the name of a reader whose offset is
+/// stored.
 #[derive(Clone, Copy)]
 pub(super) enum MemoKind {
     Dedup = 0,
@@ -38,7 +40,8 @@ impl Row for Memo {
 }
 
 impl Queues {
-    /// Returns the message id stored under a label. An expired record is ignored, even if its timer has not fired yet.
+    /// Returns the message id stored under a label. An expired record is ignored, even if its timer
+    /// has not fired yet.
     pub(super) fn recall(
         &self,
         now: Elapsed,
@@ -53,8 +56,9 @@ impl Queues {
         (now < memo.until && memo.number > self.queues[queue].voided).then_some(memo.id)
     }
 
-    /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There may be millions of
-    /// them, too many to remove at once, so each row stays until its timer fires.
+    /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There
+    /// may be millions of them, too many to remove at once, so each row stays until its timer
+    /// fires.
     pub(super) fn void_memos(&mut self, registry: &SessionRegistry, queue: u32) {
         if self.queues[queue].memos > 0 {
             self.save_queue(queue);
@@ -64,7 +68,8 @@ impl Queues {
         }
     }
 
-    /// Records a pushed message's deduplication id, if it has one, for the policy's deduplication window.
+    /// Records a pushed message's deduplication id, if it has one, for the policy's deduplication
+    /// window.
     pub(super) fn remember_push(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,6 +1,8 @@
-//! Messages, and the structures that depend on a message's state: counts, delivery order, timers and ownership.
+//! Messages, and the structures that depend on a message's state: counts, delivery order, timers
+//! and ownership.
 //!
-//! To change a message, *unlink* it from those structures, change it, and then *link* it again or remove it.
+//! To change a message, *unlink* it from those structures, change it, and then *link* it again or
+//! remove it.
 
 use super::bodies::BodyAt;
 use super::capacity::{HANDLE_BYTES, MESSAGE_ROW_BYTES};
@@ -17,7 +19,8 @@ use wire::queues::Stage;
 /// The width of a message id in bits, which leaves room for a priority in the same `u64`.
 pub(super) const ID_BITS: u32 = 56;
 
-/// A message's entry in its queue's backlog. Most messages have only this handle, and no `MessageRow`.
+/// A message's entry in its queue's backlog. Most messages have only this handle, and no
+/// `MessageRow`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct MessageHandle {
     pub(super) id: u64,
@@ -74,14 +77,16 @@ pub(super) struct MessageExtras {
     /// The end of the message's time to live.
     pub(super) expires: Option<Elapsed>,
     pub(super) failures: u32,
-    /// True if a delivery timed out or its consumer was lost, which suggests that this may be a poison message.
+    /// True if a delivery timed out or its consumer was lost, which suggests that this may be a
+    /// poison message.
     pub(super) is_suspect: bool,
     /// The most recent failures, as encoded `Failure` rows.
     pub(super) history: Vec<u8>,
     pub(super) tag: Box<[u8]>,
     /// For a dead letter, the name of the message group to which it belonged.
     pub(super) group: Box<[u8]>,
-    /// True if the message is a dead letter that prevents its message group from moving to another partition.
+    /// True if the message is a dead letter that prevents its message group from moving to another
+    /// partition.
     pub(super) keeps_group: bool,
     /// The payload, if it is not stored in a page.
     pub(super) inline: Box<[u8]>,
@@ -91,14 +96,15 @@ pub(super) struct MessageExtras {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum MessageState {
     Ready,
-    /// Delivered and not yet acknowledged. `is_sole` is true if the message was neither prefetched nor delivered with
-    /// other messages.
+    /// Delivered and not yet acknowledged. `is_sole` is true if the message was neither prefetched
+    /// nor delivered with other messages.
     InFlight {
         session: u32,
         deadline: Elapsed,
         is_sole: bool,
     },
-    /// The message is not deliverable before `deadline`. If `blocks` is set, the later messages of its group wait too.
+    /// The message is not deliverable before `deadline`. If `blocks` is set, the later messages of
+    /// its group wait too.
     Delayed {
         deadline: Elapsed,
         blocks: bool,
@@ -127,8 +133,8 @@ impl MessageRow {
         self.extras.as_ref().and_then(|extras| extras.expires).unwrap_or(Elapsed::MAX)
     }
 
-    /// Returns the deadline of the message's timer. An in-flight message's deadline is on the shard's clock. Any other
-    /// deadline is on the expiry clock, which also counts outages.
+    /// Returns the deadline of the message's timer. An in-flight message's deadline is on the
+    /// shard's clock. Any other deadline is on the expiry clock, which also counts outages.
     #[inline]
     pub(super) fn due(&self) -> Elapsed {
         match self.state {
@@ -139,7 +145,8 @@ impl MessageRow {
     }
 }
 
-/// A reference to a message: its queue's slot, its handle, and the slot of its [`MessageRow`] if it has one.
+/// A reference to a message: its queue's slot, its handle, and the slot of its [`MessageRow`] if it
+/// has one.
 #[derive(Clone, Copy)]
 pub(super) struct QueueMessage {
     pub(super) queue: u32,
@@ -188,8 +195,8 @@ impl Queues {
         self.message_rows[message.message_row?].extras.as_deref()
     }
 
-    /// Returns a message's `MessageRow`, and creates the row if necessary. The message must be unlinked, that is,
-    /// outside its queue's counts and delivery order.
+    /// Returns a message's `MessageRow`, and creates the row if necessary. The message must be
+    /// unlinked, that is, outside its queue's counts and delivery order.
     #[inline]
     pub(super) fn message_row(&mut self, message: &mut QueueMessage) -> &mut MessageRow {
         let QueueMessage { queue, handle, .. } = *message;
@@ -206,8 +213,8 @@ impl Queues {
         &mut self.message_rows.rows_mut()[slot]
     }
 
-    /// Adds a message to its queue's backlog. The caller must then call `link`, which adds it to the counts and the
-    /// delivery order.
+    /// Adds a message to its queue's backlog. The caller must then call `link`, which adds it to
+    /// the counts and the delivery order.
     #[inline(always)]
     pub(super) fn insert(&mut self, queue: u32, handle: MessageHandle) -> QueueMessage {
         assert!(handle.id >> ID_BITS == 0, "2^56 numbers are never used up");
@@ -231,16 +238,16 @@ impl Queues {
         message_row.extras.inspect(|extras| self.count_dead(queue, extras, -1))
     }
 
-    /// Deletes a message and releases its body. The message must already be unlinked from its queue's counts and
-    /// delivery order.
+    /// Deletes a message and releases its body. The message must already be unlinked from its
+    /// queue's counts and delivery order.
     #[inline(always)]
     pub(super) fn discard(&mut self, message: &QueueMessage) {
         self.take(message);
         self.bodies.release(message.handle.body, message.handle.bytes());
     }
 
-    /// Appends a message taken from another sub-queue of the same partition, and makes it ready for delivery. Returns
-    /// its new id.
+    /// Appends a message taken from another sub-queue of the same partition, and makes it ready for
+    /// delivery. Returns its new id.
     pub(super) fn append(
         &mut self,
         registry: &mut SessionRegistry,
@@ -259,8 +266,8 @@ impl Queues {
         handle.id
     }
 
-    /// Changes a message's priority. The message must be unlinked, that is, outside its queue's counts and delivery
-    /// order.
+    /// Changes a message's priority. The message must be unlinked, that is, outside its queue's
+    /// counts and delivery order.
     pub(super) fn prioritize(&mut self, message: &mut QueueMessage, priority: u8) {
         message.handle.packed = MessageHandle::pack(message.handle.bytes() as usize, priority);
         self.store_handle(message);
@@ -283,7 +290,8 @@ impl Queues {
         }
     }
 
-    /// Updates sizes, memory and quota usage for a message. `by` is 1 if the message is added, and -1 if it is removed.
+    /// Updates sizes, memory and quota usage for a message. `by` is 1 if the message is added, and
+    /// -1 if it is removed.
     #[inline(always)]
     fn count(&mut self, queue: u32, handle: &MessageHandle, by: i64) {
         let (row, bytes) = (&mut self.queues.rows_mut()[queue], by * i64::from(handle.bytes()));
@@ -309,8 +317,8 @@ impl Queues {
         add(&mut self.memory, bytes);
     }
 
-    /// Registers a message according to its state: with its timer, its session, and its queue's counts and delivery
-    /// order.
+    /// Registers a message according to its state: with its timer, its session, and its queue's
+    /// counts and delivery order.
     #[inline(always)]
     pub(super) fn link(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         let (id, mut state) = (message.handle.id, MessageState::Ready);
@@ -330,8 +338,8 @@ impl Queues {
         }
     }
 
-    /// Undoes [`Queues::link`] before a message changes. Also saves the message's current state for any snapshot in
-    /// progress.
+    /// Undoes [`Queues::link`] before a message changes. Also saves the message's current state for
+    /// any snapshot in progress.
     #[inline(always)]
     pub(super) fn unlink(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         self.save_message(registry, message);
@@ -349,7 +357,8 @@ impl Queues {
         self.place(message, state, -1);
     }
 
-    /// Adds a message to its queue's counts and delivery order if `by` is 1, or removes it if `by` is -1.
+    /// Adds a message to its queue's counts and delivery order if `by` is 1, or removes it if `by`
+    /// is -1.
     #[inline(always)]
     fn place(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
         let (row, handle) = (&mut *self.queues.rows_mut()[message.queue], &message.handle);

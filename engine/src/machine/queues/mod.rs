@@ -1,34 +1,38 @@
-//! Queues with at-least-once delivery, ordered by priority, then round-robin among message groups, then first in, first
-//! out. `docs/guide/queues.md` has the rules.
+//! Queues with at-least-once delivery, ordered by priority, then round-robin among message groups,
+//! then first in, first out. `docs/guide/queues.md` has the rules.
 //!
 //! # How it works
 //!
-//! - A message is a handle in its queue's backlog, ordered by id (`messages.rs`). Its body is in a page (`bodies.rs`).
-//!   It also has a `MessageRow` only if it needs more state, for example because it was delivered or is delayed.
-//! - A message is pushed (`produce.rs`), delivered, and then acknowledged or failed (`delivery/`). (id, delivery) identifies a
-//!   delivery for as long as it is in flight.
-//! - A queue with a policy is a partition of a topic (`topics/`). Its dead letters and its retained messages are two more queues of the
-//!   same name. [`SubQueue`] selects one of these three *sub-queues*.
-//! - A partition of a subscription is a partition too. It gets a copy of each message of its topic's partition, and the copies share
-//!   one body (`topics/subscriptions/`).
+//! - A message is a handle in its queue's backlog, ordered by id (`messages.rs`). Its body is in a
+//!   page (`bodies.rs`). It also has a `MessageRow` only if it needs more state, for example
+//!   because it was delivered or is delayed.
+//! - A message is pushed (`produce.rs`), delivered, and then acknowledged or failed (`delivery/`).
+//!   (id, delivery) identifies a delivery for as long as it is in flight.
+//! - A queue with a policy is a partition of a topic (`topics/`). Its dead letters and its retained
+//!   messages are two more queues of the same name. [`SubQueue`] selects one of these three
+//!   *sub-queues*.
+//! - A partition of a subscription is a partition too. It gets a copy of each message of its
+//!   topic's partition, and the copies share one body (`topics/subscriptions/`).
 //!
 //! # Invariants
 //!
 //! - A message is in one queue, and is exactly one of ready, in flight and delayed.
-//! - No queue has both a deliverable message and a waiter for it, unless serving it was deferred (`apply/deferred.rs`).
-//! - An empty queue without a policy has no row in the queue table. Only [`Queues::advance`] and an acknowledgement
-//!   remove a queue's row, and they remove only the queue that they act on.
+//! - No queue has both a deliverable message and a waiter for it, unless serving it was deferred
+//!   (`apply/deferred.rs`).
+//! - An empty queue without a policy has no row in the queue table. Only [`Queues::advance`] and an
+//!   acknowledgement remove a queue's row, and they remove only the queue that they act on.
 //! - A message in flight is owned by the session that received it.
 //!
 //! # Late timers
 //!
-//! When more timers are due than one entry fires, a hidden or delayed message may become ready a few entries late. Visibility timeouts
-//! and delays promise only a minimum. Acknowledgements, waiters and message TTLs are checked against the clock, and are never late.
+//! When more timers are due than one entry fires, a hidden or delayed message may become ready a
+//! few entries late. Visibility timeouts and delays promise only a minimum. Acknowledgements,
+//! waiters and message TTLs are checked against the clock, and are never late.
 //!
 //! # Sources
 //!
-//! Shreedhar and Varghese, Efficient Fair Queuing using Deficit Round Robin, 1995. Shares of memory: Choudhury and Hahne, Dynamic
-//! Queue Length Thresholds, 1998.
+//! Shreedhar and Varghese, Efficient Fair Queuing using Deficit Round Robin, 1995. Shares of
+//! memory: Choudhury and Hahne, Dynamic Queue Length Thresholds, 1998.
 
 mod messages;
 pub(super) mod bodies;
@@ -88,7 +92,8 @@ use wire::queues::{Policy, Receipt, SubQueue, Totals};
 /// One shard's queues and their messages.
 pub(super) struct Queues {
     queues: Table<Box<Queue>>,
-    /// Rows of removed queues, kept to reuse their allocations. Many queues become empty after every message.
+    /// Rows of removed queues, kept to reuse their allocations. Many queues become empty after
+    /// every message.
     #[allow(clippy::vec_box, reason = "they go back into the table as they are")]
     spare: Vec<Box<Queue>>,
     message_rows: Table<MessageRow>,
@@ -103,23 +108,29 @@ pub(super) struct Queues {
     pub(super) shortage: Shortage,
     /// The memory that the rows of all queues use, in bytes. `room` limits it.
     memory: u64,
-    /// The maximum number of plain queues, and of waiters per queue. Both come from the cluster's settings.
+    /// The maximum number of plain queues, and of waiters per queue. Both come from the cluster's
+    /// settings.
     queues_max: usize,
     waiters_max: usize,
     /// Message counts over all queues, indexed by [`SubQueue`].
     counts: [Counts; 3],
-    /// The number of topic partitions. `halted` counts those stopped by their circuit breaker or dead-letter limit.
+    /// The number of topic partitions. `halted` counts those stopped by their circuit breaker or
+    /// dead-letter limit.
     partitions: usize,
     halted: u64,
     /// The number of partitions that a topic coordinator manages ([`Partition::is_managed`]).
     managed: usize,
-    /// Maps a topic's name to its pending creation, growth or deletion, for the topics that this shard coordinates.
+    /// Maps a topic's name to its pending creation, growth or deletion, for the topics that this
+    /// shard coordinates.
     changes: BTreeMap<Box<[u8]>, Change>,
-    /// Maps ([`Partition::due`], partition number) to the slot of each partition that has control messages to send.
+    /// Maps ([`Partition::due`], partition number) to the slot of each partition that has control
+    /// messages to send.
     due_partitions: BTreeMap<(Elapsed, u64), u32>,
-    /// Maps (session id, partition number) to partition 0 of each subscription that ends with a session.
+    /// Maps (session id, partition number) to partition 0 of each subscription that ends with a
+    /// session.
     temporary: BTreeMap<([u8; 16], u64), u32>,
-    /// Maps (slot of the topic's partition, partition number) to each subscription that is loading retained messages.
+    /// Maps (slot of the topic's partition, partition number) to each subscription that is loading
+    /// retained messages.
     backfills: BTreeMap<(u32, u64), u32>,
     /// The copies that backfills have made, once the simulator has asked for them.
     #[cfg(any(test, feature = "simulator"))]
@@ -127,9 +138,11 @@ pub(super) struct Queues {
     /// Metrics over all queues, including removed ones. Not replicated state.
     totals: Totals,
     transitions: Transitions,
-    /// True while a batch of writes is being applied. The batch has already been validated as a whole.
+    /// True while a batch of writes is being applied. The batch has already been validated as a
+    /// whole.
     is_batch: bool,
-    /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses the same queue.
+    /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses
+    /// the same queue.
     last: u32,
     /// A scratch buffer for a call's receipts.
     gathered: Vec<Receipt>,
@@ -163,8 +176,9 @@ struct Queue {
     ungrouped: Sorted<u64>,
     /// Maps (priority, round-robin turn) to the slot of each message group that can deliver.
     turns: BTreeMap<(u8, u64), u32>,
-    /// For each priority, the round-robin position of the messages that have no group. They compete with the groups in
-    /// `turns`, and the lowest number is served first. A missing priority counts as 0, ahead of every group.
+    /// For each priority, the round-robin position of the messages that have no group. They compete
+    /// with the groups in `turns`, and the lowest number is served first. A missing priority counts
+    /// as 0, ahead of every group.
     ungrouped_turns: BTreeMap<u8, u64>,
     /// The number of ready messages at each priority.
     depths: Vec<(u8, u64)>,
@@ -172,7 +186,8 @@ struct Queue {
     /// The number of messages that are delayed after a failed delivery.
     retries: u64,
     groups: u64,
-    /// The memory charged for the queue's messages, groups, memos and schedules, in bytes; 0 if it has none.
+    /// The memory charged for the queue's messages, groups, memos and schedules, in bytes; 0 if it
+    /// has none.
     memory: u64,
     waitlist: Waitlist,
     /// Waiting overflow consumers, which are served only while `waitlist` is empty.
@@ -181,15 +196,19 @@ struct Queue {
     partition: Option<Box<Partition>>,
     /// The subscriptions of a topic's partition, once the topic has had one besides the default.
     subscribers: Option<Box<Subscribers>>,
-    /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Each of the three stores the same array.
+    /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Each of the three
+    /// stores the same array.
     sub_queues: Option<[u32; 3]>,
     /// The index of the namespace's quota in [`Queues::quotas`].
     quota: Option<usize>,
-    /// True while the queue accepts no message or schedule, because a change of its topic is in progress.
+    /// True while the queue accepts no message or schedule, because a change of its topic is in
+    /// progress.
     is_held: bool,
-    /// The highest `Memo` number that is void. Memos up to this number belong to a deleted topic, and are ignored.
+    /// The highest `Memo` number that is void. Memos up to this number belong to a deleted topic,
+    /// and are ignored.
     voided: u64,
-    /// The number of the queue's memos (records that map a label to a message id), excluding those of a deleted topic.
+    /// The number of the queue's memos (records that map a label to a message id), excluding those
+    /// of a deleted topic.
     memos: u64,
     /// Metrics. Not replicated state.
     totals: Totals,
@@ -380,8 +399,8 @@ impl Queues {
             QueueRequest::QueueSchedule(it) => self.schedule(registry, it).map(|()| done(0)),
             QueueRequest::QueueMark(it) => self.mark(registry, it).map(|()| done(0)),
             QueueRequest::QueueQuota(it) => self.set_quota(registry, it).map(|()| done(0)),
-            // None of these reaches this function. `apply/proxied.rs` unwraps `QueueReceiveAs` and `QueueSettleAs`. The
-            // others are reads, which are never proposed.
+            // None of these reaches this function. `apply/proxied.rs` unwraps `QueueReceiveAs` and
+            // `QueueSettleAs`. The others are reads, which are never proposed.
             QueueRequest::QueueReceiveAs(_)
             | QueueRequest::QueueSettleAs(_)
             | QueueRequest::QueueShow(_)
@@ -397,7 +416,8 @@ impl Queues {
         }
     }
 
-    /// Checks that one write of a batch would succeed, given the batch's earlier pushes in `pushed`.
+    /// Checks that one write of a batch would succeed, given the batch's earlier pushes in
+    /// `pushed`.
     ///
     /// # Errors
     /// The code with which the write would be refused.
@@ -426,8 +446,8 @@ impl Queues {
         }
     }
 
-    /// Starts a batch of writes that were validated together. No write of the batch is then refused because of the
-    /// effects of an earlier write.
+    /// Starts a batch of writes that were validated together. No write of the batch is then refused
+    /// because of the effects of an earlier write.
     pub(super) fn begin_batch(&mut self) {
         assert!(!self.is_batch, "batches do not nest");
         self.is_batch = true;
@@ -449,8 +469,8 @@ impl Queues {
         self.advance(registry, queue, context);
     }
 
-    /// Handles the timer of a message group, a partition, or a memo (an expiring record that maps a label to a message
-    /// id).
+    /// Handles the timer of a message group, a partition, or a memo (an expiring record that maps a
+    /// label to a message id).
     pub(super) fn on_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -493,8 +513,8 @@ impl Queues {
         Ok(self.last)
     }
 
-    /// Checks that the queue limit allows `more` additional queues. Partitions that a topic coordinator manages have
-    /// their own limit.
+    /// Checks that the queue limit allows `more` additional queues. Partitions that a topic
+    /// coordinator manages have their own limit.
     #[inline]
     fn validate_queues(&self, more: usize) -> Result<(), Code> {
         if self.plain_queues() + more <= self.queues_max { Ok(()) } else { Err(Code::StateFull) }
@@ -505,8 +525,9 @@ impl Queues {
         self.queues.len() - SubQueue::ALL.len() * self.managed
     }
 
-    /// Checks that the shard has fewer than `SHARD_PARTITIONS_MAX` partitions. Partitions that a pending topic change
-    /// has only reserved are not counted, so creating them later may take the shard past the limit.
+    /// Checks that the shard has fewer than `SHARD_PARTITIONS_MAX` partitions. Partitions that a
+    /// pending topic change has only reserved are not counted, so creating them later may take the
+    /// shard past the limit.
     fn validate_partition(&self) -> Result<(), Code> {
         if self.partitions < SHARD_PARTITIONS_MAX && !self.shortage.has(Shortage::DATA) {
             Ok(())

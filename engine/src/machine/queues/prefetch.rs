@@ -1,8 +1,9 @@
-//! Prefetches the rows that acknowledgements are about to change into the CPU's cache, like `cache/prefetch.rs`.
-//! Changes no state.
+//! Prefetches the rows that acknowledgements are about to change into the CPU's cache, like
+//! `cache/prefetch.rs`. Changes no state.
 //!
-//! An acknowledgement needs five dependent memory loads to get from the message's id to the next message of its group,
-//! and each can miss the cache. Doing each load for many messages at once lets those misses overlap.
+//! An acknowledgement needs five dependent memory loads to get from the message's id to the next
+//! message of its group, and each can miss the cache. Doing each load for many messages at once
+//! lets those misses overlap.
 
 use super::Queues;
 use crate::machine::collections::table::PREFETCH_MAX;
@@ -12,8 +13,8 @@ use core::hint::black_box;
 const PREFETCH_STRIDE_BYTES: usize = 64;
 
 impl Queues {
-    /// Prefetches the rows of up to [`PREFETCH_MAX`] in-flight messages into the CPU cache. The loads within each loop
-    /// are independent, so their cache misses overlap.
+    /// Prefetches the rows of up to [`PREFETCH_MAX`] in-flight messages into the CPU cache. The
+    /// loads within each loop are independent, so their cache misses overlap.
     pub(in crate::machine) fn warm(&self, ids: &[u64]) {
         assert!(ids.len() <= PREFETCH_MAX, "the prefetch batch is bounded");
         let probes = ids.iter().map(|id| self.message_rows.probe(id));
@@ -35,8 +36,8 @@ impl Queues {
     }
 }
 
-/// Prefetches encoded rows into the CPU cache. Each row's offset depends on the previous row, so decoding without a
-/// prefetch would incur the cache misses one at a time.
+/// Prefetches encoded rows into the CPU cache. Each row's offset depends on the previous row, so
+/// decoding without a prefetch would incur the cache misses one at a time.
 #[inline]
 pub(super) fn warm_rows(rows: &[u8]) {
     black_box(rows.iter().step_by(PREFETCH_STRIDE_BYTES).fold(0, |all, byte| all ^ byte));

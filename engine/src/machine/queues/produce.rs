@@ -1,5 +1,5 @@
-//! Pushing messages, singly or in batches, with the checks for duplicates, uniqueness and keys that have moved to
-//! another partition.
+//! Pushing messages, singly or in batches, with the checks for duplicates, uniqueness and keys that
+//! have moved to another partition.
 
 use super::bodies::BodyAt;
 use super::capacity::Refusal;
@@ -22,11 +22,13 @@ use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
 pub(super) struct BatchKey<'a> {
     prefix: &'a [u8],
     key: &'a [u8],
-    /// True if this request is a retry: the partition had already accepted the batch's first message.
+    /// True if this request is a retry: the partition had already accepted the batch's first
+    /// message.
     ///
-    /// A retry may include a message that this partition has not seen. That happens if the earlier attempt was made
-    /// below feature level 15, where each message was routed by its own deduplication id. The unseen message may then
-    /// be in another partition, so it is reported as `Moved` and not queued here.
+    /// A retry may include a message that this partition has not seen. That happens if the earlier
+    /// attempt was made below feature level 15, where each message was routed by its own
+    /// deduplication id. The unseen message may then be in another partition, so it is reported as
+    /// `Moved` and not queued here.
     is_retry: bool,
 }
 
@@ -66,8 +68,8 @@ impl Queues {
         self.validate_capacity(push.name, queue, (before, pushed), || [draft].into_iter())
     }
 
-    /// Checks that `drafts` fit in a queue, or in all subscriptions of a topic. `before` totals the messages of a batch's
-    /// earlier writes, and `pushed` includes `drafts` too.
+    /// Checks that `drafts` fit in a queue, or in all subscriptions of a topic. `before` totals the
+    /// messages of a batch's earlier writes, and `pushed` includes `drafts` too.
     #[inline(always)]
     pub(super) fn validate_capacity<'a, I: Iterator<Item = Draft<'a>>>(
         &self,
@@ -94,9 +96,9 @@ impl Queues {
             return Err(Code::BadMessage.into());
         }
         let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
-        // `key` is the deduplication id of the batch's first message. If this partition remembers it, the request is a
-        // retry. The earlier attempt may have put some of the messages in other partitions (see `BatchKey::is_retry`),
-        // and those must not be queued here again.
+        // `key` is the deduplication id of the batch's first message. If this partition remembers
+        // it, the request is a retry. The earlier attempt may have put some of the messages in
+        // other partitions (see `BatchKey::is_retry`), and those must not be queued here again.
         let is_retry = self.queues.find(name).and_then(recall).is_some();
         let batch = Some(&BatchKey { prefix, key, is_retry });
         self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
@@ -125,7 +127,8 @@ impl Queues {
         Ok(Outcome::Receipts(receipts))
     }
 
-    /// Checks that a send is well-formed, correctly routed and within capacity. Returns the number of its messages.
+    /// Checks that a send is well-formed, correctly routed and within capacity. Returns the number
+    /// of its messages.
     fn validate_send(
         &self,
         registry: &SessionRegistry,
@@ -148,8 +151,8 @@ impl Queues {
             return Err(Code::BadMessage.into());
         }
         let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
-        // Refuse the send if it was routed by a policy version that this partition does not have yet, or by the policy
-        // of a deleted topic.
+        // Refuse the send if it was routed by a policy version that this partition does not have
+        // yet, or by the policy of a deleted topic.
         if send.version > partition.map_or(0, |it| it.version)
             || partition.is_some_and(|it| it.is_newer_than(send.version))
         {
@@ -158,8 +161,9 @@ impl Queues {
         let drafts = || Draft::each(send.drafts).flatten();
         let fits = self.validate_capacity(send.name, queue, (before, pushed), drafts);
         fits.map(|()| count).or_else(|full| {
-            // The whole send does not fit. Check again, counting only the messages that would really be queued. A
-            // producer that retries then learns that its messages were already accepted, even if the queue is full.
+            // The whole send does not fit. Check again, counting only the messages that would
+            // really be queued. A producer that retries then learns that its messages were already
+            // accepted, even if the queue is full.
             let queue = queue.filter(|_| full.code != Code::SendTooWide).ok_or(full)?;
             let (mut needed, mut remembers) = (before, false);
             for draft in drafts() {
@@ -182,8 +186,8 @@ impl Queues {
         })
     }
 
-    /// Validates a send within a batch of writes. A batch has no per-message receipts, so the whole send fails if any
-    /// message would get the status `Moved` or `Refused`.
+    /// Validates a send within a batch of writes. A batch has no per-message receipts, so the whole
+    /// send fails if any message would get the status `Moved` or `Refused`.
     pub(super) fn validate_send_in_batch(
         &self,
         registry: &SessionRegistry,
@@ -202,8 +206,9 @@ impl Queues {
         })
     }
 
-    /// Returns the status that sending `draft` would have, without queuing it. Also returns the id of the existing
-    /// message that `draft` duplicates, conflicts with or replaces, or 0 if there is none.
+    /// Returns the status that sending `draft` would have, without queuing it. Also returns the id
+    /// of the existing message that `draft` duplicates, conflicts with or replaces, or 0 if there
+    /// is none.
     #[inline]
     fn send_status(
         &self,
@@ -240,7 +245,8 @@ impl Queues {
         }
     }
 
-    /// True if a message group must stay in this partition, because a subscription still has messages or dead letters of it.
+    /// True if a message group must stay in this partition, because a subscription still has
+    /// messages or dead letters of it.
     pub(super) fn must_keep_group(&self, queue: u32, group: &[u8]) -> bool {
         self.with_subscriptions(queue).any(|queue| self.has_group(queue, group))
     }
@@ -252,8 +258,8 @@ impl Queues {
             || partition.is_some_and(|it| it.dead.groups.contains_key(group))
     }
 
-    /// If `draft` asks to be unique in its group, returns the id of the message that it conflicts with. That is the
-    /// group's last message, provided that it has never been delivered.
+    /// If `draft` asks to be unique in its group, returns the id of the message that it conflicts
+    /// with. That is the group's last message, provided that it has never been delivered.
     pub(super) fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
         if draft.unique == Unique::No {
             return None;
@@ -296,7 +302,8 @@ impl Queues {
         (send_status, id)
     }
 
-    /// Appends a message to a queue or to a topic's subscriptions, after the caller has checked capacity. Returns its id.
+    /// Appends a message to a queue or to a topic's subscriptions, after the caller has checked
+    /// capacity. Returns its id.
     #[inline(always)]
     pub(super) fn enqueue(
         &mut self,
@@ -364,8 +371,9 @@ fn routing_key<'a>(draft: &Draft<'a>, batch: Option<&BatchKey<'a>>) -> &'a [u8] 
     batch.map_or(draft.key(), |it| it.key)
 }
 
-/// True if `draft`'s deduplication id must be recorded when the draft is coalesced into an existing message. The id
-/// then maps to that existing message, so a retry queues nothing even after the message is gone.
+/// True if `draft`'s deduplication id must be recorded when the draft is coalesced into an existing
+/// message. The id then maps to that existing message, so a retry queues nothing even after the
+/// message is gone.
 fn remembers_coalesced(registry: &SessionRegistry, draft: &Draft<'_>) -> bool {
     registry.level() >= Level::GATEWAYS && !draft.dedup.is_empty()
 }

@@ -1,8 +1,9 @@
 //! Schedules, which push a message to a queue at recurring times, called *ticks*.
 //!
-//! The state machine has no calendar, and does not interpret a schedule's expression. The leader computes the ticks,
-//! and proposes each as a [`ScheduleTick`] log entry. The entry takes effect only if it names the schedule's next tick.
-//! So each tick fires once, even if successive leaders' clocks disagree.
+//! The state machine has no calendar, and does not interpret a schedule's expression. The leader
+//! computes the ticks, and proposes each as a [`ScheduleTick`] log entry. The entry takes effect
+//! only if it names the schedule's next tick. So each tick fires once, even if successive leaders'
+//! clocks disagree.
 
 use super::capacity::SCHEDULE_BYTES;
 use super::{LabelKey, Pushed, Queues};
@@ -20,12 +21,14 @@ use wire::bytes::{Put, Reader};
 use wire::message::QueueSchedule;
 use wire::queues::{Draft, Row, Schedule};
 
-/// A due tick of a schedule: the payload of a [`SCHEDULE_FIRE`](crate::entry::kind::SCHEDULE_FIRE) entry.
+/// A due tick of a schedule: the payload of a [`SCHEDULE_FIRE`](crate::entry::kind::SCHEDULE_FIRE)
+/// entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScheduleTick {
     /// The schedule's number.
     pub schedule: u64,
-    /// The time of the tick, in Unix milliseconds; 0 if the schedule's first tick has not been computed yet.
+    /// The time of the tick, in Unix milliseconds; 0 if the schedule's first tick has not been
+    /// computed yet.
     pub tick_ms: u64,
     /// The time of the following tick.
     pub next_ms: u64,
@@ -102,8 +105,8 @@ impl Queues {
             .map(|((_, number), slot)| (*number, self.schedules.table[*slot].get()))
     }
 
-    /// Creates, replaces or removes a schedule. A replacement with the same expression and time zone keeps its next
-    /// tick.
+    /// Creates, replaces or removes a schedule. A replacement with the same expression and time
+    /// zone keeps its next tick.
     pub(super) fn schedule(
         &mut self,
         registry: &mut SessionRegistry,

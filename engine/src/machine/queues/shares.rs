@@ -1,4 +1,5 @@
-//! The usage of the queue tables, in total and per tenant, and the growth that a request would cause.
+//! The usage of the queue tables, in total and per tenant, and the growth that a request would
+//! cause.
 
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
 use super::{LabelKey, Queue, Queues};
@@ -31,8 +32,8 @@ impl Queues {
         }
     }
 
-    /// Continues an incremental count of a tenant's usage of a table. A row counts as the tenant's if `rights` permits
-    /// access to the row's name.
+    /// Continues an incremental count of a tenant's usage of a table. A row counts as the tenant's
+    /// if `rights` permits access to the row's name.
     pub(in crate::machine) fn count_of(
         &self,
         table: SharedTable,
@@ -65,8 +66,8 @@ impl Queues {
         }
     }
 
-    /// Calls `add` with the amount by which a request would grow each shared table. The amount of memory is a lower
-    /// bound, because messages are not decoded here.
+    /// Calls `add` with the amount by which a request would grow each shared table. The amount of
+    /// memory is a lower bound, because messages are not decoded here.
     pub(in crate::machine) fn growth(
         &self,
         request: &QueueRequest<'_>,
@@ -116,8 +117,9 @@ impl Queues {
         }
     }
 
-    /// Calls `add` with the table growth that a topic change would cause. All new partitions are charged in the shard
-    /// of partition 0 (the coordinator), because the other shards do not know which principal made the request.
+    /// Calls `add` with the table growth that a topic change would cause. All new partitions are
+    /// charged in the shard of partition 0 (the coordinator), because the other shards do not know
+    /// which principal made the request.
     fn topic_growth(&self, it: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
         if self.changes.contains_key(it.name) {
             return;

@@ -121,8 +121,8 @@ impl Queues {
             .side(SubQueue::Live)
             .and_then(|live| self.recall(registry.clock(), live, MemoKind::Position, reader));
         let mut from = from.max(read.map_or(0, |id| id.saturating_add(1)));
-        // Advance `from` past the messages that are older than `within_ms`. Ids increase with push time, so a binary
-        // search over ids finds the boundary.
+        // Advance `from` past the messages that are older than `within_ms`. Ids increase with push
+        // time, so a binary search over ids finds the boundary.
         let mut young = if within_ms > 0 { registry.issued() + 1 } else { 0 };
         while from < young {
             let middle = from.midpoint(young);
@@ -231,8 +231,9 @@ impl Queues {
         (cursor, out)
     }
 
-    /// One page of a report that counts a queue's messages in flight for each consumer. A page counts only the messages
-    /// in one range of the shard's `message_rows`, so a consumer can appear on several pages.
+    /// One page of a report that counts a queue's messages in flight for each consumer. A page
+    /// counts only the messages in one range of the shard's `message_rows`, so a consumer can
+    /// appear on several pages.
     fn consumers(
         &self,
         registry: &SessionRegistry,
@@ -325,8 +326,8 @@ impl Queues {
     }
 }
 
-/// Returns the cursor and the encoded `Tally` rows of a page. A leading `Tally::NONE` signals that the list has
-/// restarted.
+/// Returns the cursor and the encoded `Tally` rows of a page. A leading `Tally::NONE` signals that
+/// the list has restarted.
 fn tallied(page: ListPage) -> (u64, Vec<u8>) {
     assert!(page.rows.len() < VALUE_BYTES_MAX, "a page fits an answer");
     let restart_row = if page.restarted == 1 { Tally::NONE.to_bytes() } else { Vec::new() };

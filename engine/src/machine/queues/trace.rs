@@ -1,5 +1,5 @@
-//! Message metrics, and a sampled trace of recent state transitions. Neither is replicated state: each replica records
-//! what it applies.
+//! Message metrics, and a sampled trace of recent state transitions. Neither is replicated state:
+//! each replica records what it applies.
 
 use super::Queues;
 use super::messages::{MessageHandle, MessageState, QueueMessage};
@@ -11,8 +11,8 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::queues::{Event, Row, Transition};
 
-/// The number of low bits in a trace cursor that count the transitions within one log entry. The high bits are the
-/// entry's index, so cursors are the same on every replica.
+/// The number of low bits in a trace cursor that count the transitions within one log entry. The
+/// high bits are the entry's index, so cursors are the same on every replica.
 const NTH_BITS: u32 = 16;
 
 /// A sample of the recent state transitions of a shard's messages.
@@ -53,7 +53,8 @@ impl Queues {
         self.transitions.index = index;
     }
 
-    /// Counts a message's event in the metrics. If the queue is a topic partition, also traces the event.
+    /// Counts a message's event in the metrics. If the queue is a topic partition, also traces the
+    /// event.
     #[inline(always)]
     pub(super) fn record_event(
         &mut self,
@@ -111,8 +112,8 @@ impl Queues {
         });
     }
 
-    /// Returns the owner number (the public form of a session id) of the message's current consumer, or 0 if the
-    /// message is not in flight.
+    /// Returns the owner number (the public form of a session id) of the message's current
+    /// consumer, or 0 if the message is not in flight.
     pub(super) fn consumer(&self, registry: &SessionRegistry, message: &QueueMessage) -> u64 {
         match self.state(message) {
             MessageState::InFlight { session, .. } => {
@@ -122,7 +123,8 @@ impl Queues {
         }
     }
 
-    /// On a first delivery, records how long the message was in its queue. On a later one, counts a redelivery.
+    /// On a first delivery, records how long the message was in its queue. On a later one, counts a
+    /// redelivery.
     #[inline(always)]
     pub(super) fn note_dwell(
         &mut self,
@@ -141,8 +143,8 @@ impl Queues {
         }
     }
 
-    /// Encodes the traced state transitions of a partition's messages, starting at the cursor `from`. Returns the next
-    /// cursor.
+    /// Encodes the traced state transitions of a partition's messages, starting at the cursor
+    /// `from`. Returns the next cursor.
     pub(super) fn put_transitions(
         &self,
         queue: u32,

@@ -23,8 +23,8 @@
 //! state: 0 = live, 1 = ended (the row is removed at its deadline); plus 2 for a plain lease, 4 for a keyed one
 //! ```
 //!
-//! A wait's ticket is its number in arrival order, from which loading rebuilds the wait queues. Timers and the index of
-//! each session's objects are rebuilt too, and are not stored.
+//! A wait's ticket is its number in arrival order, from which loading rebuilds the wait queues.
+//! Timers and the index of each session's objects are rebuilt too, and are not stored.
 
 use super::leases::Lease;
 use super::proxied::{Caller, Proxy};
@@ -62,8 +62,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Writes the registry's part of the snapshot header: the clock, the `issued` counter, the near-cache lease with
-    /// its holders, and the downtime.
+    /// Writes the registry's part of the snapshot header: the clock, the `issued` counter, the
+    /// near-cache lease with its holders, and the downtime.
     pub(in crate::machine) fn put_head(&self, out: &mut Vec<u8>) {
         out.put_u64(self.clock.0);
         out.put_u64(self.issued);
@@ -133,8 +133,8 @@ impl SessionRegistry {
         })
     }
 
-    /// Saves a session's current state for the snapshot in progress. Must be called before the session or one of its
-    /// calls changes.
+    /// Saves a session's current state for the snapshot in progress. Must be called before the
+    /// session or one of its calls changes.
     #[inline]
     pub(in crate::machine) fn save_session(&mut self, slot: u32) {
         if self.sessions.table.owes(slot) {
@@ -206,8 +206,9 @@ impl SessionRegistry {
         Ok(Part::Last)
     }
 
-    /// Finishes loading a wait from a snapshot. If a gateway's call is attached to the wait, the snapshot has only the
-    /// id of the gateway's session, so this function fills in that session's slot.
+    /// Finishes loading a wait from a snapshot. If a gateway's call is attached to the wait, the
+    /// snapshot has only the id of the gateway's session, so this function fills in that session's
+    /// slot.
     pub(in crate::machine) fn find_caller_of(&self, wait: &mut Wait) -> Result<(), Corrupt> {
         if let Some(caller) = wait.proxy.as_mut().and_then(|proxy| proxy.caller.as_mut()) {
             caller.session = self.read_owner(caller.id)?;
@@ -215,7 +216,8 @@ impl SessionRegistry {
         Ok(())
     }
 
-    /// Takes the next wait that was read from a snapshot, in ticket order. The caller adds it to its waitlist.
+    /// Takes the next wait that was read from a snapshot, in ticket order. The caller adds it to
+    /// its waitlist.
     pub(in crate::machine) fn take_read_wait(&mut self) -> Option<(u64, Wait)> {
         self.waiters.read.pop_first()
     }
@@ -242,7 +244,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Looks up the slot of a session that a snapshot row refers to. The snapshot is corrupt if the session is unknown.
+    /// Looks up the slot of a session that a snapshot row refers to. The snapshot is corrupt if the
+    /// session is unknown.
     pub(in crate::machine) fn read_owner(&self, id: SessionId) -> Result<u32, Corrupt> {
         self.sessions.table.find(&id).ok_or(Corrupt::Malformed)
     }
@@ -287,8 +290,8 @@ pub(super) fn put_session(
         }
     }
     let calls = session.window.calls.iter().chain(separate.into_iter().flat_map(|it| &it.calls));
-    // If this session is a gateway's, skip the waiting calls that it makes for other sessions or leases. Each of those
-    // waits is written in the row of the session or lease that it is for.
+    // If this session is a gateway's, skip the waiting calls that it makes for other sessions or
+    // leases. Each of those waits is written in the row of the session or lease that it is for.
     let is_proxied = |call_state: &CallState| matches!(call_state, CallState::Waiting(it) if waiters.rows[*it].wait.proxy.is_some());
     let calls = calls.filter(|(_, call_state)| !is_proxied(call_state));
     put_count(out, calls.clone().count());

@@ -1,5 +1,6 @@
 //! Compatibility with feature levels below [`Level::BOUNDED_WORK`], at which a session's row is
-//! removed when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions are remembered.
+//! removed when the session ends. Only the ids of the last [`SESSIONS_ENDED_MAX`] ended sessions
+//! are remembered.
 
 use super::rows::{Session, SessionState, retention_deadline};
 use super::{Owned, SessionRegistry, Timer};
@@ -44,8 +45,8 @@ impl SessionRegistry {
         self.sessions.table[session].owned.all()
     }
 
-    /// Removes an ended session, and adds its id to the list of ended sessions. The session must no longer own
-    /// anything.
+    /// Removes an ended session, and adds its id to the list of ended sessions. The session must no
+    /// longer own anything.
     #[cold]
     pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
         assert!(self.level < Level::BOUNDED_WORK, "at newer levels an ended session keeps its row");
@@ -56,8 +57,8 @@ impl SessionRegistry {
         self.sessions.ended.remember(session.id);
     }
 
-    /// Converts the remembered ids of ended sessions into rows that expire after a time. Called when the shard reaches
-    /// feature level `BOUNDED_WORK`.
+    /// Converts the remembered ids of ended sessions into rows that expire after a time. Called
+    /// when the shard reaches feature level `BOUNDED_WORK`.
     #[cold]
     pub(super) fn remember_by_time(&mut self) {
         for id in core::mem::take(&mut self.sessions.ended).order {
@@ -70,7 +71,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Appends the ids of ended sessions to a snapshot's header. Snapshot formats after version 3 have no such ids.
+    /// Appends the ids of ended sessions to a snapshot's header. Snapshot formats after version 3
+    /// have no such ids.
     #[cold]
     pub(in crate::machine) fn put_ended(&self, out: &mut Vec<u8>) {
         self.sessions.ended.order.iter().for_each(|id| out.put(&id.0));

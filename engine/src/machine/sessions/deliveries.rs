@@ -1,22 +1,24 @@
-//! Bounds the receipts that a session remembers for its queue receive calls. A receipt identifies one delivery of a
-//! message, and is remembered so that a retried call can be answered.
+//! Bounds the receipts that a session remembers for its queue receive calls. A receipt identifies
+//! one delivery of a message, and is remembered so that a retried call can be answered.
 //!
-//! A session forgets its calls in order. While one receive is waiting, the session therefore keeps the outcomes of up
-//! to 16,384 later calls, each with up to 256 receipts. A retried receive is answered only with the deliveries that are
-//! still in flight. So once all deliveries of a receive have ended, its receipts can be dropped without changing any
-//! answer.
+//! A session forgets its calls in order. While one receive is waiting, the session therefore keeps
+//! the outcomes of up to 16,384 later calls, each with up to 256 receipts. A retried receive is
+//! answered only with the deliveries that are still in flight. So once all deliveries of a receive
+//! have ended, its receipts can be dropped without changing any answer.
 
 use super::SessionRegistry;
 use super::window::CallState;
 use crate::machine::Outcome;
 use wire::queues::Receipt;
 
-/// The age at which `forget_ended_deliveries` first tries to free the receipts of a receive call. Age is counted in
-/// calls, back from the newest in the session's window. Later attempts are at twice this age, four times, and so on.
+/// The age at which `forget_ended_deliveries` first tries to free the receipts of a receive call.
+/// Age is counted in calls, back from the newest in the session's window. Later attempts are at
+/// twice this age, four times, and so on.
 const FIRST_CHECK_AGE: usize = 256;
 
 impl SessionRegistry {
-    /// Frees the receipts of a few older receives whose deliveries have all ended. Called for each new receive.
+    /// Frees the receipts of a few older receives whose deliveries have all ended. Called for each
+    /// new receive.
     #[inline]
     pub(in crate::machine) fn forget_ended_deliveries(
         &mut self,

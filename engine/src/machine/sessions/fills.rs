@@ -1,7 +1,7 @@
 //! An index of the running fills by key, through which a cache write finds the grants that it ends.
 //!
-//! A fill is a grant that follows the convention of [`wire::cache::fill`]. The index is derived from the grants, so
-//! snapshots omit it.
+//! A fill is a grant that follows the convention of [`wire::cache::fill`]. The index is derived
+//! from the grants, so snapshots omit it.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -11,7 +11,8 @@ use wire::cache::fill;
 /// The running fills of one shard.
 #[derive(Default)]
 pub(in crate::machine) struct Fills {
-    /// Maps a key's stem to the slots of its fillers' grants. Principals with different prefixes use different locks.
+    /// Maps a key's stem to the slots of its fillers' grants. Principals with different prefixes
+    /// use different locks.
     running: BTreeMap<Box<[u8]>, Vec<u32>>,
     /// The slots of the grants whose key the current command has written.
     overtaken: Vec<u32>,
@@ -46,7 +47,8 @@ impl Fills {
         self.overtaken.extend(self.running.get(fill::stem(key)).into_iter().flatten());
     }
 
-    /// The slots of the grants whose key the current command has written. A slot may occur several times.
+    /// The slots of the grants whose key the current command has written. A slot may occur several
+    /// times.
     #[inline]
     pub(in crate::machine) fn overtaken(&mut self) -> &mut Vec<u32> {
         &mut self.overtaken

@@ -1,9 +1,13 @@
-//! The recent history of locks, for diagnosis: who held or awaited a lock, for how long, and how that ended.
+//! The recent history of locks, for diagnosis: who held or awaited a lock, for how long, and how
+//! that ended.
 //!
-//! - Each replica records it while applying entries. It is not replicated state: it is in no snapshot, and never
-//!   affects a request's outcome. It starts empty after a restart, and each answer says how far back it reaches.
-//! - A grant or a wait is one fixed-size row, written when it ends. Notes and names are truncated to fit.
-//! - Rows are stored in ring buffers, selected by the lock's name. A busy lock displaces the history of only the few locks in its ring.
+//! - Each replica records it while applying entries. It is not replicated state: it is in no
+//!   snapshot, and never affects a request's outcome. It starts empty after a restart, and each
+//!   answer says how far back it reaches.
+//! - A grant or a wait is one fixed-size row, written when it ends. Notes and names are truncated
+//!   to fit.
+//! - Rows are stored in ring buffers, selected by the lock's name. A busy lock displaces the
+//!   history of only the few locks in its ring.
 //! - Deadlocks and revocations have rings of their own, which ordinary traffic does not displace.
 
 use super::{Owner, SessionRegistry, Wait, WaitRequest};
@@ -34,7 +38,8 @@ pub(super) struct LockHistory {
     begun: Elapsed,
     /// All ring buffers, concatenated. They are allocated when the first row is written.
     rows: Vec<HistoryRow>,
-    /// The lock table's hash key. Using the same key lets the history reuse each lock's cached hash.
+    /// The lock table's hash key. Using the same key lets the history reuse each lock's cached
+    /// hash.
     secret: Secret,
     /// The total number of rows ever written to each ring buffer.
     written: [u64; LOCK_HISTORY_RINGS],
@@ -74,7 +79,8 @@ struct Text<const N: usize> {
 struct Revocation {
     at: Elapsed,
     fence: u64,
-    /// The holder's session; `None` if the lock had no holder, and was only waiting for a minimum hold time to end.
+    /// The holder's session; `None` if the lock had no holder, and was only waiting for a minimum
+    /// hold time to end.
     from: Option<SessionId>,
     by: SessionId,
     name: Box<[u8]>,
@@ -154,8 +160,8 @@ impl LockHistory {
         places.map(move |place| &self.rows[ring * LOCK_HISTORY_ROWS + place])
     }
 
-    /// Returns the start of the period that a ring buffer fully covers. Earlier rows were overwritten or never
-    /// recorded.
+    /// Returns the start of the period that a ring buffer fully covers. Earlier rows were
+    /// overwritten or never recorded.
     fn complete_since(&self, ring: usize) -> Elapsed {
         match self.written[ring] > LOCK_HISTORY_ROWS as u64 {
             true => self.ring(ring).last().map_or(self.begun, |oldest| oldest.until),
@@ -336,7 +342,8 @@ impl SessionRegistry {
                 history::Revocation { ended_ms, fence, owner, by, name, reason }.write(&mut rows);
             }),
         }
-        // Find how far back the report reaches. A full ring buffer covers only the time since its oldest row.
+        // Find how far back the report reaches. A full ring buffer covers only the time since its
+        // oldest row.
         let since = match asked.told {
             HistoryReport::Lock => history.complete_since(ring_of(lock)),
             HistoryReport::Deadlocks if history.deadlocks.len() == LOCK_HISTORY_DEADLOCKS_MAX => {

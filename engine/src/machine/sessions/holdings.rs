@@ -1,4 +1,5 @@
-//! The index of a session's objects: lock grants by fencing token, waiters by ticket, and in-flight messages by id.
+//! The index of a session's objects: lock grants by fencing token, waiters by ticket, and in-flight
+//! messages by id.
 
 use super::numbers::Numbers;
 use crate::machine::collections::slice::{Slice, free_map_slice};
@@ -6,13 +7,14 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
-/// The bit that marks a value in `Holdings::older` or `Holdings::newer` as a waiter's slot rather than a grant's. The
-/// limits on the number of grants and waiters keep slots far below this bit.
+/// The bit that marks a value in `Holdings::older` or `Holdings::newer` as a waiter's slot rather
+/// than a grant's. The limits on the number of grants and waiters keep slots far below this bit.
 const WAITER: u32 = 1 << 31;
 /// The maximum number of grants and waiters in [`Holdings::newer`].
 const NEWER_MAX: usize = 32;
 
-/// An object that a session owns. Grants and waiters are given by slot; a message is found by its id.
+/// An object that a session owns. Grants and waiters are given by slot; a message is found by its
+/// id.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum Owned {
     Grant(u32),
@@ -20,14 +22,15 @@ pub(in crate::machine) enum Owned {
     Message,
 }
 
-/// The grants, waiters and in-flight messages that one session owns, keyed by fence, ticket or message id.
+/// The grants, waiters and in-flight messages that one session owns, keyed by fence, ticket or
+/// message id.
 #[derive(Default)]
 pub(super) struct Holdings {
-    /// Maps a fence to its grant's slot, and a ticket to its waiter's slot with the [`WAITER`] flag. Each value is
-    /// packed into four bytes, because there can be millions.
+    /// Maps a fence to its grant's slot, and a ticket to its waiter's slot with the [`WAITER`]
+    /// flag. Each value is packed into four bytes, because there can be millions.
     older: BTreeMap<u64, u32>,
-    /// The most recent insertions, in the same format as `older`. This map stays small, so a briefly held lock is added
-    /// and removed without searching the large `older` map.
+    /// The most recent insertions, in the same format as `older`. This map stays small, so a
+    /// briefly held lock is added and removed without searching the large `older` map.
     newer: BTreeMap<u64, u32>,
     messages: Numbers<()>,
 }

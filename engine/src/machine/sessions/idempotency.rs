@@ -1,12 +1,13 @@
-//! Idempotency records: the outcomes of requests with an idempotency key, kept so that a retry through any gateway gets
-//! the same outcome.
+//! Idempotency records: the outcomes of requests with an idempotency key, kept so that a retry
+//! through any gateway gets the same outcome.
 //!
-//! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer and one snapshot
-//! row. A batch accepts new records for [`BATCH_OPEN_MS`], and is dropped [`IDEMPOTENCY_MS`] after that. Records never
-//! change.
+//! A busy shard holds millions, so they are stored in *batches* of up to 1,024 that share one timer
+//! and one snapshot row. A batch accepts new records for [`BATCH_OPEN_MS`], and is dropped
+//! [`IDEMPOTENCY_MS`] after that. Records never change.
 //!
-//! Each batch belongs to one principal, which alone sees its records. The anonymous principal's records are visible to
-//! all, so a retry finds its record even if the client has obtained a credential since the first attempt.
+//! Each batch belongs to one principal, which alone sees its records. The anonymous principal's
+//! records are visible to all, so a retry finds its record even if the client has obtained a
+//! credential since the first attempt.
 //!
 //! ```text
 //! batch:  number u64 | deadline u64 | principal u32, from version 14 on
@@ -15,9 +16,10 @@
 //!
 //! # Invariants
 //!
-//! - A record is never dropped early to make room. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are refused instead.
-//! - The hash index from keys to records is derived from the batches, and affects only speed. It has many small tables,
-//!   so that growing one is a short pause.
+//! - A record is never dropped early to make room. At [`IDEMPOTENCY_RECORDS_MAX`], new keys are
+//!   refused instead.
+//! - The hash index from keys to records is derived from the batches, and affects only speed. It
+//!   has many small tables, so that growing one is a short pause.
 
 use super::codec::{put_outcome, put_principal, read_outcome, read_principal};
 use super::{SessionRegistry, Timer};
@@ -46,7 +48,8 @@ const INDEX_TABLES: usize = 1024;
 /// The number of dropped records that count as one step of a log entry's work budget.
 const RECORDS_PER_STEP: usize = 4;
 
-/// The first 120 bits of an idempotency key. The truncation leaves a byte of each `Record` for its `is_other` flag.
+/// The first 120 bits of an idempotency key. The truncation leaves a byte of each `Record` for its
+/// `is_other` flag.
 type Key = [u8; 15];
 
 /// A shard's idempotency records.
@@ -54,8 +57,8 @@ pub(super) struct Records {
     batches: Table<Batch>,
     /// Maps each principal to the slot of its newest batch.
     newest: BTreeMap<PrincipalId, u32>,
-    /// A hash index from key to record location: the batch's slot times [`BATCH_RECORDS`], plus the position in the
-    /// batch. Empty while there is no record.
+    /// A hash index from key to record location: the batch's slot times [`BATCH_RECORDS`], plus the
+    /// position in the batch. Empty while there is no record.
     index: Vec<HashTable<u32>>,
     len: usize,
     secret: Secret,
@@ -108,7 +111,8 @@ fn record_at(batches: &Table<Batch>, place: u32) -> &Record {
     &batches[place / BATCH_RECORDS].records[(place % BATCH_RECORDS) as usize]
 }
 
-/// Selects the index table for a hash. Uses the middle bits, because each `HashTable` uses the lowest and highest bits.
+/// Selects the index table for a hash. Uses the middle bits, because each `HashTable` uses the
+/// lowest and highest bits.
 fn table_of(hash: u64) -> usize {
     (hash >> 32) as usize % INDEX_TABLES
 }
@@ -119,7 +123,8 @@ impl Records {
         Records { batches, newest, index: Vec::new(), len: 0, secret }
     }
 
-    /// The location of the principal's record for a key, or else of the anonymous principal's record.
+    /// The location of the principal's record for a key, or else of the anonymous principal's
+    /// record.
     fn find(&self, principal: PrincipalId, key: &Key) -> Option<u32> {
         let hash = (!self.index.is_empty()).then(|| self.secret.hash(key))?;
         let find = |principal| {
@@ -162,8 +167,8 @@ impl Records {
 }
 
 impl SessionRegistry {
-    /// Returns the outcome that `principal` recorded under an idempotency key. Falls back to the anonymous principal's
-    /// record.
+    /// Returns the outcome that `principal` recorded under an idempotency key. Falls back to the
+    /// anonymous principal's record.
     pub(in crate::machine) fn recorded(
         &self,
         principal: PrincipalId,
@@ -174,13 +179,15 @@ impl SessionRegistry {
         Some(batches[place / BATCH_RECORDS].outcome(record_at(batches, place)))
     }
 
-    /// True if the shard has reached `IDEMPOTENCY_RECORDS_MAX`, so that requests with new idempotency keys must be
-    /// refused. Lock waits that have already begun may still add records beyond the limit.
+    /// True if the shard has reached `IDEMPOTENCY_RECORDS_MAX`, so that requests with new
+    /// idempotency keys must be refused. Lock waits that have already begun may still add records
+    /// beyond the limit.
     pub(in crate::machine) fn are_records_full(&self) -> bool {
         self.records.len >= IDEMPOTENCY_RECORDS_MAX
     }
 
-    /// Like `are_records_full`, but also true during a shortage, which does not stop deletes and cancellations.
+    /// Like `are_records_full`, but also true during a shortage, which does not stop deletes and
+    /// cancellations.
     pub(in crate::machine) fn are_records_short(&self) -> bool {
         self.are_records_full() || self.shortage.has(Shortage::RECORDS)
     }
@@ -294,7 +301,8 @@ impl SessionRegistry {
         Ok(Part::Last)
     }
 
-    /// Frees as many idempotency records as the work budget `slice` allows. Returns true if none is left.
+    /// Frees as many idempotency records as the work budget `slice` allows. Returns true if none is
+    /// left.
     pub(in crate::machine) fn free_records_slice(&mut self, slice: &mut Slice) -> bool {
         self.records.batches.free_slice(slice, |_, _| true)
     }
@@ -307,8 +315,8 @@ impl SessionRegistry {
         put_sorted(out, batches.map(|(_, batch)| row(|out| batch.put(out, self.level))));
     }
 
-    /// Checks that the hash index matches the records. Returns the number of timers that the records need, one per
-    /// batch.
+    /// Checks that the hash index matches the records. Returns the number of timers that the
+    /// records need, one per batch.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) fn verify_records(&self) -> usize {
         let records = &self.records;

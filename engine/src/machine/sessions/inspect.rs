@@ -1,4 +1,5 @@
-//! Checks the session registry's invariants and lists its rows in sorted order, for tests and the simulator.
+//! Checks the session registry's invariants and lists its rows in sorted order, for tests and the
+//! simulator.
 
 use super::codec::put_session;
 use super::rows::SessionState;
@@ -10,8 +11,8 @@ use crate::machine::codec::{put_sorted, row};
 use alloc::vec::Vec;
 use wire::limits::WINDOW_REPLIES_MAX;
 
-/// Totals that the locks, queues and cache count while checking their own invariants. `SessionRegistry::verify`
-/// compares them with the registry's totals.
+/// Totals that the locks, queues and cache count while checking their own invariants.
+/// `SessionRegistry::verify` compares them with the registry's totals.
 #[derive(Default)]
 pub(in crate::machine) struct Census {
     pub(in crate::machine) timers: usize,
@@ -26,7 +27,8 @@ pub(in crate::machine) struct Census {
 }
 
 impl SessionRegistry {
-    /// Checks every session and waiter, and compares their totals with the services' counts in `census`.
+    /// Checks every session and waiter, and compares their totals with the services' counts in
+    /// `census`.
     ///
     /// # Panics
     /// When an invariant does not hold.
@@ -103,8 +105,8 @@ impl SessionRegistry {
         self.sessions.table[slot].lease.is_some()
     }
 
-    /// Checks a waiter that `session` lists under `ticket`. Returns false if `session` belongs to a gateway that waits
-    /// on another session's behalf.
+    /// Checks a waiter that `session` lists under `ticket`. Returns false if `session` belongs to a
+    /// gateway that waits on another session's behalf.
     fn verify_waiter(&self, session: u32, ticket: u64, waiter: u32) -> bool {
         let row = &self.waiters.rows[waiter];
         assert_eq!(row.ticket, ticket);
@@ -148,7 +150,8 @@ impl SessionRegistry {
         assert_eq!(waits, tracked.count(), "each wait of a transaction is known");
     }
 
-    /// Checks a resource's waitlist. `unserved` is the first waiter's ticket if that waiter could be served, or else 0.
+    /// Checks a resource's waitlist. `unserved` is the first waiter's ticket if that waiter could
+    /// be served, or else 0.
     ///
     /// # Panics
     /// When an invariant does not hold.

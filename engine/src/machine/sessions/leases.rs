@@ -1,11 +1,13 @@
-//! Leases: lightweight sessions that own the locks and deliveries of gateway clients that have not opened a session.
+//! Leases: lightweight sessions that own the locks and deliveries of gateway clients that have not
+//! opened a session.
 //!
-//! A lease is a row of the session table, so it owns things, is renewed and expires as a session does. It differs from
-//! a session in these ways:
+//! A lease is a row of the session table, so it owns things, is renewed and expires as a session
+//! does. It differs from a session in these ways:
 //!
 //! - The call that first needs it creates it, and the entry that leaves it unused removes it.
-//! - No row is kept for its id after its removal. A gateway's retry cannot recreate it, because the gateway's session
-//!   deduplicates the call. A client's retry cannot either, because a `Lease::Keyed` leaves an idempotency record.
+//! - No row is kept for its id after its removal. A gateway's retry cannot recreate it, because the
+//!   gateway's session deduplicates the call. A client's retry cannot either, because a
+//!   `Lease::Keyed` leaves an idempotency record.
 //! - It belongs to the principal of the session whose call created it.
 //! - It counts towards [`LEASES_MAX`], not towards the limits of sessions.
 
@@ -23,14 +25,14 @@ use wire::auth::PrincipalId;
 pub(in crate::machine) enum Lease {
     /// A lease that is removed as soon as it owns nothing.
     Plain = 2,
-    /// A lease for a request with an idempotency key. Its caller may retry, so the lease lasts until it is released or
-    /// expires, even while it owns nothing.
+    /// A lease for a request with an idempotency key. Its caller may retry, so the lease lasts
+    /// until it is released or expires, even while it owns nothing.
     Keyed = 4,
 }
 
 impl Session {
-    /// True if this is a lease that owns nothing and can be removed. A live lease with a revoked grant is kept, so that
-    /// its holder can learn the reason.
+    /// True if this is a lease that owns nothing and can be removed. A live lease with a revoked
+    /// grant is kept, so that its holder can learn the reason.
     pub(super) fn is_unused_lease(&self) -> bool {
         let Some(lease) = self.lease.filter(|_| self.owned.is_empty()) else { return false };
         self.state == SessionState::Ended || (lease == Lease::Plain && self.taken.is_empty())
@@ -38,7 +40,8 @@ impl Session {
 }
 
 impl SessionRegistry {
-    /// Creates a lease and returns its slot in the session table. No live session or lease may already have `id`.
+    /// Creates a lease and returns its slot in the session table. No live session or lease may
+    /// already have `id`.
     pub(in crate::machine) fn create_lease(
         &mut self,
         id: SessionId,
@@ -46,8 +49,8 @@ impl SessionRegistry {
         lease: Lease,
         principal: PrincipalId,
     ) -> Result<u32, Code> {
-        // Creating a keyed lease leaves an idempotency record under its id. Check for that record, so that a late retry
-        // cannot recreate a lease that has ended.
+        // Creating a keyed lease leaves an idempotency record under its id. Check for that record,
+        // so that a late retry cannot recreate a lease that has ended.
         let is_used = self.recorded(principal, id.0).is_some();
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
@@ -69,8 +72,9 @@ impl SessionRegistry {
         Ok(slot)
     }
 
-    /// If `owner` is a lease, extends its deadline to a full TTL beyond `until`, the time at which its lock wait ends.
-    /// The client cannot renew the lease while it waits, because it has not received a token yet.
+    /// If `owner` is a lease, extends its deadline to a full TTL beyond `until`, the time at which
+    /// its lock wait ends. The client cannot renew the lease while it waits, because it has not
+    /// received a token yet.
     pub(super) fn outlast_wait(&mut self, owner: u32, until: Elapsed) {
         let row = &self.sessions.table[owner];
         assert!(row.waits > 0, "it waits");
@@ -79,8 +83,9 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes the leases that the current log entry left unused. This runs at the end of the entry, because until then
-    /// other code may still refer to a lease by its slot, which must not be reused.
+    /// Removes the leases that the current log entry left unused. This runs at the end of the
+    /// entry, because until then other code may still refer to a lease by its slot, which must not
+    /// be reused.
     #[inline]
     pub(in crate::machine) fn remove_unused_leases(&mut self) {
         while let Some(slot) = self.sessions.idle.pop() {

@@ -1,15 +1,16 @@
-//! Sessions, and the [`SessionRegistry`], which holds them and the other state that services share: the clock, the
-//! counter, timers and waiters.
+//! Sessions, and the [`SessionRegistry`], which holds them and the other state that services share:
+//! the clock, the counter, timers and waiters.
 //!
-//! A service (locks, queues or the cache) takes the registry as an argument, and changes it only through the registry's
-//! methods. The registry sees no service's rows: it refers to them by slot, and to messages by id.
+//! A service (locks, queues or the cache) takes the registry as an argument, and changes it only
+//! through the registry's methods. The registry sees no service's rows: it refers to them by slot,
+//! and to messages by id.
 //!
 //! # Invariants
 //!
-//! - The clock is the highest time of any applied entry, and the counter is the last number issued as a fence, version
-//!   or id. Neither goes back.
-//! - Each deadline has one timer. A session lists each grant, waiter and in-flight message that it owns, under that
-//!   object's fence, ticket or id. Each waiting call is in one waitlist.
+//! - The clock is the highest time of any applied entry, and the counter is the last number issued
+//!   as a fence, version or id. Neither goes back.
+//! - Each deadline has one timer. A session lists each grant, waiter and in-flight message that it
+//!   owns, under that object's fence, ticket or id. Each waiting call is in one waitlist.
 
 mod codec;
 mod compat;
@@ -67,8 +68,8 @@ use wire::auth::PrincipalId;
 use wire::layout::Range;
 use wire::{Code, Detail};
 
-/// State shared by locks, queues and the cache: sessions, waiters, timers, the clock, and the counter that issues
-/// fences, versions and ids.
+/// State shared by locks, queues and the cache: sessions, waiters, timers, the clock, and the
+/// counter that issues fences, versions and ids.
 pub(super) struct SessionRegistry {
     /// The highest timestamp of any applied entry.
     clock: Elapsed,
@@ -83,20 +84,21 @@ pub(super) struct SessionRegistry {
     usage: BTreeMap<PrincipalId, Usage>,
     transactions: Transactions,
     untracked_waits: UntrackedWaits,
-    /// Maps a ticket to its waiter's slot, for each transaction's wait that deadlock detection tracks.
+    /// Maps a ticket to its waiter's slot, for each transaction's wait that deadlock detection
+    /// tracks.
     tracked_waits: BTreeMap<u64, u32>,
     /// The time at which the last near-cache lease ends. Near caches may hold entries until then.
     near_cache_lease_until: Elapsed,
-    /// The sorted ids of the near caches that may have copies of this shard's cache entries. An empty list does not
-    /// mean none: it means that any near cache may have copies.
+    /// The sorted ids of the near caches that may have copies of this shard's cache entries. An
+    /// empty list does not mean none: it means that any near cache may have copies.
     near_caches: Box<[[u8; 16]]>,
-    /// Deferred jobs, which need more than one log entry. A job that cleans up an ended session is keyed by the
-    /// session's number, and a job that serves waiters by the next waiter's ticket.
+    /// Deferred jobs, which need more than one log entry. A job that cleans up an ended session is
+    /// keyed by the session's number, and a job that serves waiters by the next waiter's ticket.
     unfinished: BTreeMap<u64, DeferredJob>,
     /// The recent history of locks. Not replicated state.
     history: LockHistory,
-    /// The range of names that the shard owns after a split. `has_foreign_rows` is true while the services still have
-    /// rows outside that range. Both fields are derived from other state.
+    /// The range of names that the shard owns after a split. `has_foreign_rows` is true while the
+    /// services still have rows outside that range. Both fields are derived from other state.
     range: Option<Range>,
     has_foreign_rows: bool,
     /// The kinds of state that must not grow.
@@ -135,14 +137,16 @@ impl SessionRegistry {
         self.clock
     }
 
-    /// Advances the clock to an entry's timestamp, and returns the clock's new value. The clock never moves backward.
+    /// Advances the clock to an entry's timestamp, and returns the clock's new value. The clock
+    /// never moves backward.
     #[inline]
     pub(super) fn advance_clock(&mut self, time: Elapsed) -> Elapsed {
         self.clock = self.clock.max(time);
         self.clock
     }
 
-    /// The current time for TTLs and delays: the shard's clock plus the total duration of its outages.
+    /// The current time for TTLs and delays: the shard's clock plus the total duration of its
+    /// outages.
     #[inline]
     pub(super) fn expiry_clock(&self) -> Elapsed {
         self.expiry_time(self.clock)
@@ -164,8 +168,9 @@ impl SessionRegistry {
         Duration::from_nanos(self.timers.expiries.downtime)
     }
 
-    /// Makes the duration of an outage count towards TTLs and delays, by advancing their clock (`expiry_clock`) to at
-    /// least `time`. The shard's `clock` does not move, so no lease or session expires because of the outage.
+    /// Makes the duration of an outage count towards TTLs and delays, by advancing their clock
+    /// (`expiry_clock`) to at least `time`. The shard's `clock` does not move, so no lease or
+    /// session expires because of the outage.
     pub(super) fn count_outage(&mut self, time: Elapsed) {
         assert!(self.level >= Level::OUTAGES, "an older snapshot has no place for it");
         if time > self.expiry_clock() {
@@ -191,7 +196,8 @@ impl SessionRegistry {
         Outcome::Refused { code, detail }
     }
 
-    /// The start time for a new grant or wait; [`Elapsed::ZERO`] at feature levels that do not store it.
+    /// The start time for a new grant or wait; [`Elapsed::ZERO`] at feature levels that do not
+    /// store it.
     pub(super) fn since(&self) -> Elapsed {
         if self.level >= Level::EXTENDED_LOCKS { self.clock } else { Elapsed::ZERO }
     }
@@ -205,13 +211,14 @@ impl SessionRegistry {
         }
     }
 
-    /// Returns the time at which the last near-cache lease ends. Near caches may hold entries until then.
+    /// Returns the time at which the last near-cache lease ends. Near caches may hold entries until
+    /// then.
     pub(super) fn near_cache_lease_until(&self) -> Elapsed {
         self.near_cache_lease_until
     }
 
-    /// The sorted ids of the near caches that may have copies of this shard's cache entries. An empty list does not
-    /// mean none: it means that any near cache may have copies.
+    /// The sorted ids of the near caches that may have copies of this shard's cache entries. An
+    /// empty list does not mean none: it means that any near cache may have copies.
     pub(super) fn near_caches(&self) -> &[[u8; 16]] {
         &self.near_caches
     }
@@ -224,7 +231,8 @@ impl SessionRegistry {
         self.near_cache_lease_until = self.near_cache_lease_until.max(until);
     }
 
-    /// Returns the next number of the shard's counter, for use as a fence, version, id, ticket or session number.
+    /// Returns the next number of the shard's counter, for use as a fence, version, id, ticket or
+    /// session number.
     #[inline]
     pub(super) fn issue(&mut self) -> u64 {
         self.issued = self.issued.checked_add(1).expect("2^64 numbers are never used up");
@@ -236,7 +244,8 @@ impl SessionRegistry {
         self.issued
     }
 
-    /// Advances the shard's counter to `issued`, so that all later fences, versions and ids are higher.
+    /// Advances the shard's counter to `issued`, so that all later fences, versions and ids are
+    /// higher.
     pub(super) fn skip_to(&mut self, issued: u64) {
         assert!(issued >= self.issued, "no number is issued twice");
         self.issued = issued;
@@ -244,14 +253,15 @@ impl SessionRegistry {
 
     // ---- Timers ----
 
-    /// Arms a timer for the object that `number` identifies. Does nothing for a deadline of [`Elapsed::MAX`].
+    /// Arms a timer for the object that `number` identifies. Does nothing for a deadline of
+    /// [`Elapsed::MAX`].
     #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         self.timers.arm(deadline, number, timer);
     }
 
-    /// Disarms an object's timer if it has not fired yet. The timers of live sessions, messages and TTLs are in
-    /// separate maps, and need `disarm_session`, `disarm_message` or `disarm_expiry`.
+    /// Disarms an object's timer if it has not fired yet. The timers of live sessions, messages and
+    /// TTLs are in separate maps, and need `disarm_session`, `disarm_message` or `disarm_expiry`.
     #[inline]
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         self.timers.disarm(deadline, number);
@@ -271,7 +281,8 @@ impl SessionRegistry {
         self.timers.disarm_message(deadline, id);
     }
 
-    /// Removes the first timer that is due at `now`. Returns the timer with the number that identifies its object.
+    /// Removes the first timer that is due at `now`. Returns the timer with the number that
+    /// identifies its object.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         self.timers.take_due(now)
     }
@@ -282,8 +293,8 @@ impl SessionRegistry {
         self.timers.is_overdue(now)
     }
 
-    /// The time at which the next timer or deferred job is due; `None` if there is neither. A pending deferred job is
-    /// due immediately.
+    /// The time at which the next timer or deferred job is due; `None` if there is neither. A
+    /// pending deferred job is due immediately.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Elapsed> {
         let unfinished = (!self.unfinished.is_empty()).then_some(self.clock);

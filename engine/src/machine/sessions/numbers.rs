@@ -1,5 +1,5 @@
-//! Compact sets of numbers from the shard's counter. Numbers that are inserted and removed together are usually
-//! consecutive, so 64 of them share one word as a bitmap.
+//! Compact sets of numbers from the shard's counter. Numbers that are inserted and removed together
+//! are usually consecutive, so 64 of them share one word as a bitmap.
 
 use crate::machine::collections::slice::{Slice, free_map_slice};
 use alloc::collections::BTreeMap;
@@ -9,7 +9,8 @@ const WORD_BITS: u64 = u64::BITS as u64;
 
 /// An ordered set of (key, number) pairs.
 pub(super) struct Numbers<K> {
-    /// Maps (key, first of 64 consecutive numbers) to a bitmap of those numbers. No stored bitmap is 0.
+    /// Maps (key, first of 64 consecutive numbers) to a bitmap of those numbers. No stored bitmap
+    /// is 0.
     words: BTreeMap<(K, u64), u64>,
     len: usize,
 }
@@ -80,8 +81,8 @@ impl<K: Ord + Copy> Numbers<K> {
         })
     }
 
-    /// Frees as many bitmaps as the work budget `slice` allows. The set is unusable afterwards. Returns true when no
-    /// bitmap is left.
+    /// Frees as many bitmaps as the work budget `slice` allows. The set is unusable afterwards.
+    /// Returns true when no bitmap is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         free_map_slice(&mut self.words, slice)
     }

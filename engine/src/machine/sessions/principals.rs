@@ -1,7 +1,8 @@
 //! The principal of each session, and the locks and waits that each principal has in the shard.
 //!
-//! A leader uses both to admit or refuse a request before it proposes it. Applying an entry checks no right and no quota, so replicas
-//! with different copies of the policy stay equal. The counts are derived, and are in no snapshot.
+//! A leader uses both to admit or refuse a request before it proposes it. Applying an entry checks
+//! no right and no quota, so replicas with different copies of the policy stay equal. The counts
+//! are derived, and are in no snapshot.
 
 use super::rows::SessionState;
 use super::{SessionRegistry, WaitRequest};
@@ -26,8 +27,8 @@ impl Usage {
     /// The quota usage of one lock grant.
     pub(super) const GRANT: Usage = Usage { locks: 1, waiters: 0 };
 
-    /// The usage that one waiting call adds. Only an acquire also counts as a lock. An upgrade does not, because its
-    /// shared grant is already counted.
+    /// The usage that one waiting call adds. Only an acquire also counts as a lock. An upgrade does
+    /// not, because its shared grant is already counted.
     pub(super) fn of_wait(ask: WaitRequest) -> Usage {
         Usage { locks: matches!(ask, WaitRequest::Lock { .. }).into(), waiters: 1 }
     }
@@ -63,7 +64,8 @@ impl SessionRegistry {
         }
     }
 
-    /// True if the session `id`, live or ended, belongs to a principal that is neither `principal` nor anonymous.
+    /// True if the session `id`, live or ended, belongs to a principal that is neither `principal`
+    /// nor anonymous.
     pub(in crate::machine) fn is_foreign(&self, id: SessionId, principal: PrincipalId) -> bool {
         let owner = self.sessions.table.find(&id).map(|slot| self.principal(slot));
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
@@ -79,8 +81,9 @@ impl SessionRegistry {
         self.principal_of(SessionId(call.session)).map_or(Setter::OTHERS, Setter)
     }
 
-    /// True if applying `call` would remove an earlier call from its session's deduplication window. That happens if
-    /// `call.answered_below` confirms that the client has the reply to the window's oldest call.
+    /// True if applying `call` would remove an earlier call from its session's deduplication
+    /// window. That happens if `call.answered_below` confirms that the client has the reply to the
+    /// window's oldest call.
     pub(in crate::machine) fn frees_call(&self, call: Call) -> bool {
         let session =
             self.find_caller(SessionId(call.session)).map(|slot| &self.sessions.table[slot]);
@@ -88,7 +91,8 @@ impl SessionRegistry {
         oldest.is_some_and(|(sequence, _)| *sequence < call.answered_below)
     }
 
-    /// Returns the current usage and the capacity of `table`, one of the tables that all sessions share.
+    /// Returns the current usage and the capacity of `table`, one of the tables that all sessions
+    /// share.
     pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
         let (rows, leases) = (self.sessions.table.len(), self.sessions.leases);
         match table {
@@ -115,8 +119,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Scans the next part of the session table, and adds the principal's usage of `table` to the running count
-    /// `tally`.
+    /// Scans the next part of the session table, and adds the principal's usage of `table` to the
+    /// running count `tally`.
     pub(in crate::machine) fn count(
         &self,
         table: SharedTable,
@@ -140,8 +144,8 @@ impl SessionRegistry {
     #[inline(never)]
     pub(super) fn add_usage(&mut self, principal: PrincipalId, usage: Usage) {
         assert!(principal != PrincipalId::ANONYMOUS, "unowned sessions have no quota");
-        // Use `get_mut`, which takes half the instructions of `entry`. The extra `insert` is needed only on a
-        // principal's first use.
+        // Use `get_mut`, which takes half the instructions of `entry`. The extra `insert` is needed
+        // only on a principal's first use.
         match self.usage.get_mut(&principal) {
             Some(used) => used.add(usage),
             None => _ = self.usage.insert(principal, usage),

@@ -1,20 +1,22 @@
-//! Proxied waits: lock waits that a gateway began on behalf of an *owner*, which is the session or lease of the
-//! gateway's client.
+//! Proxied waits: lock waits that a gateway began on behalf of an *owner*, which is the session or
+//! lease of the gateway's client.
 //!
-//! The waiter belongs to its owner, so it is granted, checked for deadlocks and ended with its owner like any other
-//! waiter. The gateway's call is *attached* to the waiter, and gets the wait's outcome.
+//! The waiter belongs to its owner, so it is granted, checked for deadlocks and ended with its
+//! owner like any other waiter. The gateway's call is *attached* to the waiter, and gets the wait's
+//! outcome.
 //!
-//! The call may end first: by timeout, by cancellation or with the gateway's session. If `keep_ms` is 0, the wait then
-//! ends too. Otherwise it stays queued for `keep_ms`, and a later call with the same idempotency key attaches to it. A
-//! grant that is made while no call is attached is *provisional*: it lapses unless a later call claims it
-//! (`locks/proxied.rs`).
+//! The call may end first: by timeout, by cancellation or with the gateway's session. If `keep_ms`
+//! is 0, the wait then ends too. Otherwise it stays queued for `keep_ms`, and a later call with the
+//! same idempotency key attaches to it. A grant that is made while no call is attached is
+//! *provisional*: it lapses unless a later call claims it (`locks/proxied.rs`).
 //!
 //! # Invariants
 //!
 //! - A waiter has at most one attached call. It can have none only if `keep_ms` is above 0.
-//! - Both the owner and the attached call's session list the waiter, so that it is found when either of them ends.
-//! - The waiter's deadline is the attached call's timeout. If no call is attached, it is the time at which `keep_ms`
-//!   runs out.
+//! - Both the owner and the attached call's session list the waiter, so that it is found when
+//!   either of them ends.
+//! - The waiter's deadline is the attached call's timeout. If no call is attached, it is the time
+//!   at which `keep_ms` runs out.
 
 use super::waiters::{Waiter, Waiters};
 use super::{Owned, SessionRegistry, Timer};
@@ -31,7 +33,8 @@ pub(in crate::machine) struct Proxy {
     pub(in crate::machine) key: [u8; 16],
     /// True if an idempotency record is written when the lock is granted.
     pub(in crate::machine) is_recorded: bool,
-    /// The time for which the wait stays in its waitlist while no call is attached, in milliseconds.
+    /// The time for which the wait stays in its waitlist while no call is attached, in
+    /// milliseconds.
     pub(in crate::machine) keep_ms: u32,
     pub(super) caller: Option<Caller>,
 }
@@ -75,8 +78,8 @@ impl SessionRegistry {
         u64::from(self.sessions.table[owner].waits) >= wire::limits::WINDOW_WAITS_MAX
     }
 
-    /// Marks a wait that has just begun as proxied, that is, made by a gateway for its owner. The gateway's call must
-    /// be attached next.
+    /// Marks a wait that has just begun as proxied, that is, made by a gateway for its owner. The
+    /// gateway's call must be attached next.
     pub(in crate::machine) fn make_proxied(&mut self, waiter: u32, proxy: Proxy) {
         let Waiter { ticket, wait, .. } = &mut self.waiters.rows[waiter];
         let before = self.waiters.proxied.insert((wait.session, proxy.key), waiter);
@@ -84,8 +87,8 @@ impl SessionRegistry {
         (wait.sequence, wait.proxy) = (*ticket, Some(Box::new(proxy)));
     }
 
-    /// Attaches a gateway's call to a wait for up to `wait_ms`. A previously attached call is answered as if it had
-    /// timed out.
+    /// Attaches a gateway's call to a wait for up to `wait_ms`. A previously attached call is
+    /// answered as if it had timed out.
     pub(in crate::machine) fn attach_call(
         &mut self,
         waiter: u32,
@@ -112,11 +115,11 @@ impl SessionRegistry {
         self.waiters.rows[waiter].wait.proxy.as_ref().is_some_and(|proxy| proxy.keeps_place())
     }
 
-    /// If the lock were granted to this waiter now, returns the time by which a gateway's poll would have to claim the
-    /// grant. An unclaimed grant lapses at that time.
+    /// If the lock were granted to this waiter now, returns the time by which a gateway's poll
+    /// would have to claim the grant. An unclaimed grant lapses at that time.
     ///
-    /// Returns `None` if no claim would be needed: the wait is not proxied, a gateway's call is attached to receive the
-    /// grant, or the feature level is below `PROVISIONAL_GRANTS`.
+    /// Returns `None` if no claim would be needed: the wait is not proxied, a gateway's call is
+    /// attached to receive the grant, or the feature level is below `PROVISIONAL_GRANTS`.
     #[inline]
     pub(in crate::machine) fn provisional_until(&self, waiter: u32) -> Option<Elapsed> {
         let wait = &self.waiters.rows[waiter].wait;
@@ -127,7 +130,8 @@ impl SessionRegistry {
         proxy.caller.is_none() && self.level() >= Level::PROVISIONAL_GRANTS
     }
 
-    /// Answers the call attached to a proxied wait, if any. The wait itself stays in its waitlist for `keep_ms`.
+    /// Answers the call attached to a proxied wait, if any. The wait itself stays in its waitlist
+    /// for `keep_ms`.
     pub(in crate::machine) fn detach_call(
         &mut self,
         waiter: u32,
@@ -156,8 +160,8 @@ impl SessionRegistry {
         self.waiters.rows[waiter].wait.proxy.as_mut().expect("the wait is proxied")
     }
 
-    /// Saves the sessions of a waiter's owner and gateway for the running snapshot. Must be called before the waiter
-    /// changes.
+    /// Saves the sessions of a waiter's owner and gateway for the running snapshot. Must be called
+    /// before the waiter changes.
     #[inline]
     pub(super) fn save_sessions_of(&mut self, waiter: u32) {
         let wait = &self.waiters.rows[waiter].wait;
@@ -168,9 +172,10 @@ impl SessionRegistry {
         }
     }
 
-    /// Checks a proxied wait against the clock, because its timer may be late. Returns `LockTimeout` if the wait has
-    /// expired, `SessionUnknown` if it ends because the gateway's session is over, and `None` if it is still valid. The
-    /// caller has already checked the owner's session.
+    /// Checks a proxied wait against the clock, because its timer may be late. Returns
+    /// `LockTimeout` if the wait has expired, `SessionUnknown` if it ends because the gateway's
+    /// session is over, and `None` if it is still valid. The caller has already checked the owner's
+    /// session.
     #[cold]
     pub(super) fn proxied_wait_is_over(
         &self,
@@ -202,13 +207,13 @@ impl SessionRegistry {
         assert!(listed == Some(waiter), "a proxied wait is found by its key");
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
-        // A grant is provisional if no gateway call is attached to receive it. The owner's lease must then last until
-        // the gateway's next poll. So skip `renew` below, which would replace the later deadline that `outlast_wait`
-        // gave the lease.
+        // A grant is provisional if no gateway call is attached to receive it. The owner's lease
+        // must then last until the gateway's next poll. So skip `renew` below, which would replace
+        // the later deadline that `outlast_wait` gave the lease.
         let is_provisional = matches!(outcome, Outcome::Done { .. }) && self.needs_claim(proxy);
         if self.is_session_over(owner, context.now) {
-            // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that its own session has
-            // ended.
+            // Report `OwnerUnknown`, because the gateway would take `SessionUnknown` to mean that
+            // its own session has ended.
             outcome = Outcome::refused(Code::OwnerUnknown);
         } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
             self.renew(owner);

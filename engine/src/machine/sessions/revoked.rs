@@ -1,7 +1,8 @@
-//! Revoked lock grants, remembered so that their holder can distinguish a revocation from other ways of losing a lock.
+//! Revoked lock grants, remembered so that their holder can distinguish a revocation from other
+//! ways of losing a lock.
 //!
-//! A session remembers its most recently revoked grants for as long as it lives. It no longer owns them: a call with
-//! such a grant's fencing token is refused, with the reason for the revocation.
+//! A session remembers its most recently revoked grants for as long as it lives. It no longer owns
+//! them: a call with such a grant's fencing token is refused, with the reason for the revocation.
 
 use super::SessionRegistry;
 use crate::limits::REVOKED_GRANTS_REMEMBERED_MAX;
@@ -30,8 +31,8 @@ impl SessionRegistry {
         assert!(taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
     }
 
-    /// Refuses a call whose session has no grant with this fencing token. If the grant was revoked, the refusal gives
-    /// the reason for the revocation. Otherwise it uses `code`.
+    /// Refuses a call whose session has no grant with this fencing token. If the grant was revoked,
+    /// the refusal gives the reason for the revocation. Otherwise it uses `code`.
     pub(in crate::machine) fn refused_under(
         &self,
         session: u32,

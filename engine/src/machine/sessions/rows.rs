@@ -24,7 +24,8 @@ use wire::bytes::u64_at;
 use wire::limits::{SESSION_ENDED_MS, WINDOW_WAITS_MAX};
 use wire::{Call, Code};
 
-/// The number of slots in the lookup cache of recently used sessions, which is indexed by one byte of a hash.
+/// The number of slots in the lookup cache of recently used sessions, which is indexed by one byte
+/// of a hash.
 const RECENT: usize = 256;
 
 /// A shard's live and recently ended sessions.
@@ -41,14 +42,16 @@ pub(super) struct Sessions {
     pub(super) separate: usize,
     /// The number of sessions that have expired since this replica started. Not replicated state.
     expired: u64,
-    /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit saves the keyed hash
-    /// and two CPU cache misses. Each hit is verified against its row, so colliding ids only fall back to the table.
+    /// A lookup cache of the slots of recently used sessions, indexed by [`recent_place`]. A hit
+    /// saves the keyed hash and two CPU cache misses. Each hit is verified against its row, so
+    /// colliding ids only fall back to the table.
     ///
-    /// The slots are `Cell`s so that read-only lookups can fill the cache. The leader does such a lookup before it
-    /// proposes each request, to check the session's principal. Without `Cell`s, those lookups would all miss until one
-    /// of the session's requests was applied.
+    /// The slots are `Cell`s so that read-only lookups can fill the cache. The leader does such a
+    /// lookup before it proposes each request, to check the session's principal. Without `Cell`s,
+    /// those lookups would all miss until one of the session's requests was applied.
     recent: Box<[Cell<u32>; RECENT]>,
-    /// The ids of recently ended sessions, at old feature levels. Empty from `Level::BOUNDED_WORK` on.
+    /// The ids of recently ended sessions, at old feature levels. Empty from `Level::BOUNDED_WORK`
+    /// on.
     pub(super) ended: EndedIds,
     /// The feature level that was in effect when the snapshot in progress began.
     pub(super) walk_level: Level,
@@ -61,13 +64,15 @@ pub(super) struct Session {
     pub(super) ttl_ms: u32,
     pub(super) state: SessionState,
     pub(super) lease: Option<Lease>,
-    /// The principal that may use this session. Anybody may use a session of [`PrincipalId::ANONYMOUS`].
+    /// The principal that may use this session. Anybody may use a session of
+    /// [`PrincipalId::ANONYMOUS`].
     pub(super) principal: PrincipalId,
     /// The time at which the session expires or, if it has ended, at which its row is removed.
     pub(super) deadline: Elapsed,
     pub(super) window: Window,
-    /// The window for calls that may wait for a long time. They have their own sequence numbers, from
-    /// [`Call::WAIT_WINDOW_START`], and so are called separately numbered calls. Allocated on first use.
+    /// The window for calls that may wait for a long time. They have their own sequence numbers,
+    /// from [`Call::WAIT_WINDOW_START`], and so are called separately numbered calls. Allocated on
+    /// first use.
     pub(super) separate: Option<Box<Window>>,
     pub(super) owned: Holdings,
     /// The number of waiters in `owned`.
@@ -118,7 +123,8 @@ impl Session {
         self.state == SessionState::Ended || self.deadline <= now
     }
 
-    /// Returns the deduplication window for a call's sequence number, or `None` if that window is not allocated yet.
+    /// Returns the deduplication window for a call's sequence number, or `None` if that window is
+    /// not allocated yet.
     #[inline]
     pub(super) fn window_of(&self, sequence: u64) -> Option<&Window> {
         if Call::is_in_wait_window(sequence) {
@@ -232,11 +238,12 @@ impl SessionRegistry {
         if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::GRANT);
         }
-        // If an ended session has just lost its last object, remove the deferred job that releases its objects.
+        // If an ended session has just lost its last object, remove the deferred job that releases
+        // its objects.
         //
-        // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in snapshots, so a
-        // replica that loads a snapshot lacks the leftover job. It then divides its step budget differently from the
-        // other replicas.
+        // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in
+        // snapshots, so a replica that loads a snapshot lacks the leftover job. It then divides its
+        // step budget differently from the other replicas.
         if self.has_ended(session) && self.level >= Level::LOCK_FIXES {
             self.note_ended(session);
         }
@@ -247,7 +254,8 @@ impl SessionRegistry {
         self.sessions.table[session].owned.get(number)
     }
 
-    /// Up to `most` of a session's grants and waiters whose fence or ticket is above `number`, in ascending order.
+    /// Up to `most` of a session's grants and waiters whose fence or ticket is above `number`, in
+    /// ascending order.
     pub(in crate::machine) fn owned_after(
         &self,
         session: u32,
@@ -336,9 +344,9 @@ impl SessionRegistry {
         ttl_ms: u32,
         principal: PrincipalId,
     ) -> Outcome {
-        // Refuse the session if its id is a recorded idempotency key. Below feature level 15, a write is deduplicated
-        // by opening a session whose id is the write's key. If the key has a record, the write was already applied, and
-        // a new session would let it be applied again.
+        // Refuse the session if its id is a recorded idempotency key. Below feature level 15, a
+        // write is deduplicated by opening a session whose id is the write's key. If the key has a
+        // record, the write was already applied, and a new session would let it be applied again.
         let is_recorded = self.recorded(principal, id.0).is_some();
         if self.sessions.ended.contains(id) || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
@@ -361,7 +369,8 @@ impl SessionRegistry {
     pub(in crate::machine) fn renew(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         let deadline = self.clock + session_time(session.ttl_ms);
-        // While a lease waits for a lock, its deadline is extended past the wait's end. Keep that extension.
+        // While a lease waits for a lock, its deadline is extended past the wait's end. Keep that
+        // extension.
         let is_extended = session.lease.is_some() && session.waits > 0;
         if !is_extended || deadline > session.deadline {
             self.set_deadline(slot, deadline);
@@ -387,9 +396,10 @@ impl SessionRegistry {
 
     /// Marks a session as ended. The caller must already have ended the waits in `Session::window`.
     ///
-    /// A deferred job, which may take several entries, then releases the session's objects. It also ends the remaining
-    /// waits: those in `Session::separate`, and those that a gateway began for this session. The row is kept for a
-    /// while, so that later calls with this session id are refused.
+    /// A deferred job, which may take several entries, then releases the session's objects. It also
+    /// ends the remaining waits: those in `Session::separate`, and those that a gateway began for
+    /// this session. The row is kept for a while, so that later calls with this session id are
+    /// refused.
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
         let until = retention_deadline(self.clock);
         let session = self.sessions.table.row_mut(slot);
@@ -414,8 +424,8 @@ impl SessionRegistry {
         self.note_ended(slot);
     }
 
-    /// Keeps a deferred cleanup job registered for an ended session while the session still owns objects, and removes
-    /// the job once it owns none.
+    /// Keeps a deferred cleanup job registered for an ended session while the session still owns
+    /// objects, and removes the job once it owns none.
     pub(in crate::machine) fn note_ended(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.state == SessionState::Ended, "the session has ended");
@@ -424,16 +434,16 @@ impl SessionRegistry {
         self.note_unfinished(before, if has { number } else { 0 }, DeferredJob::Session(slot));
     }
 
-    /// Updates a session's deferred job if the session has ended. Called when an object that the session owns is loaded
-    /// from a snapshot.
+    /// Updates a session's deferred job if the session has ended. Called when an object that the
+    /// session owns is loaded from a snapshot.
     pub(in crate::machine) fn note_if_ended(&mut self, slot: u32) {
         if self.has_ended(slot) {
             self.note_ended(slot);
         }
     }
 
-    /// Removes an ended session's row, once the time for which its id must be remembered is over. If the session still
-    /// owns something, keeps the row for another such period.
+    /// Removes an ended session's row, once the time for which its id must be remembered is over.
+    /// If the session still owns something, keeps the row for another such period.
     pub(in crate::machine) fn forget_session(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.deadline <= self.clock, "an ended session is never forgotten early");
@@ -448,7 +458,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes the row of an ended session or of a lease. The session or lease must own nothing and have no timer.
+    /// Removes the row of an ended session or of a lease. The session or lease must own nothing and
+    /// have no timer.
     pub(super) fn remove_row(&mut self, slot: u32) {
         let row = self.sessions.table.remove(slot);
         assert!(row.owned.is_empty(), "nothing refers to a removed row");
@@ -475,9 +486,9 @@ pub(in crate::machine) enum CallStatus {
 }
 
 impl SessionRegistry {
-    /// Records that the client has received the replies to all calls with sequence numbers less than `below`. Returns
-    /// true if this is new information. The caller must then remove those calls with
-    /// [`SessionRegistry::take_answered`].
+    /// Records that the client has received the replies to all calls with sequence numbers less
+    /// than `below`. Returns true if this is new information. The caller must then remove those
+    /// calls with [`SessionRegistry::take_answered`].
     #[inline(always)]
     pub(in crate::machine) fn on_answered(&mut self, slot: u32, below: u64) -> bool {
         if below <= self.sessions.table[slot].window.answered_below {
@@ -488,9 +499,9 @@ impl SessionRegistry {
         true
     }
 
-    /// Removes the calls with sequence numbers less than `below` from `Session::separate`, the window for calls that
-    /// may wait for a long time. Stops at a call that is still waiting, and returns its waiter for the caller to
-    /// cancel.
+    /// Removes the calls with sequence numbers less than `below` from `Session::separate`, the
+    /// window for calls that may wait for a long time. Stops at a call that is still waiting, and
+    /// returns its waiter for the caller to cancel.
     pub(in crate::machine) fn take_answered_separate(
         &mut self,
         slot: u32,
@@ -506,9 +517,9 @@ impl SessionRegistry {
         None
     }
 
-    /// True if neither the session nor the shard has reached its limit of calls in `Session::separate` windows.
-    /// Answered calls can count too: calls are removed in order, so one waiting call keeps all later calls in the
-    /// window.
+    /// True if neither the session nor the shard has reached its limit of calls in
+    /// `Session::separate` windows. Answered calls can count too: calls are removed in order, so
+    /// one waiting call keeps all later calls in the window.
     pub(in crate::machine) fn has_room_for_separate_call(&self, slot: u32) -> bool {
         let of_session = self.sessions.table[slot].separate_count() as u64;
         of_session < WINDOW_WAITS_MAX && self.sessions.separate < WAIT_CALLS_MAX
@@ -522,8 +533,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Removes answered calls from a session's window. Stops at a waiting call, and returns its waiter for the caller
-    /// to cancel.
+    /// Removes answered calls from a session's window. Stops at a waiting call, and returns its
+    /// waiter for the caller to cancel.
     #[inline(always)]
     pub(in crate::machine) fn take_answered(&mut self, slot: u32) -> Option<u32> {
         let window = &mut self.sessions.table.row_mut(slot).window;
@@ -550,8 +561,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Stores a call in its session's deduplication window. If a snapshot is in progress, the caller must first save
-    /// the session's row for that snapshot.
+    /// Stores a call in its session's deduplication window. If a snapshot is in progress, the
+    /// caller must first save the session's row for that snapshot.
     #[inline(always)]
     pub(in crate::machine) fn remember(&mut self, slot: u32, sequence: u64, call_state: CallState) {
         self.sessions.separate += usize::from(Call::is_in_wait_window(sequence));
@@ -564,8 +575,9 @@ pub(super) fn retention_deadline(now: Elapsed) -> Elapsed {
     now + millis(SESSION_ENDED_MS)
 }
 
-/// The time for which a session lives after a logged renewal: 1.25 times its TTL. Not every heartbeat is logged, so the
-/// last logged renewal may be up to a quarter of the TTL older than the client's last heartbeat.
+/// The time for which a session lives after a logged renewal: 1.25 times its TTL. Not every
+/// heartbeat is logged, so the last logged renewal may be up to a quarter of the TTL older than the
+/// client's last heartbeat.
 pub(super) fn session_time(ttl_ms: u32) -> Duration {
     millis(ttl_ms) + millis(ttl_ms) / 4
 }

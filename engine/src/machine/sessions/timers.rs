@@ -1,17 +1,19 @@
 //! Timers, ordered by deadline.
 //!
-//! A timer belongs to one object, which stores its deadline and has a number from the registry's counter. (deadline,
-//! number) orders the timers and identifies one for removal. No object has two timers. Timers are not stored in
-//! snapshots. They are armed again from the objects' deadlines when a snapshot is loaded.
+//! A timer belongs to one object, which stores its deadline and has a number from the registry's
+//! counter. (deadline, number) orders the timers and identifies one for removal. No object has two
+//! timers. Timers are not stored in snapshots. They are armed again from the objects' deadlines
+//! when a snapshot is loaded.
 //!
 //! Separate maps keep the common cases cheap:
 //!
-//! - Session timers are many, and seldom change. The timers of calls change often, so they have a separate, small map.
-//! - Messages that are delivered together share a deadline and have adjacent ids, so their timers are stored as
-//!   bitmaps, with one bit for each message.
-//! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its outages
-//!   ([`crate::outage`]). Recording an outage only changes that offset, and so brings all these timers forward without
-//!   touching them.
+//! - Session timers are many, and seldom change. The timers of calls change often, so they have a
+//!   separate, small map.
+//! - Messages that are delivered together share a deadline and have adjacent ids, so their timers
+//!   are stored as bitmaps, with one bit for each message.
+//! - TTLs and delays use the expiry clock, which is ahead of the shard's clock by the sum of its
+//!   outages ([`crate::outage`]). Recording an outage only changes that offset, and so brings all
+//!   these timers forward without touching them.
 
 use super::SessionRegistry;
 use super::numbers::Numbers;
@@ -37,7 +39,8 @@ pub(in crate::machine) enum Timer {
     Wait(u32),
     /// A message's visibility timeout ends. The timer's number is the message's id.
     Message,
-    /// A message's delay or time to live ends, by the expiry clock. The timer's number is the message's id.
+    /// A message's delay or time to live ends, by the expiry clock. The timer's number is the
+    /// message's id.
     MessageExpiry,
     /// A queue service timer that does not belong to a single message.
     Queue(QueueTimer, u32),
@@ -64,8 +67,8 @@ pub(super) struct Timers {
     pub(super) messages: Numbers<Elapsed>,
     pub(super) others: BTreeMap<(Elapsed, u64), Timer>,
     pub(super) expiries: Expiries,
-    /// The earliest deadline of any timer, on the shard's clock. Cached, because every log entry reads it at least
-    /// once.
+    /// The earliest deadline of any timer, on the shard's clock. Cached, because every log entry
+    /// reads it at least once.
     earliest: Elapsed,
 }
 
@@ -91,7 +94,8 @@ impl Default for Timers {
 }
 
 impl Expiries {
-    /// Returns the earliest timer's deadline, and the number of the object that the timer belongs to.
+    /// Returns the earliest timer's deadline, and the number of the object that the timer belongs
+    /// to.
     fn first(&self) -> (Elapsed, u64) {
         let key = self.keys.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         key.min(self.messages.first().unwrap_or(NO_TIMER))
@@ -105,8 +109,8 @@ impl Expiries {
 }
 
 impl Timers {
-    /// Arms a timer, identified by `deadline` and its object's `number`. Does nothing for a deadline of
-    /// [`Elapsed::MAX`].
+    /// Arms a timer, identified by `deadline` and its object's `number`. Does nothing for a
+    /// deadline of [`Elapsed::MAX`].
     #[inline]
     pub(super) fn arm(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         if deadline == Elapsed::MAX {
@@ -136,7 +140,8 @@ impl Timers {
         self.earliest = self.earliest.min(expiries.earliest);
     }
 
-    /// Disarms and returns the expiry timer of a message or cache entry. Returns `None` if the timer has already fired.
+    /// Disarms and returns the expiry timer of a message or cache entry. Returns `None` if the
+    /// timer has already fired.
     pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) -> Option<Timer> {
         let timer = match self.expiries.messages.remove(deadline, number) {
             true => Timer::MessageExpiry,
@@ -148,7 +153,8 @@ impl Timers {
         Some(timer)
     }
 
-    /// Sets the time by which the expiry clock is ahead of the shard's clock, and recomputes the earliest deadline.
+    /// Sets the time by which the expiry clock is ahead of the shard's clock, and recomputes the
+    /// earliest deadline.
     pub(super) fn set_downtime(&mut self, nanos: u64) {
         assert!(nanos >= self.expiries.downtime, "the expiry clock never goes back");
         self.expiries.downtime = nanos;
@@ -156,8 +162,8 @@ impl Timers {
         self.earliest = self.first().0.min(self.expiries.earliest);
     }
 
-    /// Disarms the timer identified by `deadline` and its object's `number`. Does nothing if the timer has already
-    /// fired.
+    /// Disarms the timer identified by `deadline` and its object's `number`. Does nothing if the
+    /// timer has already fired.
     pub(super) fn disarm(&mut self, deadline: Elapsed, number: u64) {
         if deadline != Elapsed::MAX {
             self.others.remove(&(deadline, number));
@@ -188,15 +194,16 @@ impl Timers {
         }
     }
 
-    /// Returns the deadline and the object number of the earliest timer, ignoring those in `expiries`. The deadline is
-    /// [`Elapsed::MAX`] if there is no such timer.
+    /// Returns the deadline and the object number of the earliest timer, ignoring those in
+    /// `expiries`. The deadline is [`Elapsed::MAX`] if there is no such timer.
     fn first(&self) -> (Elapsed, u64) {
         let session = self.sessions.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         let other = self.others.first_key_value().map_or(NO_TIMER, |(key, _)| *key);
         session.min(other).min(self.messages.first().unwrap_or(NO_TIMER))
     }
 
-    /// Removes the first timer that is due at `now`, and returns it with the number of the object that it belongs to.
+    /// Removes the first timer that is due at `now`, and returns it with the number of the object
+    /// that it belongs to.
     pub(super) fn take_due(&mut self, now: Elapsed) -> Option<(u64, Timer)> {
         if !self.is_overdue(now) {
             return None;

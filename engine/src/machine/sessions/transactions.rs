@@ -1,7 +1,9 @@
-//! An index of the locks that each transaction holds and awaits in this shard, for deadlock detection.
+//! An index of the locks that each transaction holds and awaits in this shard, for deadlock
+//! detection.
 //!
-//! Only a transaction that may hold several locks has a row. A single-lock transaction cannot be in a cycle, and costs
-//! nothing here. The index is derived from the grants and waiters, so snapshots omit it.
+//! Only a transaction that may hold several locks has a row. A single-lock transaction cannot be in
+//! a cycle, and costs nothing here. The index is derived from the grants and waiters, so snapshots
+//! omit it.
 
 use super::SessionRegistry;
 use super::waiters::WaitRequest;
@@ -14,7 +16,8 @@ use core::ops::Bound;
 /// A lock transaction, as its client identifies it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::machine) struct Transaction {
-    /// The start time by the client's clock, in milliseconds; 0 if the transaction holds at most one lock.
+    /// The start time by the client's clock, in milliseconds; 0 if the transaction holds at most
+    /// one lock.
     pub(in crate::machine) begun_ms: u64,
     /// The transaction's number within its session.
     pub(in crate::machine) id: u64,
@@ -84,7 +87,8 @@ impl SessionRegistry {
         }
     }
 
-    /// Adds a new wait to the index of waits by transaction. Does nothing for a wait outside a transaction.
+    /// Adds a new wait to the index of waits by transaction. Does nothing for a wait outside a
+    /// transaction.
     #[inline]
     pub(super) fn note_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
         let Some(owner) = ask.owner(session) else { return };
@@ -143,8 +147,8 @@ impl SessionRegistry {
         }
     }
 
-    /// True if a transaction has `TRANSACTION_WAITS_MAX` waiting calls. Granting a lock to a transaction iterates over
-    /// all its waits, so the limit bounds the cost of a grant.
+    /// True if a transaction has `TRANSACTION_WAITS_MAX` waiting calls. Granting a lock to a
+    /// transaction iterates over all its waits, so the limit bounds the cost of a grant.
     pub(in crate::machine) fn is_at_wait_limit(&self, owner: Owner) -> bool {
         let (session, number) = owner.key();
         let untracked =
@@ -173,7 +177,8 @@ impl SessionRegistry {
         !self.tracked_waits.is_empty()
     }
 
-    /// Iterates in order over the waits of tracked transactions that began after `ticket`, as (ticket, slot) pairs.
+    /// Iterates in order over the waits of tracked transactions that began after `ticket`, as
+    /// (ticket, slot) pairs.
     #[inline]
     pub(in crate::machine) fn tracked_waits_after(
         &self,

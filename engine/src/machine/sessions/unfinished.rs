@@ -1,17 +1,19 @@
-//! The list of deferred jobs: work that was too much for one log entry, and that `apply/deferred.rs` continues in later
-//! entries.
+//! The list of deferred jobs: work that was too much for one log entry, and that
+//! `apply/deferred.rs` continues in later entries.
 //!
 //! # Invariants
 //!
-//! - The list is derived from the rest of the state, and is in no snapshot. There is a job for each ended session that
-//!   still owns something, each lock whose next waiter can be admitted, and each queue with both a ready message and a
-//!   waiter.
-//! - A job's key is the same on every replica: a session's number, or the ticket of the next waiter of a lock or queue.
+//! - The list is derived from the rest of the state, and is in no snapshot. There is a job for each
+//!   ended session that still owns something, each lock whose next waiter can be admitted, and each
+//!   queue with both a ready message and a waiter.
+//! - A job's key is the same on every replica: a session's number, or the ticket of the next waiter
+//!   of a lock or queue.
 
 use super::{Resource, SessionRegistry};
 use alloc::vec::Vec;
 
-/// A job that needs more steps than one log entry may use, so it continues while later entries are applied.
+/// A job that needs more steps than one log entry may use, so it continues while later entries are
+/// applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) enum DeferredJob {
     /// Release the objects of the ended session in this slot.
@@ -38,7 +40,8 @@ impl SessionRegistry {
         self.unfinished.get(&number) == Some(&job)
     }
 
-    /// Moves a job from the key `before` to the key `after`. A key of 0 means that the job is not listed.
+    /// Moves a job from the key `before` to the key `after`. A key of 0 means that the job is not
+    /// listed.
     pub(super) fn note_unfinished(&mut self, before: u64, after: u64, job: DeferredJob) {
         if before == after {
             return;

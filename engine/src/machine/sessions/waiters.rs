@@ -2,17 +2,20 @@
 //!
 //! # How it works
 //!
-//! - A call that cannot be satisfied now joins the [`Waitlist`] in the row of its *resource*: the lock or queue that it
-//!   waits for. The waiters themselves are stored here, so every wait ends in the same way: by timeout, by
-//!   cancellation, with its session, or by being served.
-//! - A service gets the next waiter from [`SessionRegistry::next_waiter`]. With [`SessionRegistry::update_unserved`] it
-//!   reports whether it has left a waiter that could be served, so that a later log entry serves that waiter.
-//! - A waiter stores its resource's name, because the session's snapshot row needs it and the registry sees no service's rows.
+//! - A call that cannot be satisfied now joins the [`Waitlist`] in the row of its *resource*: the
+//!   lock or queue that it waits for. The waiters themselves are stored here, so every wait ends in
+//!   the same way: by timeout, by cancellation, with its session, or by being served.
+//! - A service gets the next waiter from [`SessionRegistry::next_waiter`]. With
+//!   [`SessionRegistry::update_unserved`] it reports whether it has left a waiter that could be
+//!   served, so that a later log entry serves that waiter.
+//! - A waiter stores its resource's name, because the session's snapshot row needs it and the
+//!   registry sees no service's rows.
 //!
 //! # Invariants
 //!
-//! - A waitlist is ordered by *ticket*, a number that each waiter gets on arrival. The exception is an upgrade from
-//!   shared to exclusive, which goes first, because nobody else could be served before it.
+//! - A waitlist is ordered by *ticket*, a number that each waiter gets on arrival. The exception is
+//!   an upgrade from shared to exclusive, which goes first, because nobody else could be served
+//!   before it.
 //! - A waiter whose wait or session has expired is not served, even if its timer has not fired.
 
 use super::proxied::Proxy;
@@ -43,8 +46,8 @@ pub(super) struct Waiters {
 
 /// A call that waits.
 pub(in crate::machine) struct Waiter {
-    /// A number from the shard's counter. It increases in arrival order, and determines the waiter's position in the
-    /// waitlist.
+    /// A number from the shard's counter. It increases in arrival order, and determines the
+    /// waiter's position in the waitlist.
     pub(in crate::machine) ticket: u64,
     pub(in crate::machine) resource: Resource,
     pub(in crate::machine) wait: Wait,
@@ -62,11 +65,11 @@ pub(in crate::machine) struct Wait {
     pub(in crate::machine) name: SmallBytes,
     /// The caller's free-text note, for diagnosis.
     pub(in crate::machine) note: SmallBytes,
-    /// The time at which the wait began, or [`Elapsed::ZERO`] if the feature level was below `Level::EXTENDED_LOCKS`
-    /// then.
+    /// The time at which the wait began, or [`Elapsed::ZERO`] if the feature level was below
+    /// `Level::EXTENDED_LOCKS` then.
     pub(in crate::machine) since: Elapsed,
-    /// Set if a gateway began this wait for a client. `session` is then the slot of the client's session or lease, not
-    /// of the gateway's session, and `sequence` is the waiter's ticket.
+    /// Set if a gateway began this wait for a client. `session` is then the slot of the client's
+    /// session or lease, not of the gateway's session, and `sequence` is the waiter's ticket.
     pub(in crate::machine) proxy: Option<Box<Proxy>>,
 }
 
@@ -74,7 +77,8 @@ pub(in crate::machine) struct Wait {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Claim {
     pub(in crate::machine) mode: LockMode,
-    /// The duration of the grant's lease, in milliseconds; 0 = the grant lasts as long as the session.
+    /// The duration of the grant's lease, in milliseconds; 0 = the grant lasts as long as the
+    /// session.
     pub(in crate::machine) lease_ms: u32,
     /// The minimum time for which no other owner gets the lock, counted from the grant.
     pub(in crate::machine) hold_min_ms: u32,
@@ -145,7 +149,8 @@ impl WaitRequest {
         }
     }
 
-    /// Returns the lock owner, which is `session` plus this request's transaction. Returns `None` for a queue request.
+    /// Returns the lock owner, which is `session` plus this request's transaction. Returns `None`
+    /// for a queue request.
     pub(in crate::machine) fn owner(self, session: u32) -> Option<Owner> {
         match self {
             WaitRequest::Lock { transaction, .. } | WaitRequest::Upgrade { transaction } => {
@@ -177,7 +182,8 @@ pub(in crate::machine) enum Resource {
 pub(in crate::machine) struct Waitlist {
     /// The waiters, in ticket order.
     pub(super) list: List,
-    /// The first waiter's ticket if that waiter could be served, but was left to a deferred job; otherwise 0.
+    /// The first waiter's ticket if that waiter could be served, but was left to a deferred job;
+    /// otherwise 0.
     unserved: u64,
 }
 
@@ -193,7 +199,8 @@ impl Waitlist {
         self.list.len()
     }
 
-    /// The first waiter's ticket if that waiter could be served, but was left to a deferred job; otherwise 0.
+    /// The first waiter's ticket if that waiter could be served, but was left to a deferred job;
+    /// otherwise 0.
     #[inline]
     pub(in crate::machine) fn unserved(&self) -> u64 {
         self.unserved
@@ -262,8 +269,8 @@ impl SessionRegistry {
         waiters
     }
 
-    /// Returns the slots of the waiting calls in a session's `Session::window`, in ticket order. Calls in
-    /// `Session::separate` are not included.
+    /// Returns the slots of the waiting calls in a session's `Session::window`, in ticket order.
+    /// Calls in `Session::separate` are not included.
     pub(in crate::machine) fn waits_of(&self, session: u32) -> Vec<u32> {
         let session = &self.sessions.table[session];
         if session.waits == 0 {
@@ -314,7 +321,8 @@ impl SessionRegistry {
         slot
     }
 
-    /// Ends a wait, and answers its call with `outcome`. Does not serve the resource's other waiters.
+    /// Ends a wait, and answers its call with `outcome`. Does not serve the resource's other
+    /// waiters.
     pub(in crate::machine) fn end_wait(
         &mut self,
         waitlist: &mut Waitlist,
@@ -364,8 +372,8 @@ impl SessionRegistry {
             self.sessions.separate -= 1;
             self.note_ended(caller);
         } else if sequence >= window.answered_below {
-            // Store the outcome for retries. A call below `answered_below` is skipped, because it was cancelled and has
-            // already left the window.
+            // Store the outcome for retries. A call below `answered_below` is skipped, because it
+            // was cancelled and has already left the window.
             window.set(sequence, CallState::Outcome(outcome.clone()));
         }
         context.wakes.push(Wake { session: id, sequence, outcome });
@@ -378,7 +386,8 @@ impl SessionRegistry {
         wait.ask.timeout()
     }
 
-    /// Returns the error to send to a waiter if its wait or session has expired, even if the timer has not fired yet.
+    /// Returns the error to send to a waiter if its wait or session has expired, even if the timer
+    /// has not fired yet.
     pub(in crate::machine) fn wait_is_over(&self, slot: u32, now: Elapsed) -> Option<Code> {
         let wait = &self.waiters.rows[slot].wait;
         if self.sessions.table[wait.session].is_over(now) {
@@ -401,8 +410,8 @@ impl SessionRegistry {
         Some(&self.waiters.rows[waitlist.list.first()?])
     }
 
-    /// Refuses the expired waiters at the front of the waitlist, and returns the slot of the first remaining waiter.
-    /// Returns `None` if no waiter remains or the step budget has run out.
+    /// Refuses the expired waiters at the front of the waitlist, and returns the slot of the first
+    /// remaining waiter. Returns `None` if no waiter remains or the step budget has run out.
     #[inline]
     pub(in crate::machine) fn next_waiter(
         &mut self,
@@ -427,8 +436,8 @@ impl SessionRegistry {
         None
     }
 
-    /// Schedules or cancels the deferred job that serves the waiters of a lock or queue. `unserved` is the first
-    /// waiter's ticket if that waiter could be served, or 0 to cancel the job.
+    /// Schedules or cancels the deferred job that serves the waiters of a lock or queue. `unserved`
+    /// is the first waiter's ticket if that waiter could be served, or 0 to cancel the job.
     pub(in crate::machine) fn update_unserved(
         &mut self,
         waitlist: &mut Waitlist,

@@ -1,17 +1,18 @@
-//! A session's call window: the stored outcomes of recent calls, so that a retried call is answered without being
-//! applied twice.
+//! A session's call window: the stored outcomes of recent calls, so that a retried call is answered
+//! without being applied twice.
 //!
-//! The client has confirmed the replies to all calls numbered below `answered_below`, so a window keeps only the calls
-//! from that number on. A session has at most [`WINDOW_REPLIES_MAX`] ordinary calls, and [`WINDOW_WAITS_MAX`] calls
-//! that are numbered separately because they may wait for long
-//! ([`Call::WAIT_WINDOW_START`](wire::Call::WAIT_WINDOW_START)).
+//! The client has confirmed the replies to all calls numbered below `answered_below`, so a window
+//! keeps only the calls from that number on. A session has at most [`WINDOW_REPLIES_MAX`] ordinary
+//! calls, and [`WINDOW_WAITS_MAX`] calls that are numbered separately because they may wait for
+//! long ([`Call::WAIT_WINDOW_START`](wire::Call::WAIT_WINDOW_START)).
 
 use crate::machine::Outcome;
 use alloc::collections::VecDeque;
 use wire::Call;
 use wire::limits::{WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX};
 
-/// The stored outcomes of a session's recent calls, kept so that a retried call gets the same reply.
+/// The stored outcomes of a session's recent calls, kept so that a retried call gets the same
+/// reply.
 #[derive(Default)]
 pub(super) struct Window {
     pub(super) answered_below: u64,
@@ -59,8 +60,9 @@ impl Window {
 
     /// Removes and returns the oldest call if its sequence number is less than `below`.
     ///
-    /// Also advances `answered_below` towards `below`, but never past a call that is still in the window. The caller
-    /// may therefore stop at any point, and remove the remaining calls in a later log entry.
+    /// Also advances `answered_below` towards `below`, but never past a call that is still in the
+    /// window. The caller may therefore stop at any point, and remove the remaining calls in a
+    /// later log entry.
     pub(super) fn take_below(&mut self, below: u64) -> Option<CallState> {
         let next = self.calls.front().map_or(u64::MAX, |(sequence, _)| *sequence);
         self.answered_below = self.answered_below.max(below.min(next));

@@ -1,11 +1,11 @@
 //! A hash of the whole state, which is equal on all replicas that have applied the same entries.
 //!
-//! It is computed incrementally from the rows of a snapshot. Replicas write those rows in different orders, so the
-//! rows' hashes are summed, which ignores order. Replicas also encode the queues' rows differently, so [`QueueRows`]
-//! normalizes them first.
+//! It is computed incrementally from the rows of a snapshot. Replicas write those rows in different
+//! orders, so the rows' hashes are summed, which ignores order. Replicas also encode the queues'
+//! rows differently, so [`QueueRows`] normalizes them first.
 //!
-//! The hash detects bugs and faulty memory. It is not cryptographic, and does not cover message bodies in sealed pages,
-//! which have their own checksums.
+//! The hash detects bugs and faulty memory. It is not cryptographic, and does not cover message
+//! bodies in sealed pages, which have their own checksums.
 
 use super::SECTIONS;
 use crate::machine::Machine;
@@ -25,8 +25,8 @@ pub struct Digest {
 }
 
 impl Machine {
-    /// Begins to hash the current state. Returns `None` if a snapshot is in progress. No snapshot may begin until the
-    /// hash is done.
+    /// Begins to hash the current state. Returns `None` if a snapshot is in progress. No snapshot
+    /// may begin until the hash is done.
     pub fn digest_begin(&mut self) -> Option<Digest> {
         if self.snapshot_cursor.is_some() {
             return None;
@@ -37,7 +37,8 @@ impl Machine {
         Some(Digest { sum: xxh64(&head, 0), unread: Vec::new(), queues: QueueRows::default() })
     }
 
-    /// Hashes as much of the state as the work budget `slice` allows. Returns the hash once it is complete.
+    /// Hashes as much of the state as the work budget `slice` allows. Returns the hash once it is
+    /// complete.
     pub fn digest_slice(&mut self, digest: &mut Digest, mut slice: Slice) -> Option<u64> {
         let mut cursor = self.snapshot_cursor.take().expect("a hash was begun");
         while let Some(table) = SECTIONS.get(cursor.section) {

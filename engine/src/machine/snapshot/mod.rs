@@ -1,4 +1,5 @@
-//! Snapshots: the whole state as bytes. This file writes them, `restore.rs` loads them, and `backup.rs` loads one into a new cluster.
+//! Snapshots: the whole state as bytes. This file writes them, `restore.rs` loads them, and
+//! `backup.rs` loads one into a new cluster.
 //!
 //! ```text
 //! head:     magic "TCSM" | version u32
@@ -13,34 +14,40 @@
 //! tail:     CRC-32C u32 of all before it
 //! ```
 //!
-//! The `codec` module of each service, of `sessions` and of `outbox` describes its rows. Integers are little-endian. Names and
-//! payloads follow their length, a u32. Timers, counts and what each session owns are derived, and not stored.
+//! The `codec` module of each service, of `sessions` and of `outbox` describes its rows. Integers
+//! are little-endian. Names and payloads follow their length, a u32. Timers, counts and what each
+//! session owns are derived, and not stored.
 //!
 //! A table's rows may come in any order. `snapshot_slice` emits them in the order of a
-//! [`Walk`](super::collections::walk::Walk), which differs between replicas. [`Machine::snapshot`] sorts them for
-//! comparisons, so that equal states give equal bytes.
+//! [`Walk`](super::collections::walk::Walk), which differs between replicas. [`Machine::snapshot`]
+//! sorts them for comparisons, so that equal states give equal bytes.
 //!
 //! # How it works
 //!
-//! A snapshot shows the state at the moment of [`Machine::snapshot_begin`], however long it takes to write. That call
-//! writes the head and starts a *walk*, a copy-on-write iteration, on every table. [`Machine::snapshot_slice`] then
-//! writes a few rows at a time, while log entries continue to be applied.
+//! A snapshot shows the state at the moment of [`Machine::snapshot_begin`], however long it takes
+//! to write. That call writes the head and starts a *walk*, a copy-on-write iteration, on every
+//! table. [`Machine::snapshot_slice`] then writes a few rows at a time, while log entries continue
+//! to be applied.
 //!
-//! Code that is about to change a row that is not written yet first saves a copy for the snapshot. For example, a
-//! session is saved before one of its calls is applied, and a lock before it is granted.
+//! Code that is about to change a row that is not written yet first saves a copy for the snapshot.
+//! For example, a session is saved before one of its calls is applied, and a lock before it is
+//! granted.
 //!
-//! Encoding a row may read other rows: a lock's row includes the session ids of its holders. That is safe, because a
-//! row is removed only after the rows that refer to it have changed, and so have been saved. For example, a session is
-//! removed only after its grants have ended, and ending a grant first saves the lock.
+//! Encoding a row may read other rows: a lock's row includes the session ids of its holders. That
+//! is safe, because a row is removed only after the rows that refer to it have changed, and so have
+//! been saved. For example, a session is removed only after its grants have ended, and ending a
+//! grant first saves the lock.
 //!
 //! # Cost
 //!
-//! - A write checks once whether a walk is running, and if so copies at most its own row. A read pays nothing.
+//! - A write checks once whether a walk is running, and if so copies at most its own row. A read
+//!   pays nothing.
 //! - Up to version 3, `snapshot_begin` writes the ids of all ended sessions at once.
-//! - A running snapshot needs memory for a bit per slot, and for the saved rows. Those take at most the snapshot's
-//!   size.
-//! - A call of `snapshot_slice` exceeds its work budget by at most one row, whichever keys clients have chosen. A lock
-//!   may have as many grants as there are sessions, so its grants are written one by one.
+//! - A running snapshot needs memory for a bit per slot, and for the saved rows. Those take at most
+//!   the snapshot's size.
+//! - A call of `snapshot_slice` exceeds its work budget by at most one row, whichever keys clients
+//!   have chosen. A lock may have as many grants as there are sessions, so its grants are written
+//!   one by one.
 //! - Only one snapshot is written at a time.
 
 pub(super) mod backup;
@@ -65,8 +72,8 @@ pub(super) const MAGIC: u32 = u32::from_le_bytes(*b"TCSM");
 /// The size of the checksum at the end of a snapshot, in bytes.
 pub const TAIL_BYTES: usize = 4;
 
-/// A function that links one loaded row into its ordered structure, such as a wait queue or the eviction order, and
-/// reports whether more rows remain.
+/// A function that links one loaded row into its ordered structure, such as a wait queue or the
+/// eviction order, and reports whether more rows remain.
 type Order = fn(&mut Machine) -> Result<SliceProgress, Corrupt>;
 
 /// The snapshot operations of one table.
@@ -83,7 +90,8 @@ pub(super) struct Section {
     walk: fn(&mut Machine, &mut Slice, &mut Vec<u8>) -> SliceProgress,
     /// Reads a row, or a part of one.
     pub(super) read: fn(&mut Machine, &mut RowReader<'_>) -> Result<Part, Corrupt>,
-    /// Rebuilds ordered structures, such as wait queues, from the loaded rows after all tables have been read.
+    /// Rebuilds ordered structures, such as wait queues, from the loaded rows after all tables have
+    /// been read.
     pub(super) order: Option<Order>,
     /// Frees as much of the table as the work budget allows. Returns true once nothing is left.
     pub(super) free_slice: fn(&mut Machine, &mut Slice) -> bool,
@@ -218,8 +226,8 @@ impl Machine {
         self.begin_with(&[], out);
     }
 
-    /// Begins a snapshot that initializes a follower or the new shard of a split. It includes the recent cache changes,
-    /// so that watches can continue on that replica.
+    /// Begins a snapshot that initializes a follower or the new shard of a split. It includes the
+    /// recent cache changes, so that watches can continue on that replica.
     pub fn seed_begin(&mut self, out: &mut Vec<u8>) {
         self.begin_with(&self.cache.recent_changes(), out);
     }

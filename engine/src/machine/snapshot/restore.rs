@@ -1,8 +1,9 @@
 //! Loads a state machine from a snapshot, at once or in bounded steps (slices).
 //!
-//! The bytes arrive in pieces, and the caller has verified their [`Checksum`]. Each table reads its rows as soon as
-//! they are complete. Rows come in no particular order, so two ordered structures are rebuilt only after all rows are
-//! read: the waitlists of locks and queues, and the cache's eviction order.
+//! The bytes arrive in pieces, and the caller has verified their [`Checksum`]. Each table reads its
+//! rows as soon as they are complete. Rows come in no particular order, so two ordered structures
+//! are rebuilt only after all rows are read: the waitlists of locks and queues, and the cache's
+//! eviction order.
 
 use super::{MAGIC, SECTIONS, TAIL_BYTES};
 use crate::machine::codec::{
@@ -25,8 +26,8 @@ const FEED_BYTES: usize = 1 << 20;
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Checksum {
     sum: u32,
-    /// The most recently received bytes. They are not yet in `sum`, because they may be the snapshot's trailing
-    /// checksum.
+    /// The most recently received bytes. They are not yet in `sum`, because they may be the
+    /// snapshot's trailing checksum.
     last: [u8; TAIL_BYTES],
     count: usize,
 }
@@ -111,8 +112,8 @@ pub enum Restored {
 }
 
 impl Machine {
-    /// Loads a snapshot into a new state machine that uses `config`. `origin` is the configuration of the state machine
-    /// that wrote the snapshot.
+    /// Loads a snapshot into a new state machine that uses `config`. `origin` is the configuration
+    /// of the state machine that wrote the snapshot.
     pub(in crate::machine) fn restore_from(
         origin: MachineConfig,
         config: MachineConfig,
@@ -134,8 +135,8 @@ impl Machine {
         restore.finish()
     }
 
-    /// Loads only a snapshot's header. The returned state machine has the feature level, range and split state, but no
-    /// rows.
+    /// Loads only a snapshot's header. The returned state machine has the feature level, range and
+    /// split state, but no rows.
     ///
     /// # Errors
     /// [`Corrupt`], which says what is wrong with the bytes.
@@ -150,15 +151,15 @@ impl Machine {
         Err(Corrupt::NoSnapshot)
     }
 
-    /// Frees a slice of the state, because dropping a large state at once would stall the thread. The state machine is
-    /// unusable afterwards.
+    /// Frees a slice of the state, because dropping a large state at once would stall the thread.
+    /// The state machine is unusable afterwards.
     pub fn free_slice(&mut self, mut slice: Slice) -> SliceProgress {
         let empty = SECTIONS.iter().all(|section| (section.free_slice)(self, &mut slice));
         if empty { SliceProgress::Done } else { SliceProgress::More }
     }
 
-    /// Takes the next wait that was read from the snapshot, in ticket order, and appends it to its lock's or queue's
-    /// waitlist.
+    /// Takes the next wait that was read from the snapshot, in ticket order, and appends it to its
+    /// lock's or queue's waitlist.
     pub(in crate::machine) fn order_wait(&mut self) -> Result<SliceProgress, Corrupt> {
         let Some((ticket, mut wait)) = self.registry.take_read_wait() else {
             return Ok(SliceProgress::Done);
@@ -210,7 +211,8 @@ impl Restore {
         Ok(Restored::Whole)
     }
 
-    /// Reads at most one row, and returns the number of bytes read. Returns `None` if more input is needed.
+    /// Reads at most one row, and returns the number of bytes read. Returns `None` if more input is
+    /// needed.
     fn step(&mut self) -> Result<Option<usize>, Corrupt> {
         let read = match self.next {
             RestoreStep::Opening | RestoreStep::Head => return self.read_head(),
@@ -255,7 +257,8 @@ impl Restore {
         if whole { Ok(*self.machine) } else { Err(Corrupt::Malformed) }
     }
 
-    /// Consumes the next row and returns its range in the buffer. Returns `None` until the whole row has arrived.
+    /// Consumes the next row and returns its range in the buffer. Returns `None` until the whole
+    /// row has arrived.
     fn whole_row(&mut self) -> Option<core::ops::Range<usize>> {
         let rest = &self.fed[self.at..];
         let length = Reader::new(rest).u32().ok()? as usize;
@@ -313,8 +316,8 @@ impl Restore {
         Ok(Some(row.len() - bytes))
     }
 
-    /// Reads the id of one ended session. `bytes` is the length of the ids still unread. Returns the number of bytes
-    /// read.
+    /// Reads the id of one ended session. `bytes` is the length of the ids still unread. Returns
+    /// the number of bytes read.
     fn read_ended(&mut self, bytes: usize) -> Result<usize, Corrupt> {
         let mut from = RowReader::new(&self.fed[self.at..self.at + bytes], self.version);
         self.machine.registry.read_ended(&mut from)?;
@@ -344,8 +347,8 @@ impl Restore {
     }
 }
 
-/// The `Order` step for the first table, at index `section` or later, that has ordered structures to rebuild. Returns
-/// `End` if there is no such table.
+/// The `Order` step for the first table, at index `section` or later, that has ordered structures
+/// to rebuild. Returns `End` if there is no such table.
 fn order(section: usize) -> RestoreStep {
     let ordered = |section: &usize| SECTIONS[*section].order.is_some();
     match (section..SECTIONS.len()).find(ordered) {

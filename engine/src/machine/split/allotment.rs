@@ -18,7 +18,8 @@ use wire::bytes::Put;
 pub(in crate::machine) struct Allotment {
     term: u64,
     version: u64,
-    /// The cache's limit, and the shard's share when that limit was set. Their ratio also applies after the share changes.
+    /// The cache's limit, and the shard's share when that limit was set. Their ratio also applies
+    /// after the share changes.
     cache: (u64, u64),
 }
 
@@ -26,14 +27,16 @@ impl Allotment {
     /// The allotment of a shard that has neither lent nor borrowed.
     pub(in crate::machine) const EVEN: Allotment = Allotment { term: 0, version: 0, cache: (1, 1) };
 
-    /// Forgets the terms of the cluster that was backed up. A loan stays, because the keys that it covers do.
+    /// Forgets the terms of the cluster that was backed up. A loan stays, because the keys that it
+    /// covers do.
     pub(super) fn on_restored(&mut self) {
         (self.term, self.version) = (0, 0);
     }
 }
 
 impl Machine {
-    /// The shard's cache budget after lending and borrowing, in bytes. Both halves of a split have their parent's.
+    /// The shard's cache budget after lending and borrowing, in bytes. Both halves of a split have
+    /// their parent's.
     pub fn cache_limit(&self) -> u64 {
         let (limit, share) = self.allotment.cache;
         scale(
@@ -43,7 +46,8 @@ impl Machine {
         )
     }
 
-    /// True once the meta shard's leader sets the limits of the queues. Until then, the shard's own leader does.
+    /// True once the meta shard's leader sets the limits of the queues. Until then, the shard's own
+    /// leader does.
     pub fn has_grant(&self) -> bool {
         self.allotment.term > 0
     }
@@ -76,8 +80,8 @@ impl Machine {
         grant.after == version && grant.term >= term && self.phase() == Phase::Serving
     }
 
-    /// Applies a [`BUDGET`](crate::entry::kind::BUDGET) entry. Data may have been added since the report on which the grant
-    /// is based, so a decrease stops at what the shard cannot evict now.
+    /// Applies a [`BUDGET`](crate::entry::kind::BUDGET) entry. Data may have been added since the
+    /// report on which the grant is based, so a decrease stops at what the shard cannot evict now.
     pub(in crate::machine) fn take_grant(&mut self, payload: &[u8]) {
         let Some(grant) = Grant::decode(payload).filter(|it| self.accepts(it)) else { return };
         let floors = self.demands([0; 3]).map(|it| it.floor.min(it.limit));
@@ -85,7 +89,8 @@ impl Machine {
         self.set_limits(RESOURCES.map(|it| grant.limits[it].max(floors[it])));
     }
 
-    /// Ends a split, during which both halves had the parent's limits. Each keeps half of them, or as much as its data needs.
+    /// Ends a split, during which both halves had the parent's limits. Each keeps half of them, or
+    /// as much as its data needs.
     pub(super) fn end_split(&mut self) {
         let mut demands = self.demands([0; 3]);
         self.enter(Phase::Serving);
@@ -109,7 +114,8 @@ impl Machine {
         self.allotment.version += u64::from(self.level() >= Level::LENDING);
     }
 
-    /// Applies a [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry. After the first grant, it sets only the page size.
+    /// Applies a [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry. After the first grant, it
+    /// sets only the page size.
     pub(in crate::machine) fn take_queue_room(&mut self, payload: &[u8]) {
         let (_, before) = self.queue_room();
         self.queues.set_room(payload);
@@ -118,7 +124,8 @@ impl Machine {
         }
     }
 
-    /// The kinds of state that the shard refuses to add to, because one of its nodes lacks memory or disk space.
+    /// The kinds of state that the shard refuses to add to, because one of its nodes lacks memory
+    /// or disk space.
     pub fn shortage(&self) -> Shortage {
         self.registry.shortage
     }
@@ -132,8 +139,8 @@ impl Machine {
         self.cache.may_pin(key)
     }
 
-    /// For each resource and for [`SHARE_OF_CACHE`](crate::budget::SHARE_OF_CACHE): the limit below which a queue or
-    /// namespace would be full, and its name.
+    /// For each resource and for [`SHARE_OF_CACHE`](crate::budget::SHARE_OF_CACHE): the limit below
+    /// which a queue or namespace would be full, and its name.
     pub fn holders(&self) -> [Option<(u64, &[u8])>; 4] {
         let [rows, bodies] = self.queues.largest();
         [self.cache.largest_pinned(), rows, bodies, self.cache.fullest_budget()]

@@ -1,5 +1,5 @@
-//! Encodes a shard's range of names, its split phase and its settings in the head of a snapshot, from version 15 on.
-//! The *cut* describes the shard's latest `SPLIT` log entry.
+//! Encodes a shard's range of names, its split phase and its settings in the head of a snapshot,
+//! from version 15 on. The *cut* describes the shard's latest `SPLIT` log entry.
 //!
 //! ```text
 //! split:  bootstrap shards u32, 0 if the range is unknown and nothing follows

@@ -1,17 +1,19 @@
-//! Finding and dropping a shard's *foreign* rows: those whose names a split has moved to another shard.
+//! Finding and dropping a shard's *foreign* rows: those whose names a split has moved to another
+//! shard.
 //!
-//! Searching a whole table is too much work for one log entry. Searching part of it would find different rows on each
-//! replica, because replicas store rows in different slots. So only the leader walks the tables, a bounded number of
-//! slots at a time, and lists the foreign rows by name in [`SPLIT_DROP`](kind::SPLIT_DROP) entries.
+//! Searching a whole table is too much work for one log entry. Searching part of it would find
+//! different rows on each replica, because replicas store rows in different slots. So only the
+//! leader walks the tables, a bounded number of slots at a time, and lists the foreign rows by name
+//! in [`SPLIT_DROP`](kind::SPLIT_DROP) entries.
 //!
 //! ```text
 //! payload:  ( table u8 | length u16 | name | length u16 | label )...
 //! ```
 //!
-//! An entry drops as many rows as its step budget allows, and the leader repeats its walk until a whole pass finds
-//! nothing. No foreign row can appear in a slot that the walk has passed, because rows keep their slots and requests
-//! for foreign names are refused. An empty pass therefore proves that no foreign row is left, even if some `SPLIT_DROP`
-//! entries were lost or repeated.
+//! An entry drops as many rows as its step budget allows, and the leader repeats its walk until a
+//! whole pass finds nothing. No foreign row can appear in a slot that the walk has passed, because
+//! rows keep their slots and requests for foreign names are refused. An empty pass therefore proves
+//! that no foreign row is left, even if some `SPLIT_DROP` entries were lost or repeated.
 
 use super::{Machine, Phase};
 use crate::entry::kind;
@@ -24,7 +26,8 @@ use wire::bytes::{Put, Reader};
 use wire::cache::put_key;
 use wire::{Code, Kind};
 
-/// The functions that scan one table after a split, and drop its foreign rows: those that now belong to another shard.
+/// The functions that scan one table after a split, and drop its foreign rows: those that now
+/// belong to another shard.
 struct Table {
     /// The split phase in which this table's foreign rows are dropped.
     phase: Phase,
@@ -32,13 +35,15 @@ struct Table {
     slots: fn(&Machine) -> u32,
     /// Identifies the row in a slot, if the slot is in use.
     row: fn(&Machine, u32) -> Option<Found<'_>>,
-    /// Drops the row identified by the given name and label, or as much of the row as the remaining step budget allows.
+    /// Drops the row identified by the given name and label, or as much of the row as the remaining
+    /// step budget allows.
     drop: fn(&mut Machine, &[u8], &[u8], &mut ApplyContext<'_>),
 }
 
-/// The tables that can have foreign rows, that is, rows that belong to another shard after a split. A `SPLIT_DROP`
-/// entry identifies a table by its index here. Memos (such as deduplication ids) and message groups are listed
-/// separately from queues, because they must be dropped before their queue's row.
+/// The tables that can have foreign rows, that is, rows that belong to another shard after a split.
+/// A `SPLIT_DROP` entry identifies a table by its index here. Memos (such as deduplication ids) and
+/// message groups are listed separately from queues, because they must be dropped before their
+/// queue's row.
 const TABLES: [Table; 7] = [
     Table {
         phase: Phase::Clearing,
@@ -87,7 +92,8 @@ const TABLES: [Table; 7] = [
 /// The position of a leader's scan for rows that a split has moved to another shard.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SplitCursor {
-    /// The modulus of the shard's range, and its split phase, when the scan began. The scan restarts if either changes.
+    /// The modulus of the shard's range, and its split phase, when the scan began. The scan
+    /// restarts if either changes.
     begun: (u32, Phase),
     table: usize,
     slot: u32,
@@ -96,9 +102,9 @@ pub struct SplitCursor {
 }
 
 impl Machine {
-    /// Continues, by one slice, the leader's scan for foreign rows: those that a split has moved to another shard.
-    /// Returns the kind of the entry to propose next, and writes its payload to `payload`. Returns `None` if the slice
-    /// found nothing, or the shard has no foreign rows.
+    /// Continues, by one slice, the leader's scan for foreign rows: those that a split has moved to
+    /// another shard. Returns the kind of the entry to propose next, and writes its payload to
+    /// `payload`. Returns `None` if the slice found nothing, or the shard has no foreign rows.
     pub fn next_split_entry(
         &self,
         cursor: &mut SplitCursor,
@@ -118,9 +124,9 @@ impl Machine {
         }
     }
 
-    /// Scans a bounded number of slots for rows that now belong to another shard, and appends those rows to `payload`.
-    /// Only the tables for the current split phase are scanned. Returns true once a complete pass has found no such
-    /// row.
+    /// Scans a bounded number of slots for rows that now belong to another shard, and appends those
+    /// rows to `payload`. Only the tables for the current split phase are scanned. Returns true
+    /// once a complete pass has found no such row.
     fn find_foreign(&self, cursor: &mut SplitCursor, payload: &mut Vec<u8>) -> bool {
         assert!(payload.is_empty(), "each slice fills its own entry");
         assert!(
@@ -140,9 +146,9 @@ impl Machine {
                     payload.put_u8(cursor.table as u8);
                     put_key(payload, row.name);
                     put_key(payload, row.label);
-                    // Dropping a row takes a step for each of its `parts`, such as a lock's grants. If this
-                    // `SPLIT_DROP` entry has too few steps left, stop without advancing the cursor, so that the next
-                    // entry lists the row again.
+                    // Dropping a row takes a step for each of its `parts`, such as a lock's grants.
+                    // If this `SPLIT_DROP` entry has too few steps left, stop without advancing the
+                    // cursor, so that the next entry lists the row again.
                     let Some(left) = steps_left.checked_sub(1 + row.parts) else { return false };
                     steps_left = left;
                 }
@@ -154,8 +160,8 @@ impl Machine {
         !core::mem::take(&mut cursor.has_found)
     }
 
-    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Dropped waiters get no reply, because their calls keep waiting
-    /// in the other shard of the split.
+    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Dropped waiters get no reply, because
+    /// their calls keep waiting in the other shard of the split.
     pub(super) fn drop_named(&mut self, payload: &[u8]) {
         assert!(self.has_foreign_rows(), "rows are dropped only while clearing or sweeping");
         self.drop_rows(self.phase(), payload);
@@ -188,8 +194,8 @@ impl Machine {
         self.cache.is_compacting()
     }
 
-    /// Moves about `bytes` of cache entries closer together. Returns true if more remain. `may_grow` lets it take more memory
-    /// for a while, to free more in the end.
+    /// Moves about `bytes` of cache entries closer together. Returns true if more remain.
+    /// `may_grow` lets it take more memory for a while, to free more in the end.
     pub fn compact(&mut self, bytes: usize, may_grow: bool) -> bool {
         self.cache.compact(bytes as u64, may_grow)
     }
@@ -208,7 +214,8 @@ impl Machine {
         }
     }
 
-    /// Ends all waits for the lock and the queues with this name, without granting or delivering anything.
+    /// Ends all waits for the lock and the queues with this name, without granting or delivering
+    /// anything.
     fn drop_waits(&mut self, name: &[u8], context: &mut ApplyContext<'_>) {
         let lock = self.locks.find(name).map(Resource::Lock);
         let queues =
@@ -225,7 +232,8 @@ impl Machine {
         }
     }
 
-    /// Checks that no row owned by another shard remains after the split phase that should have dropped it.
+    /// Checks that no row owned by another shard remains after the split phase that should have
+    /// dropped it.
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine) fn verify_range(&self) {
         let is_done = |table: &&Table| match self.phase() {

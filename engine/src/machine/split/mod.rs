@@ -1,10 +1,11 @@
-//! The state machine's side of a shard split: the shard's range of names, and the phases that halve it.
+//! The state machine's side of a shard split: the shard's range of names, and the phases that halve
+//! it.
 //!
 //! # How it works
 //!
-//! The *parent* shard keeps half of its names, and a new *child* shard takes the other half. Both have the same log up
-//! to the [`SPLIT`](kind::SPLIT) entry, the *cut*. Each then drops its *foreign* rows: those whose names belong to the
-//! other shard.
+//! The *parent* shard keeps half of its names, and a new *child* shard takes the other half. Both
+//! have the same log up to the [`SPLIT`](kind::SPLIT) entry, the *cut*. Each then drops its
+//! *foreign* rows: those whose names belong to the other shard.
 //!
 //! | phase | begins with | the shard |
 //! |---|---|---|
@@ -13,16 +14,18 @@
 //! | sweeping | [`SPLIT_RESUME`](kind::SPLIT_RESUME) | serves, and drops foreign locks, queues and cache entries |
 //! | serving | [`SPLIT_END`](kind::SPLIT_END) | has no foreign row, and its part of the budgets |
 //!
-//! The shard is *paused* while it is frozen or clearing. That time grows with the number of waits and sessions, but not
-//! with the data. `drops.rs` finds and drops foreign rows, and `allotment.rs` divides the budgets.
+//! The shard is *paused* while it is frozen or clearing. That time grows with the number of waits
+//! and sessions, but not with the data. `drops.rs` finds and drops foreign rows, and `allotment.rs`
+//! divides the budgets.
 //!
 //! # Invariants
 //!
 //! - The clock of a paused shard stands still, and no timer fires.
-//! - A request for a foreign name, or to a paused shard, is refused before its session's stored outcomes are consulted,
-//!   and the refusal is not stored. Both shards inherit the outcomes from before the cut, so a retried call finds its
-//!   outcome in the shard that now owns the name.
-//! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no cross-shard message.
+//! - A request for a foreign name, or to a paused shard, is refused before its session's stored
+//!   outcomes are consulted, and the refusal is not stored. Both shards inherit the outcomes from
+//!   before the cut, so a retried call finds its outcome in the shard that now owns the name.
+//! - A foreign row is inert after the pause: nobody waits for it, no read shows it, and it sends no
+//!   cross-shard message.
 
 mod allotment;
 mod codec;
@@ -51,14 +54,16 @@ pub struct Cut {
     pub range: Range,
     /// The index of the [`SPLIT`](kind::SPLIT) entry.
     pub index: u64,
-    /// The Raft term of the leader that proposed the entry. The state machine stores it without interpreting it.
+    /// The Raft term of the leader that proposed the entry. The state machine stores it without
+    /// interpreting it.
     pub epoch: u64,
     /// The payload of the child's first [`MEMBERS`](kind::MEMBERS) entry.
     pub members: Box<[u8]>,
 }
 
 impl Cut {
-    /// Appends the payload of a [`SPLIT`](kind::SPLIT) entry: `shard u32 | modulus u32 | epoch u64 | members`.
+    /// Appends the payload of a [`SPLIT`](kind::SPLIT) entry:
+    /// `shard u32 | modulus u32 | epoch u64 | members`.
     pub fn encode(range: Range, epoch: u64, members: &[u8], out: &mut Vec<u8>) {
         out.put_u32(range.shard);
         out.put_u32(range.modulus);
@@ -66,7 +71,8 @@ impl Cut {
         out.put(members);
     }
 
-    /// Decodes the payload of the `SPLIT` entry at log index `index`. Returns `None` if it is malformed.
+    /// Decodes the payload of the `SPLIT` entry at log index `index`. Returns `None` if it is
+    /// malformed.
     pub fn decode(index: u64, payload: &[u8]) -> Option<Cut> {
         let mut from = Reader::new(payload);
         let (range, epoch) = (read_range(&mut from)?, from.u64().ok()?);
@@ -108,22 +114,24 @@ impl Phase {
 /// A shard's range of names, split progress and settings.
 #[derive(Default)]
 pub(super) struct SplitState {
-    /// The shard's range of names. `None` before the [`SHARD_RANGE`](kind::SHARD_RANGE) entry; until then the shard
-    /// accepts every name.
+    /// The shard's range of names. `None` before the [`SHARD_RANGE`](kind::SHARD_RANGE) entry;
+    /// until then the shard accepts every name.
     range: Option<Range>,
     /// The cluster's number of shards at its bootstrap or restore; 0 while the range is unknown.
     bootstrap_shards: u32,
     phase: Phase,
     /// The log position of the latest split. Both the parent and the child store it.
     cut: Option<Cut>,
-    /// The last fencing token, version or id that the shard had issued at its latest split; 0 if there was no split.
+    /// The last fencing token, version or id that the shard had issued at its latest split; 0 if
+    /// there was no split.
     issued_at_cut: u64,
     settings: ShardSettings,
 }
 
 impl Machine {
-    /// The shard's range of names, or `None` until a `SHARD_RANGE` entry has recorded it. In `Phase::Frozen`, the first
-    /// phase of a split, this is still the whole range from before the split.
+    /// The shard's range of names, or `None` until a `SHARD_RANGE` entry has recorded it. In
+    /// `Phase::Frozen`, the first phase of a split, this is still the whole range from before the
+    /// split.
     pub fn range(&self) -> Option<Range> {
         self.split.range
     }
@@ -139,8 +147,8 @@ impl Machine {
         self.split.cut.as_ref()
     }
 
-    /// The cluster's shard layout just after this shard's latest split, if there was one. Other shards may have split
-    /// since.
+    /// The cluster's shard layout just after this shard's latest split, if there was one. Other
+    /// shards may have split since.
     pub fn layout(&self) -> Option<Layout> {
         self.cut().map(|cut| cut.range.layout_after_split())
     }
@@ -150,8 +158,9 @@ impl Machine {
         self.range().map_or(0, |range| (range.modulus / self.split.bootstrap_shards).ilog2())
     }
 
-    /// True if a [`SPLIT`](kind::SPLIT) entry would take effect. No cross-shard message may be waiting in the outbox,
-    /// because the new shard does not inherit the outbox. No hold may exist, because a split does not divide holds.
+    /// True if a [`SPLIT`](kind::SPLIT) entry would take effect. No cross-shard message may be
+    /// waiting in the outbox, because the new shard does not inherit the outbox. No hold may exist,
+    /// because a split does not divide holds.
     pub fn may_split(&self) -> bool {
         let can_double = self.range().is_some_and(|range| 2 * range.modulus <= SHARDS_MAX);
         can_double
@@ -172,8 +181,8 @@ impl Machine {
         self.registry.owns(name)
     }
 
-    /// True if a live session was opened before the shard's latest split. The session may then own locks or messages in
-    /// the other shard of that split.
+    /// True if a live session was opened before the shard's latest split. The session may then own
+    /// locks or messages in the other shard of that split.
     pub fn has_outlived_split(&self, session: SessionId) -> bool {
         let number = |slot| self.registry.session_number(slot);
         self.split.cut.is_some()
@@ -184,7 +193,8 @@ impl Machine {
                 .is_some_and(|number| number <= self.split.issued_at_cut)
     }
 
-    /// True if a read must be refused as `busy`: the shard is paused, or a split has moved the name to another shard.
+    /// True if a read must be refused as `busy`: the shard is paused, or a split has moved the name
+    /// to another shard.
     #[inline]
     pub fn refuses(&self, ask: ReadAsk<'_>) -> bool {
         self.split.cut.is_some() && self.refuses_after_cut(ask)
@@ -199,8 +209,9 @@ impl Machine {
         self.is_paused() || name.is_some_and(|name| !self.owns(name))
     }
 
-    /// True if a write must be refused because a split has moved its name to another shard. Only the request's own name
-    /// is checked, because any writes nested in the request have the same hash tag.
+    /// True if a write must be refused because a split has moved its name to another shard. Only
+    /// the request's own name is checked, because any writes nested in the request have the same
+    /// hash tag.
     #[inline]
     pub(super) fn refuses_write(&self, request: &Request<'_>) -> bool {
         self.split.cut.is_some() && self.is_for_foreign_name(request)
@@ -211,14 +222,14 @@ impl Machine {
         request.name().is_some_and(|name| !self.owns(name))
     }
 
-    /// The cluster's number of shards at bootstrap, which is used to address cross-shard messages. `None` until the
-    /// shard has applied its `SHARD_RANGE` entry.
+    /// The cluster's number of shards at bootstrap, which is used to address cross-shard messages.
+    /// `None` until the shard has applied its `SHARD_RANGE` entry.
     pub(super) fn bootstrap_shards(&self) -> Option<u32> {
         self.range().map(|_| self.split.bootstrap_shards)
     }
 
-    /// The child shard to which a split of this shard moved `name`. A later split of that child may have moved the name
-    /// again.
+    /// The child shard to which a split of this shard moved `name`. A later split of that child may
+    /// have moved the name again.
     pub(super) fn child_owning(&self, name: &[u8]) -> Option<u32> {
         let range = self.range().filter(|_| !self.owns(name))?;
         let moduli = core::iter::successors(Some(self.split.bootstrap_shards), |it| Some(2 * it));
@@ -227,8 +238,8 @@ impl Machine {
         owners.find(|shard| *shard > range.shard)
     }
 
-    /// Applies a [`SHARD_RANGE`](kind::SHARD_RANGE) entry, which records the shard's range of names. Only the first
-    /// such entry has an effect.
+    /// Applies a [`SHARD_RANGE`](kind::SHARD_RANGE) entry, which records the shard's range of
+    /// names. Only the first such entry has an effect.
     pub(super) fn learn_range(&mut self, payload: &[u8]) {
         if let Some(range) =
             read_range(&mut Reader::new(payload)).filter(|_| self.range().is_none())
@@ -238,8 +249,8 @@ impl Machine {
         }
     }
 
-    /// Applies a [`SPLIT`](kind::SPLIT) entry, which freezes the shard. The entry takes effect only if it names the
-    /// shard's current range and the shard may split.
+    /// Applies a [`SPLIT`](kind::SPLIT) entry, which freezes the shard. The entry takes effect only
+    /// if it names the shard's current range and the shard may split.
     pub(super) fn freeze(&mut self, payload: &[u8]) {
         let cut = Cut::decode(self.queues.index(), payload);
         if cut.as_ref().is_some_and(|cut| Some(cut.range) == self.range()) && self.may_split() {
@@ -248,8 +259,8 @@ impl Machine {
         }
     }
 
-    /// Handles an entry while the shard is paused: applies split steps, refuses client requests with `Busy`, and
-    /// ignores all other entries.
+    /// Handles an entry while the shard is paused: applies split steps, refuses client requests
+    /// with `Busy`, and ignores all other entries.
     #[cold]
     pub(super) fn apply_paused(&mut self, time: Elapsed, kind: Kind, payload: &[u8]) -> Applied {
         assert!(self.is_paused(), "a serving shard applies its entries in full");
@@ -272,8 +283,8 @@ impl Machine {
         let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
             return;
         };
-        // In the child shard, discard the outbox's sequence numbers, which are the parent's. Other shards expect a new
-        // sender to number its cross-shard messages from 1.
+        // In the child shard, discard the outbox's sequence numbers, which are the parent's. Other
+        // shards expect a new sender to number its cross-shard messages from 1.
         if half.shard != whole.shard {
             self.outbox.clear();
         }
@@ -290,7 +301,8 @@ impl Machine {
         self.enter(Phase::Sweeping);
     }
 
-    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) or [`SPLIT_END`](kind::SPLIT_END) entry while the shard serves.
+    /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) or [`SPLIT_END`](kind::SPLIT_END) entry while the
+    /// shard serves.
     pub(super) fn apply_sweeping(&mut self, kind: Kind, payload: &[u8]) {
         assert!(!self.is_paused(), "the entries of a paused shard go to `apply_paused`");
         match (self.phase(), kind) {
@@ -300,7 +312,8 @@ impl Machine {
         }
     }
 
-    /// Sets the phase, and updates everything that is derived from the phase, the range and the settings.
+    /// Sets the phase, and updates everything that is derived from the phase, the range and the
+    /// settings.
     fn enter(&mut self, phase: Phase) {
         assert!(phase == Phase::Serving || self.cut().is_some(), "a split begins with a cut");
         assert!(
@@ -317,10 +330,12 @@ impl Machine {
         matches!(self.phase(), Phase::Clearing | Phase::Sweeping)
     }
 
-    /// Turns a [restored](Machine::from_backup) state into that of the new cluster's shard with this `range`, and drops
-    /// the rows outside `range`. If the backed-up shard never recorded its own range, `initial_range` is assumed.
+    /// Turns a [restored](Machine::from_backup) state into that of the new cluster's shard with
+    /// this `range`, and drops the rows outside `range`. If the backed-up shard never recorded its
+    /// own range, `initial_range` is assumed.
     ///
-    /// Like a shard that was just bootstrapped, the new shard has no recorded range and no settings.
+    /// Like a shard that was just bootstrapped, the new shard has no recorded range and no
+    /// settings.
     ///
     /// # Errors
     /// [`Corrupt::Split`] if the state lacks some names of the range.

@@ -1,5 +1,5 @@
-//! The cluster settings that affect the outcome of log entries. All replicas must switch to new values at the same
-//! entry, so each shard receives them through its own log.
+//! The cluster settings that affect the outcome of log entries. All replicas must switch to new
+//! values at the same entry, so each shard receives them through its own log.
 
 use super::Machine;
 use crate::limits::{
@@ -9,11 +9,12 @@ use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
 use wire::cache::redis::Epoch;
 
-/// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0 selects the default.
-/// Lowering a limit on locks, queues or waiters does not remove existing ones.
+/// The payload of a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. A value of 0
+/// selects the default. Lowering a limit on locks, queues or waiters does not remove existing ones.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct ShardSettings {
-    /// The version of the settings. A shard accepts only settings with a higher version than its current ones.
+    /// The version of the settings. A shard accepts only settings with a higher version than its
+    /// current ones.
     pub version: u64,
     /// The cache budget of all shards together, in bytes. The default is the budget at bootstrap.
     pub cache_total_bytes: u64,
@@ -67,8 +68,9 @@ impl Machine {
         self.split.settings.resp_epoch
     }
 
-    /// The shard's share of the cluster's cache, in proportion to its range, in bytes. [`Machine::cache_limit`] adds loans.
-    /// During a split, the shard may use twice as much until it has dropped the other half's entries.
+    /// The shard's share of the cluster's cache, in proportion to its range, in bytes.
+    /// [`Machine::cache_limit`] adds loans. During a split, the shard may use twice as much until
+    /// it has dropped the other half's entries.
     pub fn cache_bytes_max(&self) -> u64 {
         let Some(range) = self.range() else { return self.config.cache_bytes_max };
         match self.split.settings.cache_total_bytes {
@@ -79,8 +81,8 @@ impl Machine {
         }
     }
 
-    /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. The entry is ignored while the shard's
-    /// range is unknown, because the cache budget depends on the range.
+    /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. The entry is ignored
+    /// while the shard's range is unknown, because the cache budget depends on the range.
     pub(in crate::machine) fn take_settings(&mut self, payload: &[u8]) {
         let newer =
             ShardSettings::decode(payload).filter(|it| it.version > self.settings_version());
@@ -91,8 +93,8 @@ impl Machine {
         }
     }
 
-    /// Passes the current settings on: the budget to the cache, and the limits on rows and waiters to the locks and
-    /// queues.
+    /// Passes the current settings on: the budget to the cache, and the limits on rows and waiters
+    /// to the locks and queues.
     pub(super) fn enforce_settings(&mut self) {
         assert!(
             self.range().is_some() || self.split.settings == ShardSettings::default(),

@@ -110,8 +110,8 @@ fn entries_that_are_written_together_evict_others_and_never_each_other() {
     for key in ["{t}a", "{t}b", "{t}c"] {
         token(kit.put(1, key, b"1"));
     }
-    // The cache is full, so the batch's put must evict an entry. "{t}a" is the oldest, but the same batch increments
-    // it. So "{t}b" must be evicted instead.
+    // The cache is full, so the batch's put must evict an entry. "{t}a" is the oldest, but the same
+    // batch increments it. So "{t}b" must be evicted instead.
     let count = CacheIncrement { call: CALL, by: 1, ttl_ms: 0, key: b"{t}a" };
     assert_eq!(apply_batch(&mut kit, "{t}", [put("{t}d", b"1"), count.into()]), done(0));
     assert_eq!(kit.get(b"{t}a").expect("it is there").1, b"2");
@@ -138,7 +138,8 @@ fn a_lock_that_is_lost_keeps_the_whole_batch_from_being_written() {
     assert_eq!(kit.machine.status().cache_entries, 2);
 }
 
-/// Generates a random write, valid or not, to a key or message that no other write in the batch uses.
+/// Generates a random write, valid or not, to a key or message that no other write in the batch
+/// uses.
 fn draw(rng: &mut Random, at: usize, popped: &[(u64, u32)]) -> Request<'static> {
     const KEYS: [&[u8]; 6] = [b"{t}0", b"{t}1", b"{t}2", b"{t}3", b"{t}4", b"{t}5"];
     const QUEUES: [&[u8]; 2] = [b"{t}q", b"{t}r"];

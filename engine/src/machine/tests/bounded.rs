@@ -1,5 +1,5 @@
-//! Tests that applying one log entry takes bounded work at feature level [`Level::BOUNDED_WORK`] and above. The tests
-//! count steps, not time.
+//! Tests that applying one log entry takes bounded work at feature level [`Level::BOUNDED_WORK`]
+//! and above. The tests count steps, not time.
 
 use super::kit::*;
 use crate::entry::kind;
@@ -13,8 +13,9 @@ use wire::message::{
 };
 use wire::{Call, Code};
 
-/// The maximum number of steps for a request's log entry. It is the sum of the budget for due timers and deferred jobs,
-/// the budget for the request, and an allowance for the waits of the last session that the entry ends.
+/// The maximum number of steps for a request's log entry. It is the sum of the budget for due
+/// timers and deferred jobs, the budget for the request, and an allowance for the waits of the last
+/// session that the entry ends.
 const ENTRY: u32 = STEPS_PER_ENTRY_MAX + STEPS_PER_CALL_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 const TICK: u32 = STEPS_PER_TICK_MAX + 2 * WINDOW_REPLIES_MAX as u32;
 
@@ -65,7 +66,8 @@ fn hold_many(kit: &mut Kit, locks: u32) {
     kit.answered_below = 0;
 }
 
-/// Makes `sessions` sessions share the lock "l". The first half have a long TTL, and the others expire after a second.
+/// Makes `sessions` sessions share the lock "l". The first half have a long TTL, and the others
+/// expire after a second.
 fn share_many(kit: &mut Kit, sessions: u32) {
     for n in 0..sessions {
         assert_eq!(open(kit, n, if n < sessions / 2 { 600_000 } else { 1_000 }), done(0));
@@ -73,7 +75,8 @@ fn share_many(kit: &mut Kit, sessions: u32) {
     }
 }
 
-/// Ticks until no timer or deferred work is due, and checks that each tick is bounded. Returns the number of ticks.
+/// Ticks until no timer or deferred work is due, and checks that each tick is bounded. Returns the
+/// number of ticks.
 fn tick_until_idle(kit: &mut Kit) -> u32 {
     let mut ticks = 0;
     while kit.machine.next_deadline().is_some_and(|due| due <= kit.now) {
@@ -102,10 +105,12 @@ fn a_session_with_many_locks_has_ended_for_everybody_with_the_first_entry() {
     kit.answered_below = 0;
     assert_eq!(kit.open(1), refused(Code::SessionUnknown));
     assert!(kit.machine.status().locks > 10_000, "most of it is still to be given back");
-    // Session 1 has ended, but its cleanup has not reached lock "18000" yet. Session 3 must still get it at once.
+    // Session 1 has ended, but its cleanup has not reached lock "18000" yet. Session 3 must still
+    // get it at once.
     token(kit.acquire(3, "18000", EXCLUSIVE, 0, 0));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
-    // Finish the cleanup. Session 2, which waits for another of session 1's locks, must then have been woken.
+    // Finish the cleanup. Session 2, which waits for another of session 1's locks, must then have
+    // been woken.
     let ticks = tick_until_idle(&mut kit);
     assert!(ticks >= 15, "{ticks} ticks");
     let wakes: BTreeSet<u8> = kit.wakes().into_iter().map(|(session, ..)| session).collect();
@@ -141,7 +146,8 @@ fn a_lock_that_lets_thousands_in_does_so_over_entries_and_in_their_order() {
     assert_eq!(kit.release(1, "l", fence), done(0));
     assert!(kit.machine.most_steps <= ENTRY, "{} steps", kit.machine.most_steps);
     kit.machine.verify();
-    // The release admitted only some of the 5,000 waiters. Session 2's new calls must not overtake the rest.
+    // The release admitted only some of the 5,000 waiters. Session 2's new calls must not overtake
+    // the rest.
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 0, 0), refused(Code::Busy));
     assert_eq!(kit.acquire(2, "l", SHARED, 60_000, 0), Applied::Waiting);
     tick_until_idle(&mut kit);
@@ -312,9 +318,10 @@ fn acquire_within(
 
 #[test]
 fn an_ended_session_from_which_others_took_the_last_lock_is_finished() {
-    // The test needs session 1 to be left with exactly one lock after it is closed, so that session 4 takes the last
-    // one. Cleaning up sessions 2 and 3 uses part of each entry's step budget, so only some of session 1's locks are
-    // released. The exact number depends on the budget, so try a range of lock counts.
+    // The test needs session 1 to be left with exactly one lock after it is closed, so that session
+    // 4 takes the last one. Cleaning up sessions 2 and 3 uses part of each entry's step budget, so
+    // only some of session 1's locks are released. The exact number depends on the budget, so try a
+    // range of lock counts.
     for locks in 170..190 {
         let mut kit = Kit::open_to(4);
         kit.verify = Verify::Never;
@@ -378,8 +385,9 @@ fn a_wait_queue_that_is_being_served_causes_no_deadlock() {
     }
     assert_eq!(acquire_within(&mut kit, last, 2, b"l", LockMode::Shared, 60_000), Applied::Waiting);
     assert_eq!(kit.release(1, "l", fence), done(0));
-    // Session 0 now shares "l", and asks for "m". The last session holds "m" and still waits for "l", but only because
-    // the waiters ahead of it take several entries to admit. This must not be reported as a deadlock.
+    // Session 0 now shares "l", and asks for "m". The last session holds "m" and still waits for
+    // "l", but only because the waiters ahead of it take several entries to admit. This must not be
+    // reported as a deadlock.
     let wants = acquire_within(&mut kit, 0, 2, b"m", EXCLUSIVE, 60_000);
     assert_eq!(wants, Applied::Waiting);
     tick_until_idle(&mut kit);

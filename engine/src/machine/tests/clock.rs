@@ -6,7 +6,8 @@ use crate::limits::{STEPS_PER_ENTRY_MAX, STEPS_PER_TICK_MAX};
 use crate::machine::{Applied, Outcome, View};
 use wire::Code;
 
-/// Builds a state machine in which so many keys expire at 1 ms that expiring them uses up one log entry's step budget.
+/// Builds a state machine in which so many keys expire at 1 ms that expiring them uses up one log
+/// entry's step budget.
 fn crowded(sessions: u8) -> Kit {
     crowded_by(STEPS_PER_ENTRY_MAX, sessions)
 }

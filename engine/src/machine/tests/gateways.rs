@@ -1,5 +1,6 @@
-//! Tests of calls that a gateway makes for its clients: leases, lock waits and idempotency records. Sessions 1 and 2
-//! belong to gateways. Sessions 3 and 4 belong to clients, and own the resulting locks and deliveries.
+//! Tests of calls that a gateway makes for its clients: leases, lock waits and idempotency records.
+//! Sessions 1 and 2 belong to gateways. Sessions 3 and 4 belong to clients, and own the resulting
+//! locks and deliveries.
 
 use super::kit::{CONFIG, Kit, body, done, id, refusal_code, refused, token};
 use crate::level::Level;
@@ -17,7 +18,8 @@ use wire::{Call, Code, Request};
 
 const LOCK: &[u8] = b"lock";
 
-/// The parameters of a test acquire. For a single-lock transaction, `key` is also the transaction's number.
+/// The parameters of a test acquire. For a single-lock transaction, `key` is also the transaction's
+/// number.
 #[derive(Clone, Copy)]
 struct Ask {
     owner: u8,
@@ -325,14 +327,15 @@ fn a_running_snapshot_shows_its_own_moment_and_a_restore_ends_every_lease() {
     assert_eq!(restored.registry.session_rows(), 4);
 }
 
-/// Three acquires that keep their place in the waitlist between polls. Their owners are a session, a multi-lock
-/// transaction and a lease.
+/// Three acquires that keep their place in the waitlist between polls. Their owners are a session,
+/// a multi-lock transaction and a lease.
 fn tickets() -> [Ask; 3] {
     let ticket = Ask { wait_ms: 1_000, keep_ms: 5_000, ..by(4, 2) };
     [ticket, Ask { begun_ms: 7, ..ticket }, Ask { owner: 9, ttl_ms: 600_000, ..ticket }]
 }
 
-/// Sets up a state in which a polling acquire was granted the lock just after its last poll timed out.
+/// Sets up a state in which a polling acquire was granted the lock just after its last poll timed
+/// out.
 fn granted_between_polls(level: Level, ticket: Ask) -> Kit {
     let mut kit = kit_at(level);
     let fence = token(acquire(&mut kit, 2, by(3, 1)));

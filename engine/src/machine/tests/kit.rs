@@ -88,7 +88,8 @@ impl Kit {
         Kit::at(Level::NEWEST, config)
     }
 
-    /// Creates an empty state machine at the given feature level, for a test of that level or of an upgrade from it.
+    /// Creates an empty state machine at the given feature level, for a test of that level or of an
+    /// upgrade from it.
     pub fn at(level: Level, config: MachineConfig) -> Kit {
         let (now, wakes, sequences) = (Elapsed::ZERO, Vec::new(), BTreeMap::new());
         let (machine, verify) = (Machine::new(config), Verify::Always);

@@ -1,5 +1,6 @@
-//! Random histories in which timers fire late, because thousands of keys that expired earlier use up the step budgets.
-//! Clients must not notice: an expired grant or wait has no effect, and an unexpired one stays in force.
+//! Random histories in which timers fire late, because thousands of keys that expired earlier use
+//! up the step budgets. Clients must not notice: an expired grant or wait has no effect, and an
+//! unexpired one stays in force.
 
 use super::kit::*;
 use crate::level::Level;
@@ -57,7 +58,8 @@ struct Checker {
 }
 
 impl Checker {
-    /// Creates a checker whose state machine starts with `crowd` cache entries, each with a TTL of one millisecond.
+    /// Creates a checker whose state machine starts with `crowd` cache entries, each with a TTL of
+    /// one millisecond.
     fn new(crowd: u64, level: Level) -> Checker {
         let mut kit =
             Kit::at(level, MachineConfig { cluster: 5, cache_bytes_max: 1 << 30, secret: SECRET });
@@ -194,9 +196,9 @@ impl Checker {
                 }
             }
             (Applied::Done(Outcome::Refused { code: Code::NotHolder, .. }), None) => {}
-            // The checker knows of no grant, but the session may just have got one. The release's entry first fires
-            // overdue timers, which can pass the lock to this session's waiting call. The release does not carry that
-            // new grant's fence, so it gets `StaleFence`.
+            // The checker knows of no grant, but the session may just have got one. The release's
+            // entry first fires overdue timers, which can pass the lock to this session's waiting
+            // call. The release does not carry that new grant's fence, so it gets `StaleFence`.
             (Applied::Done(Outcome::Refused { code: Code::StaleFence, .. }), None) => {}
             (Applied::Done(Outcome::Refused { code: Code::SessionUnknown, .. }), None) => {
                 assert!(!self.lives(session));

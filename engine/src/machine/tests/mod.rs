@@ -1,5 +1,5 @@
-//! Tests of the state machine. Most check a single behaviour. Others compare random histories with the reference model
-//! in [`oracle`].
+//! Tests of the state machine. Most check a single behaviour. Others compare random histories with
+//! the reference model in [`oracle`].
 
 mod batch;
 mod bounded;

@@ -1,7 +1,8 @@
 //! The reference model: the state machine's semantics, implemented with linearly searched lists.
 //!
-//! The model has no timers, and scans everything for the earliest deadline at each step. Its only limit is the cache
-//! budget. It has no step budget, because the random histories stay far below the real one.
+//! The model has no timers, and scans everything for the earliest deadline at each step. Its only
+//! limit is the cache budget. It has no step budget, because the random histories stay far below
+//! the real one.
 
 mod calls;
 mod cycles;
@@ -13,10 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::message::LockMode;
 use wire::{Code, Detail};
 
-/// An operation in a random history. Sessions are numbers, names are digits, and times are milliseconds.
+/// An operation in a random history. Sessions are numbers, names are digits, and times are
+/// milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub enum Op {
-    /// Acquires a lock for the session's transaction number `by`, or for the session itself if `by` is 0.
+    /// Acquires a lock for the session's transaction number `by`, or for the session itself if `by`
+    /// is 0.
     Acquire {
         name: u8,
         by: u8,
@@ -77,7 +80,8 @@ const NEVER: u64 = u64::MAX;
 /// A session number and a transaction number. Transaction 0 means the session itself.
 type OwnerId = (u8, u8);
 
-/// The start time of transaction `by`. Transaction 3 has start time 0, which declares that it holds at most one lock.
+/// The start time of transaction `by`. Transaction 3 has start time 0, which declares that it holds
+/// at most one lock.
 pub fn begun(by: u8) -> u64 {
     [0, 1_000, 2_000, 0][by as usize]
 }
@@ -140,7 +144,8 @@ pub struct Oracle {
     ended: BTreeSet<u8>,
     holds: BTreeMap<u8, Vec<Hold>>,
     lock_waits: BTreeMap<u8, Vec<Wait>>,
-    /// The lock owners that must be checked for deadlock, because they may have completed a wait-for cycle.
+    /// The lock owners that must be checked for deadlock, because they may have completed a
+    /// wait-for cycle.
     suspects: Vec<OwnerId>,
     messages: Vec<Message>,
     pop_waits: BTreeMap<u8, Vec<Wait>>,
@@ -179,8 +184,8 @@ impl Oracle {
         self.issued
     }
 
-    /// Consumes a sequence number for the removal of a cache entry. From `Level::CACHE_WATCHES` on, the real state
-    /// machine does the same, because watches need a number for each change.
+    /// Consumes a sequence number for the removal of a cache entry. From `Level::CACHE_WATCHES` on,
+    /// the real state machine does the same, because watches need a number for each change.
     fn number_end(&mut self) {
         if self.level >= Level::CACHE_WATCHES {
             self.issue();
@@ -272,7 +277,8 @@ impl Oracle {
         if !self.sessions.contains_key(&n) {
             return;
         }
-        // The locks and queues that the session leaves, each with the number of its grant, wait or message.
+        // The locks and queues that the session leaves, each with the number of its grant, wait or
+        // message.
         let mut left: Vec<(u64, Left)> = Vec::new();
         let mut mine: Vec<Wait> = Vec::new();
         for (name, waits) in &mut self.lock_waits {
@@ -306,8 +312,8 @@ impl Oracle {
         self.advance(left);
     }
 
-    /// Serves the waiters of each lock or queue in `left`. The resources are visited in order of their paired number: a
-    /// fencing token, ticket or message id.
+    /// Serves the waiters of each lock or queue in `left`. The resources are visited in order of
+    /// their paired number: a fencing token, ticket or message id.
     fn advance(&mut self, mut left: Vec<(u64, Left)>) {
         left.sort_unstable();
         for (_, left) in left {
@@ -344,7 +350,8 @@ impl Oracle {
         self.refused(code, oldest.map(holder))
     }
 
-    /// Returns the refusal for a waiter whose session or wait has expired, or `None` if neither has.
+    /// Returns the refusal for a waiter whose session or wait has expired, or `None` if neither
+    /// has.
     fn over(&self, wait: &Wait, timeout: Code) -> Option<Outcome> {
         if self.sessions[&wait.session].deadline <= self.now {
             return Some(Outcome::refused(Code::SessionUnknown));

@@ -8,7 +8,8 @@ use wire::Code;
 use wire::bytes::u64_bytes;
 use wire::message::LockMode;
 
-/// Creates a state machine at the newest feature level, with two sessions and its clock at ten seconds.
+/// Creates a state machine at the newest feature level, with two sessions and its clock at ten
+/// seconds.
 fn kit() -> Kit {
     let mut kit = Kit::new();
     kit.tick(10_000);

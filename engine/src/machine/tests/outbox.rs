@@ -23,7 +23,8 @@ fn write(kit: &mut Kit, to: GroupId, message: &[u8]) -> Applied {
     kit.apply(kind::OUTBOX_SEND, &payload)
 }
 
-/// Applies an entry that delivers outbox messages sent by the group `from`. Their numbers start at `first`.
+/// Applies an entry that delivers outbox messages sent by the group `from`. Their numbers start at
+/// `first`.
 fn bring(kit: &mut Kit, from: GroupId, first: u64, messages: &[&[u8]]) {
     let mut payload = Vec::new();
     payload.put_u32(from.0);
@@ -139,7 +140,8 @@ fn a_snapshot_with_a_sequence_gap_is_refused() {
     write(&mut kit, THERE, b"two");
     let mut bytes = kit.snapshot();
     let at = bytes.windows(3).position(|window| window == b"two").expect("it is there");
-    // Corrupt the second message's sequence number, which is stored just before the message's length.
+    // Corrupt the second message's sequence number, which is stored just before the message's
+    // length.
     bytes[at - 12] = 7;
     let end = bytes.len() - 4;
     let sum = wire::crc::sum(&bytes[..end]).to_le_bytes();

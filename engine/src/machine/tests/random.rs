@@ -1,5 +1,5 @@
-//! Randomized tests that compare the state machine with the reference model, with a second instance, and with copies
-//! restored from its own snapshots.
+//! Randomized tests that compare the state machine with the reference model, with a second
+//! instance, and with copies restored from its own snapshots.
 
 use super::kit::*;
 use super::oracle::{Op, Oracle, begun};
@@ -82,8 +82,8 @@ fn step() -> impl Strategy<Value = Step> {
     let forget = prop_oneof![8 => Just(u64::MAX), 1 => 0..4u64];
     prop_oneof![
         6 => prop_oneof![0..20u32, 100..1_500u32].prop_map(|ms| Step::Pass { ms }),
-        // Use TTLs that are multiples of 4 ms, because a session lives for 1.25 TTLs and the reference model counts
-        // whole milliseconds.
+        // Use TTLs that are multiples of 4 ms, because a session lives for 1.25 TTLs and the
+        // reference model counts whole milliseconds.
         3 => (1..9u8, 250..1_000u32)
             .prop_map(|(session, quarter_ms)| Step::Open { session, ttl_ms: 4 * quarter_ms }),
         1 => (1..9u8).prop_map(|session| Step::Close { session }),
@@ -95,15 +95,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The state machine under test, a second state machine that is never restored from a snapshot, and the reference
-/// model.
+/// The state machine under test, a second state machine that is never restored from a snapshot, and
+/// the reference model.
 pub struct Trio {
     kit: Kit,
     steady: Kit,
     pub oracle: Oracle,
     /// The number of lock waits that were rejected to break a deadlock.
     pub deadlocks: usize,
-    /// For the snapshot in progress: the bytes that it should produce, and the bytes written so far.
+    /// For the snapshot in progress: the bytes that it should produce, and the bytes written so
+    /// far.
     sliced: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -114,7 +115,8 @@ impl Trio {
         Trio { kit, steady, oracle, deadlocks: 0, sliced: None }
     }
 
-    /// Runs the same operation on both state machines and the reference model, and asserts that the results are equal.
+    /// Runs the same operation on both state machines and the reference model, and asserts that the
+    /// results are equal.
     fn both(
         &mut self,
         each: impl Fn(&mut Kit) -> Applied,
@@ -191,8 +193,8 @@ impl Trio {
         }
     }
 
-    /// Begins an incremental snapshot, or writes its next `rows` rows. Checks that the finished snapshot has the state
-    /// from when it began.
+    /// Begins an incremental snapshot, or writes its next `rows` rows. Checks that the finished
+    /// snapshot has the state from when it began.
     fn slice(&mut self, rows: usize) {
         let machine = &mut self.kit.machine;
         let Some((whole, mut bytes)) = self.sliced.take() else {
@@ -230,22 +232,22 @@ impl Trio {
         );
     }
 
-    /// Returns the transaction number `by`, or 0 (the session itself) if the feature level does not support
-    /// transactions.
+    /// Returns the transaction number `by`, or 0 (the session itself) if the feature level does not
+    /// support transactions.
     fn by(&self, by: u8) -> u8 {
         if self.kit.machine.level() >= Level::TRANSACTIONS { by } else { 0 }
     }
 
-    /// The fence to use in a request: the owner's current fence if `back` is 0 and it holds the lock, or else the fence
-    /// that was granted `back` grants ago.
+    /// The fence to use in a request: the owner's current fence if `back` is 0 and it holds the
+    /// lock, or else the fence that was granted `back` grants ago.
     fn fence(&self, name: u8, who: (u8, u8), back: usize) -> usize {
         let nth_last = || self.oracle.fences.iter().rev().nth(back).copied();
         let own = self.oracle.fence(name, who).filter(|_| back == 0);
         own.or_else(nth_last).unwrap_or(0) as usize
     }
 
-    /// Replaces an operation's `back` field, which counts backwards through the history, with the fence, delivery index
-    /// or version that it refers to.
+    /// Replaces an operation's `back` field, which counts backwards through the history, with the
+    /// fence, delivery index or version that it refers to.
     fn concrete(&self, session: u8, op: Op) -> Op {
         let nth_last = |list: &[u64], back: usize| {
             let at = list.len().checked_sub(back + 1);
@@ -261,7 +263,8 @@ impl Trio {
                 Op::Release { name, by, back: self.fence(name, (session, by), back) }
             }
             Op::Convert { name, by, exclusive, wait, back } => match self.by(by) {
-                // Only a transaction can convert a lock. This caller has none, so generate a release instead.
+                // Only a transaction can convert a lock. This caller has none, so generate a
+                // release instead.
                 0 => Op::Release { name, by: 0, back: self.fence(name, (session, 0), back) },
                 by => {
                     let back = self.fence(name, (session, by), back);
@@ -290,7 +293,8 @@ fn mode(exclusive: bool) -> LockMode {
     if exclusive { EXCLUSIVE } else { SHARED }
 }
 
-/// Applies `op` to a state machine. `Trio::concrete` must already have resolved the `back` field of `op`.
+/// Applies `op` to a state machine. `Trio::concrete` must already have resolved the `back` field of
+/// `op`.
 fn call(kit: &mut Kit, n: u8, sequence: u64, op: Op, deliveries: &[(u64, u32)]) -> Applied {
     let ms = |time: u64| u32::try_from(time).expect("times are short");
     let delivery = |at: usize| deliveries.get(at).copied().unwrap_or((0, 0));

@@ -1,9 +1,10 @@
-//! Golden-file tests of the state machine. Each script tests one behaviour, which its file name states, and records the
-//! replies to its calls.
+//! Golden-file tests of the state machine. Each script tests one behaviour, which its file name
+//! states, and records the replies to its calls.
 //!
-//! `acquire 2 l wait=500` is a call by session 2. Its outcome, immediate or later, is labelled with the session and the
-//! call number, as in `2/1`. Every script runs a second time with a snapshot and restore after each command, and must
-//! give the same output. `UPDATE_GOLDENFILES=1 cargo test -p engine machine::tests::script` regenerates the outputs;
+//! `acquire 2 l wait=500` is a call by session 2. Its outcome, immediate or later, is labelled with
+//! the session and the call number, as in `2/1`. Every script runs a second time with a snapshot
+//! and restore after each command, and must give the same output.
+//! `UPDATE_GOLDENFILES=1 cargo test -p engine machine::tests::script` regenerates the outputs;
 //! review the diff.
 
 use super::kit::*;
@@ -142,7 +143,8 @@ impl Play {
         Ok(format!("{n}/{sequence}: {}\n", self.describe_applied(applied)))
     }
 
-    /// Restores the state machine from its snapshot with a different hash secret, as another process would.
+    /// Restores the state machine from its snapshot with a different hash secret, as another
+    /// process would.
     fn restore(&mut self) -> Result<(), Failure> {
         let (kit, mut bytes) = (&mut self.kit, Vec::new());
         kit.machine.snapshot_whole(&mut bytes);
@@ -203,7 +205,8 @@ fn request(
                 LockAcquire { call, wait_ms, lease_ms, mode, name }.encode(body);
                 return Ok(LockAcquire::KIND);
             };
-            // The start time defaults to the transaction's number, so a higher number means a younger transaction.
+            // The start time defaults to the transaction's number, so a higher number means a
+            // younger transaction.
             let begun_ms = number(args, "begun")?.unwrap_or(transaction);
             let ahead_max = number(args, "ahead")?.unwrap_or(u32::MAX);
             let permits = number(args, "permits")?.unwrap_or(0);
@@ -328,8 +331,8 @@ fn play(between: Between) {
     }
 }
 
-/// The runs with and without restores share one test, so that they are sequential. Otherwise, while outputs are
-/// regenerated, one run could read a script that the other has just truncated.
+/// The runs with and without restores share one test, so that they are sequential. Otherwise, while
+/// outputs are regenerated, one run could read a script that the other has just truncated.
 #[test]
 fn every_script_plays_as_written_also_if_the_machine_is_restored_after_each_command() {
     play(Between::Nothing);

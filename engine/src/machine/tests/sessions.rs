@@ -154,8 +154,8 @@ fn acquire_for(number: u64) -> LockAcquireFor<'static> {
     }
 }
 
-/// Makes session `n` acquire the lock `name`. The call has position `number` in the session's separate sequence range
-/// for waiting calls, which starts at `Call::WAIT_WINDOW_START`.
+/// Makes session `n` acquire the lock `name`. The call has position `number` in the session's
+/// separate sequence range for waiting calls, which starts at `Call::WAIT_WINDOW_START`.
 fn acquire_separate(kit: &mut Kit, n: u8, number: u64, name: &str) -> Applied {
     let call =
         Call { session: id(n).0, sequence: Call::WAIT_WINDOW_START + number, answered_below: 0 };

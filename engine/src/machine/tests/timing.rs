@@ -1,4 +1,5 @@
-//! Benchmarks of applying entries: `cargo test --release -p engine --lib timing -- --ignored --nocapture`.
+//! Benchmarks of applying entries:
+//! `cargo test --release -p engine --lib timing -- --ignored --nocapture`.
 
 use super::kit::*;
 use crate::machine::{Applied, Machine, MachineConfig, Outcome};
@@ -29,7 +30,8 @@ impl Timer {
     }
 }
 
-/// Log entries that are encoded before the measurement, and applied with timestamps one nanosecond apart.
+/// Log entries that are encoded before the measurement, and applied with timestamps one nanosecond
+/// apart.
 struct Script {
     bytes: Vec<u8>,
     entries: Vec<(Kind, usize, usize)>,
@@ -48,7 +50,8 @@ impl Script {
         self.entries.push((kind, start, self.bytes.len()));
     }
 
-    /// Allocates a session's next sequence number. Returns the call's session id, sequence number and `answered_below`.
+    /// Allocates a session's next sequence number. Returns the call's session id, sequence number
+    /// and `answered_below`.
     fn call(&mut self, n: u64) -> ([u8; 16], u64, u64) {
         let n = 1 + n % SESSIONS;
         let sequence = &mut self.sequences[n as usize];
@@ -145,7 +148,8 @@ fn timing_of_locks() {
             if held > 0 {
                 script.run(&format!("acquire and keep, lease {lease_ms}"), &mut machine);
             }
-            // The releases are encoded before their acquires run, so predict the fencing tokens, which are consecutive.
+            // The releases are encoded before their acquires run, so predict the fencing tokens,
+            // which are consecutive.
             let mut fence = last_number(&machine);
             for chunk in 0..CALLS / SESSIONS {
                 for n in 0..SESSIONS {
@@ -173,7 +177,8 @@ fn timing_of_locks() {
     }
 }
 
-/// The last token (fence, version or message id) that the state machine issued, read from a snapshot's header.
+/// The last token (fence, version or message id) that the state machine issued, read from a
+/// snapshot's header.
 fn last_number(machine: &Machine) -> u64 {
     let mut bytes = Vec::new();
     machine.snapshot(&mut bytes);
@@ -253,7 +258,8 @@ fn timing_of_queues() {
 fn timing_of_queues_that_are_short() {
     let mut script = Script::new();
     let mut machine = machine(&mut script);
-    // The acks are encoded before their pushes run, so predict the message ids, which are consecutive.
+    // The acks are encoded before their pushes run, so predict the message ids, which are
+    // consecutive.
     let mut last = last_number(&machine);
     for _ in 0..CALLS / SESSIONS {
         (0..SESSIONS).for_each(|n| push(&mut script, n));
@@ -278,7 +284,8 @@ fn resident() -> usize {
 #[ignore = "measures"]
 fn what_a_held_lock_takes_in_memory() {
     const LOCKS: u64 = 1_000_000;
-    // Keep every state machine until the end, because reuse of freed memory would distort the measurement.
+    // Keep every state machine until the end, because reuse of freed memory would distort the
+    // measurement.
     let mut kits = Vec::new();
     for note in [&b""[..], b"build-17 31045"] {
         let mut kit = Kit::open_to(200);

@@ -1,8 +1,8 @@
-//! A simulated cluster for the Raft tests: a few replicas, their disks, their clocks and the network between them, in
-//! virtual time.
+//! A simulated cluster for the Raft tests: a few replicas, their disks, their clocks and the
+//! network between them, in virtual time.
 //!
-//! Time advances only through a queue of events, ordered by (time, sequence number). [`Checker`] verifies the safety
-//! properties as the events happen.
+//! Time advances only through a queue of events, ordered by (time, sequence number). [`Checker`]
+//! verifies the safety properties as the events happen.
 
 use super::config;
 use super::disk::{Disk, Record};
@@ -20,7 +20,8 @@ pub const GROUP: GroupId = GroupId(1);
 pub const COMMAND: Kind = Kind(0x30);
 pub const MS: u64 = 1_000_000;
 
-/// The behaviour of the network and the disks. Times are in nanoseconds, and probabilities per thousand.
+/// The behaviour of the network and the disks. Times are in nanoseconds, and probabilities per
+/// thousand.
 #[derive(Clone)]
 pub struct World {
     pub latency: (u64, u64),
@@ -68,14 +69,16 @@ pub struct Machine {
 
 pub struct Node {
     pub id: NodeId,
-    /// Starts at 1, and increases each time the node's disk is wiped. It determines the replica's incarnation.
+    /// Starts at 1, and increases each time the node's disk is wiped. It determines the replica's
+    /// incarnation.
     pub disk_generation: u8,
     pub is_initial_member: bool,
     pub raft: Option<Raft>,
     pub disk: Disk,
     pub machine: Machine,
     pub paused_until: u64,
-    /// The number of times that this node has started. Events scheduled before its latest start are dropped.
+    /// The number of times that this node has started. Events scheduled before its latest start are
+    /// dropped.
     pub run_id: u32,
     /// True while the disk is stalled, so that no sync completes.
     pub stalled: bool,
@@ -85,7 +88,8 @@ pub struct Node {
     incoming: Vec<u8>,
     /// The bytes of the snapshot that this node sends to its followers.
     offered: Vec<u8>,
-    /// How much faster the node's clock runs than the simulation's global time, in parts per million.
+    /// How much faster the node's clock runs than the simulation's global time, in parts per
+    /// million.
     pub skew: i64,
     woken_at: u64,
     pub reads: Vec<(Time, Index)>,
@@ -130,8 +134,8 @@ pub struct Cluster {
 /// The observed history, against which each new event is checked.
 pub struct Checker {
     pub leaders: BTreeMap<Term, NodeId>,
-    /// Maps the (index, term) of every entry ever written to a WAL to the entry's checksum and the previous entry's
-    /// term.
+    /// Maps the (index, term) of every entry ever written to a WAL to the entry's checksum and the
+    /// previous entry's term.
     entries: BTreeMap<(Index, Term), (u32, Term)>,
     /// Maps each committed index to the entry's term and the term in which the entry was committed.
     pub committed: BTreeMap<Index, (Term, Term)>,
@@ -169,8 +173,8 @@ impl Checker {
     }
 }
 
-/// Derives a replica's incarnation from its node's id and `disk_generation`, which increases whenever the disk is
-/// wiped.
+/// Derives a replica's incarnation from its node's id and `disk_generation`, which increases
+/// whenever the disk is wiped.
 fn incarnation(id: NodeId, disk_generation: u8) -> Incarnation {
     let mut bytes = [id.0 as u8; 16];
     bytes[0] = disk_generation;
@@ -309,7 +313,8 @@ impl Cluster {
         assert!(node.raft.is_none(), "a node is started once");
         let restored = node.disk.restore(world.chunk_bytes);
         let snapshot = restored.snapshot_index();
-        // Keep only the snapshot file that the WAL refers to. Any other is older, or its WAL record was not durable.
+        // Keep only the snapshot file that the WAL refers to. Any other is older, or its WAL record
+        // was not durable.
         node.disk.files.retain(|index, _| *index == snapshot);
         node.machine = Machine::default();
         if snapshot > Index::ZERO {
@@ -508,7 +513,8 @@ impl Cluster {
         raft.on_applied(Index(node.machine.applied));
     }
 
-    /// Snapshots the applied state and appends the snapshot's record. The log is freed once that record is durable.
+    /// Snapshots the applied state and appends the snapshot's record. The log is freed once that
+    /// record is durable.
     pub fn snapshot(&mut self, id: NodeId) {
         let node = self.node(id);
         let Some(raft) = &node.raft else { return };

@@ -16,7 +16,8 @@ pub enum Record {
     Commit(Index),
 }
 
-/// A simulated disk with the WAL records written so far. Only the records up to the last sync are durable.
+/// A simulated disk with the WAL records written so far. Only the records up to the last sync are
+/// durable.
 #[derive(Clone, Default)]
 pub struct Disk {
     records: Vec<(u64, Record)>,
@@ -26,7 +27,8 @@ pub struct Disk {
     pub synced: u64,
     /// The number of the batch that is being synced.
     pub syncing: Option<u64>,
-    /// Maps each snapshot's index to its term and bytes. Snapshot files are durable as soon as they are written.
+    /// Maps each snapshot's index to its term and bytes. Snapshot files are durable as soon as they
+    /// are written.
     pub files: BTreeMap<Index, (Term, Vec<u8>)>,
     /// The term of each durable entry after the snapshot, by index.
     shadow: BTreeMap<Index, Term>,
@@ -44,12 +46,14 @@ impl Disk {
         Position(self.open)
     }
 
-    /// Returns the number of the last batch that has a record. Once that batch is synced, all records are durable.
+    /// Returns the number of the last batch that has a record. Once that batch is synced, all
+    /// records are durable.
     pub fn covers_all(&self) -> u64 {
         self.records.last().map_or(0, |(at, _)| *at)
     }
 
-    /// Starts a sync of the written records. Returns false if a sync is in progress or there is nothing new to sync.
+    /// Starts a sync of the written records. Returns false if a sync is in progress or there is
+    /// nothing new to sync.
     pub fn begin_sync(&mut self) -> bool {
         if self.syncing.is_some() || self.covers_all() < self.open {
             return false;
@@ -149,8 +153,8 @@ impl Disk {
     }
 }
 
-/// Replays a truncation. Only tests need this: the real WAL omits truncated entries from its replay, but the simulated
-/// disk returns every record.
+/// Replays a truncation. Only tests need this: the real WAL omits truncated entries from its
+/// replay, but the simulated disk returns every record.
 pub fn cut(restored: &mut PersistentState, from: Index) {
     assert!(from > restored.commit, "what is committed is never cut");
     restored.log.truncate(from);

@@ -12,7 +12,8 @@ pub struct Packet {
 }
 
 impl Packet {
-    /// Encodes an outgoing message. Its entries come from `log`, and its snapshot piece from `offered`.
+    /// Encodes an outgoing message. Its entries come from `log`, and its snapshot piece from
+    /// `offered`.
     pub fn encode(body: &Body, log: &Log, offered: &[u8]) -> Packet {
         let mut bytes = Vec::new();
         let kind = match body {

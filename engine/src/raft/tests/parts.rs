@@ -57,8 +57,8 @@ impl ReferenceModel {
             after -= bytes.len();
             assert_eq!(log.entry(index).expect("it is there").bytes, bytes);
             assert_eq!(log.term_at(index), Some(Term(*term)));
-            // `run_end` selects consecutive entries from one chunk, up to 300 bytes in total, but always at least one
-            // entry.
+            // `run_end` selects consecutive entries from one chunk, up to 300 bytes in total, but
+            // always at least one entry.
             let end = log.run_end(index, log.last_index(), 300);
             let run = log.bytes(index, end);
             let count = (end.0 - index.0 + 1) as usize;
@@ -203,7 +203,8 @@ fn a_configuration_round_trips_and_invalid_ones_are_refused() {
     let longer = [&bytes[..], &[0]].concat();
     assert_eq!(Configuration::decode(&longer), None);
     assert_eq!(Configuration::split(&longer), Some((configuration, &[0][..])));
-    // Corrupt one byte at a time, to get an invalid voter/learner code, a duplicate node, and a group without a voter.
+    // Corrupt one byte at a time, to get an invalid voter/learner code, a duplicate node, and a
+    // group without a voter.
     for (at, value) in [(8, 3), (4, 7), (8, 2)] {
         let mut bad = bytes.clone();
         bad[at] = value;

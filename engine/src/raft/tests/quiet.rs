@@ -1,4 +1,5 @@
-//! Tests that a suspended (quiet) Raft replica behaves like an active replica that receives the same messages.
+//! Tests that a suspended (quiet) Raft replica behaves like an active replica that receives the
+//! same messages.
 
 use super::cluster::{Cluster, World};
 use crate::ids::NodeId;
@@ -110,8 +111,8 @@ fn a_suspended_leader_behaves_like_an_active_one() {
     left.wake(quiet);
     assert_eq!(left.confirmed_at(), hears.confirmed_at());
     assert_eq!((left.lease_until(), left.deadline()), (hears.lease_until(), hears.deadline()));
-    // With no further replies, both copies of the leader (`hears` and `left`) must keep leading until just before
-    // `lost_at`. The copy that was suspended (`left`) must then step down.
+    // With no further replies, both copies of the leader (`hears` and `left`) must keep leading
+    // until just before `lost_at`. The copy that was suspended (`left`) must then step down.
     let mut out = Output::default();
     hears.on_tick(Time(lost_at.0 - 1), &mut out);
     left.on_tick(Time(lost_at.0 - 1), &mut out);

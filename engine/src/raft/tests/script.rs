@@ -1,4 +1,5 @@
-//! Golden scripts. Each tests the behaviour that its file name states, and records the protocol's events.
+//! Golden scripts. Each tests the behaviour that its file name states, and records the protocol's
+//! events.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test -p engine raft` regenerates the outputs; review the diff.
 
@@ -164,7 +165,8 @@ impl ScriptRunner {
         Ok(String::new())
     }
 
-    /// Makes a node campaign now, by expiring its election timeout and its leader stickiness period.
+    /// Makes a node campaign now, by expiring its election timeout and its leader stickiness
+    /// period.
     fn campaign(&mut self, id: NodeId) {
         let now = self.cluster.clock(id);
         let raft = self.cluster.raft(id);
@@ -194,7 +196,8 @@ impl ScriptRunner {
         }
     }
 
-    /// Delivers a "no such replica" reply from `node`, and reports whether the leader now considers it absent.
+    /// Delivers a "no such replica" reply from `node`, and reports whether the leader now considers
+    /// it absent.
     fn absent(&mut self, leader: NodeId, node: NodeId, stale: bool) -> String {
         let raft = self.cluster.raft(leader);
         raft.on_absent(node, if stale { Time::ZERO } else { Time::MAX });
@@ -203,7 +206,8 @@ impl ScriptRunner {
         if gone { "gone for good".into() } else { "perhaps".into() }
     }
 
-    /// Makes the replica on `from`, which claims to be in `term`, ask node `at` whether it is still a member.
+    /// Makes the replica on `from`, which claims to be in `term`, ask node `at` whether it is still
+    /// a member.
     fn query_membership(&mut self, at: NodeId, from: NodeId, term: u64) {
         let incarnation = self.cluster.incarnation(from);
         let m = peer::Stray { term, incarnation: incarnation.0 };

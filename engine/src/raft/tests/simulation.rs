@@ -1,5 +1,5 @@
-//! Seeded simulations with lost, duplicated, delayed and reordered messages, power failures, pauses, clock drift and
-//! stalled disks. After the faults end, the group must recover quickly.
+//! Seeded simulations with lost, duplicated, delayed and reordered messages, power failures,
+//! pauses, clock drift and stalled disks. After the faults end, the group must recover quickly.
 //!
 //! `RAFT_SEEDS=10000` runs more of them, `RAFT_SEED=7` one, `RAFT_TRACE=1` prints what happens.
 
@@ -73,7 +73,8 @@ impl Simulation {
         Simulation { cluster, proposed: 0, movers, changes_in, wiped: 0 }
     }
 
-    /// Occasionally requests a random membership change from a node that considers itself the leader.
+    /// Occasionally requests a random membership change from a node that considers itself the
+    /// leader.
     fn change(&mut self) {
         if self.changes_in == 0 || !self.movers.draw().is_multiple_of(self.changes_in) {
             return;
@@ -147,9 +148,9 @@ impl Simulation {
             8 => self.cluster.node(a).stalled ^= true,
             9 => self.cluster.snapshot(a),
             10 if a != b => self.cluster.step(a, |raft, now, out| raft.transfer(now, b, out)),
-            // Try to provoke a stale lease read: isolate the leader while its lease may still be valid. To tempt the
-            // other nodes into an early election, first either start a leadership transfer, or restart them so that
-            // they forget the leader's last heartbeat.
+            // Try to provoke a stale lease read: isolate the leader while its lease may still be
+            // valid. To tempt the other nodes into an early election, first either start a
+            // leadership transfer, or restart them so that they forget the leader's last heartbeat.
             12 | 13 => {
                 let leads = |r: &Raft| r.is_leader();
                 let led = self.cluster.nodes.iter().find(|n| n.raft.as_ref().is_some_and(leads));
@@ -246,7 +247,8 @@ impl Simulation {
         }
     }
 
-    /// Checks that within a bounded time there is one leader, and that a proposal is committed and reaches all members.
+    /// Checks that within a bounded time there is one leader, and that a proposal is committed and
+    /// reaches all members.
     fn recovers(&mut self, seed: u64) {
         self.cluster.run(1500);
         let leaders: Vec<NodeId> = self
@@ -321,8 +323,8 @@ fn nothing_committed_is_lost_and_all_is_well_after_the_faults() {
         assert!(checker.commit() > Index::ZERO);
     }
     if only.is_none() && count >= 300 {
-        // Check that the runs exercised elections, snapshots, both read modes, commits and membership changes.
-        // Otherwise they would prove nothing.
+        // Check that the runs exercised elections, snapshots, both read modes, commits and
+        // membership changes. Otherwise they would prove nothing.
         assert!(elections > 2 * count && installed > count / 3, "{elections} {installed}");
         assert!(by_lease > 10 * count && by_index > 10 * count, "{by_lease} {by_index}");
         assert!(committed > 100 * count, "{committed}");

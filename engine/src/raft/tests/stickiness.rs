@@ -1,5 +1,5 @@
-//! Tests of leader stickiness: a replica refuses votes for the period recorded in its log, even if its own election
-//! timeout is shorter.
+//! Tests of leader stickiness: a replica refuses votes for the period recorded in its log, even if
+//! its own election timeout is shorter.
 
 use super::config;
 use crate::entry::{self, EntryHeader, kind};
@@ -11,8 +11,8 @@ use wire::peer::Vote;
 const INCARNATION: Incarnation = Incarnation([1; 16]);
 const START: Time = Time(1_000);
 
-/// Starts node 1 of three with a minimum election timeout of 150 ms, and a log that sets the stickiness period to
-/// `agreed`.
+/// Starts node 1 of three with a minimum election timeout of 150 ms, and a log that sets the
+/// stickiness period to `agreed`.
 fn restarted(agreed: Duration) -> Raft {
     let voters = Configuration::of_voters((1..=3).map(|n| (NodeId(n), INCARNATION)));
     let (mut payload, mut bytes) = (Vec::new(), Vec::new());
@@ -31,7 +31,8 @@ fn restarted(agreed: Duration) -> Raft {
     Raft::new(config(GroupId(1), NodeId(1), INCARNATION, voters), restored, START)
 }
 
-/// True if the replica answers a vote request that arrives when the replica has been running for the duration `after`.
+/// True if the replica answers a vote request that arrives when the replica has been running for
+/// the duration `after`.
 fn votes(raft: &mut Raft, after: Duration) -> bool {
     let mut out = Output::default();
     let vote = Vote {

@@ -1,15 +1,16 @@
 //! The principals of an engine's connections, with their rights and rate quotas.
 //!
-//! A credential is authenticated when its connection opens, and again when the access policy changes or the credential
-//! is due to expire. Each connection refers to a [`Tenant`], which caches one principal's rights and quotas for all of
-//! its connections. So a request needs no search of the policy.
+//! A credential is authenticated when its connection opens, and again when the access policy
+//! changes or the credential is due to expire. Each connection refers to a [`Tenant`], which caches
+//! one principal's rights and quotas for all of its connections. So a request needs no search of
+//! the policy.
 //!
 //! # Invariants
 //!
-//! - The rights of an open connection never shrink: it is closed instead. So a long-running request, such as a watch,
-//!   never returns data that its caller has since lost the right to see.
-//! - A tenant stays as long as the policy has its principal, so reconnecting does not refill the token buckets of its
-//!   rate quotas.
+//! - The rights of an open connection never shrink: it is closed instead. So a long-running
+//!   request, such as a watch, never returns data that its caller has since lost the right to see.
+//! - A tenant stays as long as the policy has its principal, so reconnecting does not refill the
+//!   token buckets of its rate quotas.
 
 use super::rates::{Exceeded, Rates};
 use crate::anonymous::{AnonymousClients, Label};
@@ -26,12 +27,13 @@ use wire::auth::{
 use wire::request::Facts;
 use wire::{Code, Request};
 
-/// The number of connections that a session may have even when its principal's connection quota is used up. It is two
-/// so that a client can reconnect while the server has not yet noticed that the old connection is broken.
+/// The number of connections that a session may have even when its principal's connection quota is
+/// used up. It is two so that a client can reconnect while the server has not yet noticed that the
+/// old connection is broken.
 const SESSION_CONNECTIONS: usize = 2;
-/// Limits how long a starting engine rejects credentials while it waits for the current access policy. After the node
-/// has reported the wall clock this many times, the engine uses its stored policy. The node reports twice at startup
-/// and then once a second, so five reports take 3 s.
+/// Limits how long a starting engine rejects credentials while it waits for the current access
+/// policy. After the node has reported the wall clock this many times, the engine uses its stored
+/// policy. The node reports twice at startup and then once a second, so five reports take 3 s.
 const POLICY_WAIT_READINGS: u32 = 5;
 
 /// An index into an engine's table of tenants.
@@ -43,12 +45,12 @@ impl TenantId {
     pub const ANONYMOUS: TenantId = TenantId(0);
 }
 
-/// Says whether a principal is restricted to its [share](crate::share) of each shared resource, and must respect limits
-/// that other principals have set.
+/// Says whether a principal is restricted to its [share](crate::share) of each shared resource, and
+/// must respect limits that other principals have set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// An ordinary principal. It is restricted to its share of each resource, and must respect limits that others have
-    /// set.
+    /// An ordinary principal. It is restricted to its share of each resource, and must respect
+    /// limits that others have set.
     Tenant,
     /// An administrator, or a client without a credential.
     Unrestricted,
@@ -68,7 +70,8 @@ pub struct Applicant<'a> {
 /// The reason for rejecting a client's connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejection {
-    /// The engine is still waiting for the current access policy, because its stored copy may be out of date.
+    /// The engine is still waiting for the current access policy, because its stored copy may be
+    /// out of date.
     AwaitsPolicy,
     /// The credential is not valid.
     Credential(Code),
@@ -134,8 +137,8 @@ struct Login {
 pub struct Lapsed {
     /// The connection.
     pub conn: ConnId,
-    /// The reason why the connection's credential is no longer valid, or `None` if the credential is valid but has lost
-    /// some rights.
+    /// The reason why the connection's credential is no longer valid, or `None` if the credential
+    /// is valid but has lost some rights.
     pub code: Option<Code>,
 }
 
@@ -152,14 +155,15 @@ pub struct Access {
     pub counts: AccessStatus,
     /// The used and total numbers of client connection slots on this engine's thread.
     pub slots: Fill,
-    /// The number of wall-clock reports that remain until the engine stops waiting for the current access policy.
-    /// Logins with a credential are rejected while it is above zero.
+    /// The number of wall-clock reports that remain until the engine stops waiting for the current
+    /// access policy. Logins with a credential are rejected while it is above zero.
     pub policy_wait: u32,
     /// The recent clients without a credential.
     pub anonymous: AnonymousClients,
     /// The labels of the open connections that are listed in `anonymous`.
     labels: BTreeMap<ConnId, Label>,
-    /// For tests: makes the share checks assume this small capacity for this table, so that a test can fill it.
+    /// For tests: makes the share checks assume this small capacity for this table, so that a test
+    /// can fill it.
     #[cfg(test)]
     pub small_table: Option<(crate::machine::SharedTable, u64)>,
 }
@@ -213,7 +217,8 @@ impl Tenant {
         }
     }
 
-    /// `Unrestricted` for a principal with full cluster administration rights, and `Tenant` for any other.
+    /// `Unrestricted` for a principal with full cluster administration rights, and `Tenant` for any
+    /// other.
     #[inline]
     pub fn standing(&self) -> Standing {
         if self.rights.allows_all(Verb::ClusterAdmin) {
@@ -240,7 +245,8 @@ impl Access {
         &self.tenants[id.0 as usize]
     }
 
-    /// The time at which a connection's credential expires, in milliseconds since the Unix epoch; [`u64::MAX`] = never.
+    /// The time at which a connection's credential expires, in milliseconds since the Unix epoch;
+    /// [`u64::MAX`] = never.
     pub fn expiry_of(&self, conn: ConnId) -> u64 {
         self.logins.get(&conn).map_or(u64::MAX, |login| login.expires_unix_ms)
     }
@@ -255,22 +261,24 @@ impl Access {
         self.logins.get(&conn)?.credential.token()
     }
 
-    /// True if `conn` belongs to a gateway, and `session` is the session in which that gateway makes its own calls.
+    /// True if `conn` belongs to a gateway, and `session` is the session in which that gateway
+    /// makes its own calls.
     pub fn is_gateway_session(&self, conn: ConnId, session: SessionId) -> bool {
         self.logins
             .get(&conn)
             .is_some_and(|it| it.session == session && !is_counted(&it.credential))
     }
 
-    /// True if the principal has connected to this engine and is limited to a share of each shared table.
+    /// True if the principal has connected to this engine and is limited to a share of each shared
+    /// table.
     pub fn is_tenant(&self, principal: PrincipalId) -> bool {
         self.by_principal
             .get(&principal)
             .is_some_and(|id| self.tenant(*id).standing() == Standing::Tenant)
     }
 
-    /// Handles a client's announcement of its label (its name and host). If the connection has no credential, adds the
-    /// label to the list of anonymous clients.
+    /// Handles a client's announcement of its label (its name and host). If the connection has no
+    /// credential, adds the label to the list of anonymous clients.
     pub(super) fn on_named(&mut self, conn: ConnId, label: Label) {
         if !self.logins.contains_key(&conn) && self.anonymous.open(&label) {
             self.labels.insert(conn, label);
@@ -298,8 +306,9 @@ impl Access {
         let tenant = &mut self.tenants[id.0 as usize];
         assert!(tenant.principal == principal, "a connection gets its own principal's rights");
         if is_counted(credential) {
-            // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota. A failover can move
-            // clients to an engine at which their quota is used up, and they must still renew their locks.
+            // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota.
+            // A failover can move clients to an engine at which their quota is used up, and they
+            // must still renew their locks.
             let of_session =
                 || self.logins.values().filter(|it| (it.tenant, it.session) == (id, session));
             let renews =
@@ -374,11 +383,12 @@ impl Access {
         self.tenants[id.0 as usize].rates.on_reply(now, bytes);
     }
 
-    /// Applies a new access policy, and returns the connections to close. The caller must close them before it opens
-    /// any new connection, because a removed principal's `TenantId` may be reused.
+    /// Applies a new access policy, and returns the connections to close. The caller must close
+    /// them before it opens any new connection, because a removed principal's `TenantId` may be
+    /// reused.
     pub fn on_policy(&mut self, policy: &Policy, unix_ms: u64) -> Vec<Lapsed> {
-        // Check each credential against only its own principal's part of the policy, because there may be thousands of
-        // credentials and principals.
+        // Check each credential against only its own principal's part of the policy, because there
+        // may be thousands of credentials and principals.
         let mut parts = BTreeMap::new();
         for (principal, id) in &self.by_principal {
             let part = part_of(policy, *principal);
@@ -426,8 +436,9 @@ fn part_of(policy: &Policy, principal: PrincipalId) -> Policy {
     part
 }
 
-/// True if a connection with this credential counts towards its principal's connection quota. A gateway's delegated
-/// connections do not, because the gateway applies the quota to its own HTTP clients.
+/// True if a connection with this credential counts towards its principal's connection quota. A
+/// gateway's delegated connections do not, because the gateway applies the quota to its own HTTP
+/// clients.
 fn is_counted(credential: &Credential) -> bool {
     !matches!(credential, Credential::Delegated(_))
 }

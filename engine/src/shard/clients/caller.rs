@@ -12,8 +12,8 @@ pub struct Caller {
     pub conn: ConnId,
     /// The request's id.
     pub request: u64,
-    /// The size of the request's frame, in bytes. The connection regains this much flow-control credit when the reply
-    /// is sent.
+    /// The size of the request's frame, in bytes. The connection regains this much flow-control
+    /// credit when the reply is sent.
     pub bytes: u32,
     /// Flags that affect how the reply is accounted for.
     pub flags: CallerFlags,
@@ -25,7 +25,8 @@ pub struct Caller {
     pub timing_state: TimingState,
 }
 
-/// Per-request flags that are needed when the reply is sent. They share a byte, so that a [`Caller`] stays at 32 bytes.
+/// Per-request flags that are needed when the reply is sent. They share a byte, so that a
+/// [`Caller`] stays at 32 bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CallerFlags(u8);
 
@@ -56,7 +57,8 @@ impl Caller {
         Caller { flags: CallerFlags(self.flags.0 | flags.0), ..self }
     }
 
-    /// Creates a caller that holds no flow control credit, and whose reply is excluded from metrics.
+    /// Creates a caller that holds no flow control credit, and whose reply is excluded from
+    /// metrics.
     pub fn of(conn: ConnId, request: u64) -> Caller {
         let (kind, since, timing_state) = (Kind(u16::MAX), Time::ZERO, TimingState::Untimed);
         Caller { conn, request, bytes: 0, flags: CallerFlags::NONE, kind, since, timing_state }

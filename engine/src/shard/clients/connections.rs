@@ -1,10 +1,12 @@
 //! An engine's client connections, and their flow control in both directions.
 //!
-//! *Credit* limits the number and total size of a connection's unanswered requests. A request takes credit, and its
-//! reply returns it. Requests that may wait for a long time have separate credit. Requests that release a resource,
-//! such as a lock, may also use reserved credit, so they are accepted when the ordinary credit is used up.
+//! *Credit* limits the number and total size of a connection's unanswered requests. A request takes
+//! credit, and its reply returns it. Requests that may wait for a long time have separate credit.
+//! Requests that release a resource, such as a lock, may also use reserved credit, so they are
+//! accepted when the ordinary credit is used up.
 //!
-//! A large reply is sent only while its client keeps reading and the engine's output budgets allow it.
+//! A large reply is sent only while its client keeps reading and the engine's output budgets allow
+//! it.
 
 use super::access::{Access, Applicant, Rejection, Standing, Tenant, TenantId};
 use super::caller::{Caller, CallerFlags};
@@ -30,11 +32,12 @@ use wire::request::Facts;
 
 /// The first protocol version in which an error may carry a detail.
 const DETAILS_FROM: u8 = 2;
-/// The minimum interval at which a session's calls to a shard count as heartbeats, and so renew the session.
+/// The minimum interval at which a session's calls to a shard count as heartbeats, and so renew the
+/// session.
 const TOUCH_EVERY: Duration = Duration::from_millis(200);
-/// The size of each connection's hash table of `Touch` records, which limit how often a session's calls count as
-/// heartbeats. Two sessions that collide overwrite each other's record. They are then renewed more often than
-/// necessary, which is harmless.
+/// The size of each connection's hash table of `Touch` records, which limit how often a session's
+/// calls count as heartbeats. Two sessions that collide overwrite each other's record. They are
+/// then renewed more often than necessary, which is harmless.
 const TOUCHES: usize = 1 << TOUCHES_BITS;
 const TOUCHES_BITS: u32 = 3;
 
@@ -45,7 +48,8 @@ struct Conn {
     open: Open,
     /// The credit in use by unanswered ordinary requests.
     unanswered: Unanswered,
-    /// The credit in use by unanswered requests that may wait for a long time. Such requests have a separate limit.
+    /// The credit in use by unanswered requests that may wait for a long time. Such requests have a
+    /// separate limit.
     unanswered_long_wait: Unanswered,
     /// The times at which calls last counted as heartbeats, by shard and session.
     touches: Box<[Touch; TOUCHES]>,
@@ -139,7 +143,8 @@ pub struct Conns {
     pub(crate) access: Access,
     /// The audit events of the connections' requests.
     pub(crate) trail: AuditTrail,
-    /// Tracks which clients have subscribed to shard layout changes, and which assume a fixed shard count.
+    /// Tracks which clients have subscribed to shard layout changes, and which assume a fixed shard
+    /// count.
     pub(crate) followers: Followers,
 }
 
@@ -195,7 +200,8 @@ impl Conns {
         Ok(())
     }
 
-    /// Returns a connection's principal. A closed connection counts as anonymous, and is sent nothing.
+    /// Returns a connection's principal. A closed connection counts as anonymous, and is sent
+    /// nothing.
     pub fn tenant_of(&self, id: ConnId) -> &Tenant {
         let conn = self.conns.get(id.index as usize).filter(|_| self.is_open(id));
         self.access.tenant(conn.map_or(TenantId::ANONYMOUS, |conn| conn.tenant))
@@ -232,8 +238,9 @@ impl Conns {
         })
     }
 
-    /// True if a connection's principal may add a row to a table that all principals use, without exceeding its share
-    /// of the table's capacity. `rows` gives the number of rows that each connection has in the table.
+    /// True if a connection's principal may add a row to a table that all principals use, without
+    /// exceeding its share of the table's capacity. `rows` gives the number of rows that each
+    /// connection has in the table.
     pub fn is_within_share(
         &self,
         id: ConnId,
@@ -246,8 +253,8 @@ impl Conns {
             || fill.admits(1, || own.map(|(_, count)| count as u64).sum())
     }
 
-    /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags require. Called for
-    /// requests that have a flag in [`CallerFlags::OBSERVED`].
+    /// Records a reply in the audit trail and charges it to the tenant, as the caller's flags
+    /// require. Called for requests that have a flag in [`CallerFlags::OBSERVED`].
     #[inline(never)]
     pub(super) fn observe(&mut self, to: Caller, refusal: Option<Code>, bytes: usize) {
         if to.has(CallerFlags::AUDITED) {
@@ -274,10 +281,11 @@ impl Conns {
         self.open
     }
 
-    /// Takes credit for a request. False if the credit is used up; the request must then be answered with an error.
+    /// Takes credit for a request. False if the credit is used up; the request must then be
+    /// answered with an error.
     ///
-    /// Requests that release something may also use reserved credit. Otherwise a client could deadlock, with all of its
-    /// credit taken by acquires that wait for its own release.
+    /// Requests that release something may also use reserved credit. Otherwise a client could
+    /// deadlock, with all of its credit taken by acquires that wait for its own release.
     pub fn admit(&mut self, from: Caller, facts: Option<&Facts>) -> bool {
         self.admit_for(from, facts).0
     }
@@ -305,8 +313,8 @@ impl Conns {
         (unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes), tenant)
     }
 
-    /// Gives back the flow-control credit of a request that is being answered. Returns false if the connection has
-    /// closed.
+    /// Gives back the flow-control credit of a request that is being answered. Returns false if the
+    /// connection has closed.
     pub fn return_credit(&mut self, from: Caller) -> bool {
         let Some(conn) = self.get(from.conn) else { return false };
         let (bytes, unanswered) = (u64::from(from.bytes), conn.unanswered_of(from));
@@ -317,8 +325,8 @@ impl Conns {
         true
     }
 
-    /// Gives back the flow-control credit of a request that will never be answered, and ends the request's audit and
-    /// timing records.
+    /// Gives back the flow-control credit of a request that will never be answered, and ends the
+    /// request's audit and timing records.
     pub fn abandon(&mut self, from: Caller) {
         self.return_credit(from);
         if from.has(CallerFlags::AUDITED) {
@@ -334,7 +342,8 @@ impl Conns {
         }
     }
 
-    /// Records that a client has read its pending output. Returns false if the connection has closed.
+    /// Records that a client has read its pending output. Returns false if the connection has
+    /// closed.
     pub fn on_drained(&mut self, id: ConnId) -> bool {
         self.get(id).map(|conn| conn.is_full = false).is_some()
     }
@@ -349,15 +358,17 @@ impl Conns {
         self.answered = 0;
     }
 
-    /// True if the connection is open, its output buffer is not full, and the engine's total output is not congested.
-    /// Unlike `admits_reply`, this ignores the budgets that reset with each loop iteration.
+    /// True if the connection is open, its output buffer is not full, and the engine's total output
+    /// is not congested. Unlike `admits_reply`, this ignores the budgets that reset with each loop
+    /// iteration.
     pub fn accepts_large_replies(&mut self, id: ConnId) -> bool {
         let is_congested = self.is_congested;
         self.get(id).is_some_and(|conn| !conn.is_full && !is_congested)
     }
 
-    /// True if a reply with a value of `bytes` may be sent now; it is then charged to this iteration's budget.
-    /// `waiting` is the output already queued for the connection in this iteration.
+    /// True if a reply with a value of `bytes` may be sent now; it is then charged to this
+    /// iteration's budget. `waiting` is the output already queued for the connection in this
+    /// iteration.
     pub fn admits_reply(&mut self, to: ConnId, waiting: usize, bytes: usize) -> bool {
         if bytes <= ANSWER_SMALL_BYTES_MAX {
             return true;
@@ -372,7 +383,8 @@ impl Conns {
         true
     }
 
-    /// True if a session's call to a shard should count as a heartbeat. About one call per `TOUCH_EVERY` does.
+    /// True if a session's call to a shard should count as a heartbeat. About one call per
+    /// `TOUCH_EVERY` does.
     pub fn counts_as_heartbeat(
         &mut self,
         id: ConnId,
@@ -441,8 +453,8 @@ mod tests {
         assert_eq!(Detail::decode(error.detail), Ok(Some(Detail::Version(9))));
     }
 
-    /// Uses up the credit with `full` frames of `bytes` each. Checks that the next frame is refused, and that a reply
-    /// makes room for another.
+    /// Uses up the credit with `full` frames of `bytes` each. Checks that the next frame is
+    /// refused, and that a reply makes room for another.
     fn use_up(full: u32, bytes: u32) {
         let (mut conns, mut outbox) = (Conns::default(), Outbox::default());
         let conn = ConnId { index: 3, generation: 0 };

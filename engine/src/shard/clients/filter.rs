@@ -1,7 +1,8 @@
 //! Removes the names that a principal may not see from listings and reports.
 //!
-//! The state machine does not know about permissions, so its encoded reply is filtered afterwards. A filtered page may
-//! be short or even empty. It keeps its cursor, so the client can still fetch the next page.
+//! The state machine does not know about permissions, so its encoded reply is filtered afterwards.
+//! A filtered page may be short or even empty. It keeps its cursor, so the client can still fetch
+//! the next page.
 
 use crate::machine::ReadAsk;
 use alloc::borrow::Cow;
@@ -29,14 +30,14 @@ pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
     }
 }
 
-/// Returns a deadlock error's detail, blanking each cycle member whose lock the principal may not see. Returns `None`
-/// for any other detail, which contains no names and needs no filtering.
+/// Returns a deadlock error's detail, blanking each cycle member whose lock the principal may not
+/// see. Returns `None` for any other detail, which contains no names and needs no filtering.
 pub fn detail<'a>(rights: &Rights, detail: &Detail<'a>) -> Option<Detail<'a>> {
     Filter { rights, verbs: LOCK_VISIBLE }.cycle(detail)
 }
 
-/// The permissions that let a principal see a row in the reply to this kind of request. `None` if the reply is not a
-/// listing.
+/// The permissions that let a principal see a row in the reply to this kind of request. `None` if
+/// the reply is not a listing.
 fn listed_by(kind: Kind) -> Option<Verbs> {
     Some(match kind {
         LockList::KIND | LockJournal::KIND => LOCK_LISTED,
@@ -58,7 +59,8 @@ impl Filter<'_> {
         self.rights.allows(self.verbs, name)
     }
 
-    /// True if the caller may see a namespace, which is the case if it may see any name in that namespace.
+    /// True if the caller may see a namespace, which is the case if it may see any name in that
+    /// namespace.
     fn shows_namespace(&self, name: &[u8]) -> bool {
         self.rights.meets(Need { verbs: self.verbs, scope: Scope::Listing(&[name, b"/"].concat()) })
     }
@@ -115,11 +117,12 @@ impl Filter<'_> {
 
     fn history(&self, all: Rows<'_>, rows: &mut Vec<u8>) {
         match all {
-            // No filtering is needed: the request named this lock, so the caller's rights to it have been checked.
+            // No filtering is needed: the request named this lock, so the caller's rights to it
+            // have been checked.
             Rows::Stays(all) => all.iter().for_each(|it| it.write(rows)),
-            // The lock names in these rows may be truncated. Filtering by a truncated name reveals nothing forbidden,
-            // because rights are granted by prefix: a caller that may see the truncated name may also see the full
-            // name.
+            // The lock names in these rows may be truncated. Filtering by a truncated name reveals
+            // nothing forbidden, because rights are granted by prefix: a caller that may see the
+            // truncated name may also see the full name.
             Rows::Busy(all) => {
                 all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
             }

@@ -1,10 +1,10 @@
 //! Tracks which clients can follow shard splits.
 //!
-//! A client that has sent `LayoutFollow` is a *follower* (unrelated to the Raft role). It is sent each new shard layout
-//! before any reply that depends on that layout.
+//! A client that has sent `LayoutFollow` is a *follower* (unrelated to the Raft role). It is sent
+//! each new shard layout before any reply that depends on that layout.
 //!
-//! Any other client has a *fixed* shard count, from its `Welcome`. It does not learn of splits, so it assumes that a
-//! reply about a shard covers all names that the shard had at that count.
+//! Any other client has a *fixed* shard count, from its `Welcome`. It does not learn of splits, so
+//! it assumes that a reply about a shard covers all names that the shard had at that count.
 
 use crate::ids::ConnId;
 use crate::limits::{FIXED_CLIENTS_LISTED_MAX, FOLLOWS_WITHIN};
@@ -14,8 +14,8 @@ use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Tracks whether each open connection follows layout changes or assumes a fixed shard count. Keyed by connection
-/// index.
+/// Tracks whether each open connection follows layout changes or assumes a fixed shard count. Keyed
+/// by connection index.
 #[derive(Default)]
 pub struct Followers(BTreeMap<u32, (ConnId, Client)>);
 
@@ -27,8 +27,8 @@ enum Client {
         shards: u32,
         /// The client's name and host. An operator's connection has none.
         label: Option<(String, String)>,
-        /// The time from which the client is reported as unable to follow splits. Until then, its `LayoutFollow` may
-        /// still be in transit.
+        /// The time from which the client is reported as unable to follow splits. Until then, its
+        /// `LayoutFollow` may still be in transit.
         listed_from: Time,
     },
 }
@@ -47,16 +47,17 @@ impl Followers {
         }
     }
 
-    /// Notes that a connection has sent an ordinary request. A client that supports splits sends `LayoutFollow` before
-    /// any ordinary request. So if this client has not sent it, the client can be reported at once as unable to follow
-    /// splits.
+    /// Notes that a connection has sent an ordinary request. A client that supports splits sends
+    /// `LayoutFollow` before any ordinary request. So if this client has not sent it, the client
+    /// can be reported at once as unable to follow splits.
     pub fn on_used(&mut self, conn: ConnId) {
         if let Some(Client::Fixed { listed_from, .. }) = self.get_mut(conn) {
             *listed_from = Time::ZERO;
         }
     }
 
-    /// Subscribes a connection to changes of the shard layout. Its notifications carry the request id `request`.
+    /// Subscribes a connection to changes of the shard layout. Its notifications carry the request
+    /// id `request`.
     pub fn on_follow(&mut self, conn: ConnId, request: u64) {
         if let Some(client) = self.get_mut(conn) {
             *client = Client::Follows(request);
@@ -68,8 +69,8 @@ impl Followers {
         self.0.remove(&conn.index);
     }
 
-    /// Returns the shard count that a connection's welcome message reported, or `None` if the client follows layout
-    /// changes.
+    /// Returns the shard count that a connection's welcome message reported, or `None` if the
+    /// client follows layout changes.
     pub fn fixed_count(&self, conn: ConnId) -> Option<u32> {
         match self.0.get(&conn.index)? {
             (id, Client::Fixed { shards, .. }) if *id == conn => Some(*shards),
@@ -85,7 +86,8 @@ impl Followers {
         })
     }
 
-    /// Lists the clients that cannot adapt to a new shard layout after a split, grouped by name and host.
+    /// Lists the clients that cannot adapt to a new shard layout after a split, grouped by name and
+    /// host.
     pub fn fixed_clients(&self, now: Time) -> Vec<FixedClient> {
         let mut counts = BTreeMap::<&(String, String), u32>::new();
         for (_, client) in self.0.values() {

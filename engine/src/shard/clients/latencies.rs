@@ -1,6 +1,7 @@
 //! Histograms of an engine's reply latency, by request kind.
 //!
-//! The clock is read once per loop iteration, so a reply in the iteration of its request has a latency of zero.
+//! The clock is read once per loop iteration, so a reply in the iteration of its request has a
+//! latency of zero.
 
 use super::caller::Caller;
 use crate::status::Latency;

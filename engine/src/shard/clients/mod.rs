@@ -1,5 +1,5 @@
-//! An engine's client connections: their principals and flow-control credit, the replies sent to them, and the timing
-//! of their requests.
+//! An engine's client connections: their principals and flow-control credit, the replies sent to
+//! them, and the timing of their requests.
 
 pub mod access;
 pub mod caller;

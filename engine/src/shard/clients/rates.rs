@@ -1,11 +1,11 @@
 //! A principal's quotas of requests and bytes per second, at one engine.
 //!
-//! Each quota is a token bucket with a capacity of one second's tokens. A request is admitted while the bucket is not
-//! empty, and may leave the bucket in debt. So even a request or reply that exceeds the capacity can pass, and the debt
-//! keeps the average rate within the quota.
+//! Each quota is a token bucket with a capacity of one second's tokens. A request is admitted while
+//! the bucket is not empty, and may leave the bucket in debt. So even a request or reply that
+//! exceeds the capacity can pass, and the debt keeps the average rate within the quota.
 //!
-//! A principal at its quota must still be able to keep and release its locks. So a heartbeat is never refused, and
-//! releases and renewals are charged to a separate reserve bucket.
+//! A principal at its quota must still be able to keep and release its locks. So a heartbeat is
+//! never refused, and releases and renewals are charged to a separate reserve bucket.
 
 use crate::limits::{QUOTA_RESERVE_FACTOR, QUOTA_RESERVE_REQUESTS, QUOTA_RETRY_MS_MAX};
 use crate::time::Time;
@@ -20,10 +20,12 @@ use wire::request::Facts;
 use wire::{Kind, Request};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The number of fractional bits in the fixed-point `Bucket::price`, so that a byte can cost less than 1 ns.
+/// The number of fractional bits in the fixed-point `Bucket::price`, so that a byte can cost less
+/// than 1 ns.
 const PRICE_BITS: u32 = 16;
 
-/// The rate quota that a request exceeded, with the time until the quota admits another request, in milliseconds.
+/// The rate quota that a request exceeded, with the time until the quota admits another request, in
+/// milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exceeded {
     /// The request rate quota was exceeded.
@@ -40,11 +42,13 @@ pub(super) struct Rates {
     bytes: Bucket,
 }
 
-/// A token bucket, represented by the time at which it will be full again. The default bucket imposes no limit.
+/// A token bucket, represented by the time at which it will be full again. The default bucket
+/// imposes no limit.
 #[derive(Default)]
 struct Bucket {
     full_at_ns: u64,
-    /// The time needed to refill one token, in fixed-point nanoseconds with [`PRICE_BITS`] fractional bits.
+    /// The time needed to refill one token, in fixed-point nanoseconds with [`PRICE_BITS`]
+    /// fractional bits.
     price: u64,
 }
 
@@ -89,8 +93,8 @@ impl Rates {
         self.requests.price | self.bytes.price != 0
     }
 
-    /// Charges a request of `bytes` bytes to the rate quotas. Returns whether its reply must be charged too. A refused
-    /// request costs nothing.
+    /// Charges a request of `bytes` bytes to the rate quotas. Returns whether its reply must be
+    /// charged too. A refused request costs nothing.
     #[inline]
     pub(super) fn admit(&mut self, now: Time, facts: &Facts, bytes: u32) -> Result<bool, Exceeded> {
         if !is_reserved(facts) {
@@ -110,8 +114,9 @@ impl Rates {
         Ok(counts_bytes)
     }
 
-    /// Charges a list of operations, or a read with TTLs, one more request for each operation or key after the first. A gateway
-    /// combines its callers' commands into such lists, so each item must count as a request.
+    /// Charges a list of operations, or a read with TTLs, one more request for each operation or
+    /// key after the first. A gateway combines its callers' commands into such lists, so each item
+    /// must count as a request.
     #[inline]
     pub(super) fn charge_list(&mut self, now: Time, request: &Request<'_>) {
         let more = match request {
@@ -135,9 +140,9 @@ impl Rates {
     }
 }
 
-/// True if a request is charged to the reserve token bucket instead of the ordinary one. The reserve is for releases,
-/// renewals, and the leader lookups that they need. It lets a principal at its quota keep its locks, and release those
-/// that other principals wait for.
+/// True if a request is charged to the reserve token bucket instead of the ordinary one. The
+/// reserve is for releases, renewals, and the leader lookups that they need. It lets a principal at
+/// its quota keep its locks, and release those that other principals wait for.
 #[inline]
 fn is_reserved(facts: &Facts) -> bool {
     facts.gives_back || renews(facts.kind())
@@ -151,7 +156,8 @@ fn renews(kind: Kind) -> bool {
             | OwnerRenew::KIND
             | LockHandOver::KIND
 | LockCancelAs::KIND
-// `LockWatch` counts as a renewal, because a gateway uses it to confirm that a renewed lock is still held.
+// `LockWatch` counts as a renewal, because a gateway uses it to confirm that a renewed lock is
+// still held.
 | LockWatch::KIND
             | CacheFollow::KIND
             | CacheAnnounce::KIND

@@ -1,7 +1,8 @@
 //! The responder, through which every frame to a client is sent.
 //!
-//! A reply is one frame. It returns the flow-control credit of its request, and is dropped if the connection has
-//! closed. A notification answers no request, and is sent within the credit of its subscription.
+//! A reply is one frame. It returns the flow-control credit of its request, and is dropped if the
+//! connection has closed. A notification answers no request, and is sent within the credit of its
+//! subscription.
 
 use super::caller::{Caller, CallerFlags};
 use super::connections::Conns;
@@ -60,7 +61,8 @@ pub enum Limit {
     Waiters,
 }
 
-/// Writes replies and notifications to client connections, and accounts for their credit and latency.
+/// Writes replies and notifications to client connections, and accounts for their credit and
+/// latency.
 pub struct Responder<'a> {
     conns: &'a mut Conns,
     /// The output buffers of the connections.
@@ -116,8 +118,8 @@ impl<'a> Responder<'a> {
         self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// Refuses a request, with a detail about the state that caused the error. A client of an older protocol version
-    /// gets only the code.
+    /// Refuses a request, with a detail about the state that caused the error. A client of an older
+    /// protocol version gets only the code.
     pub fn detailed_error(&mut self, to: Caller, code: Code, detail: &Detail<'_>) {
         if !self.conns.reads_details(to.conn) {
             return self.error(to, code, Hint::NONE);
@@ -132,7 +134,8 @@ impl<'a> Responder<'a> {
         self.answer(to, DetailedError::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// Sends a notification. Its header carries the id of the request that created the subscription.
+    /// Sends a notification. Its header carries the id of the request that created the
+    /// subscription.
     pub fn notify(&mut self, to: Caller, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) {
         if self.conns.is_open(to.conn) {
             wire::frame(self.outbox.to(to.conn.index), &Header::new(kind, to.request), body);
@@ -147,8 +150,8 @@ impl<'a> Responder<'a> {
         }
     }
 
-    /// Refuses a request that the client routed by an outdated shard layout, from before a split. The error code is
-    /// `Busy`, because every released client version retries on it.
+    /// Refuses a request that the client routed by an outdated shard layout, from before a split.
+    /// The error code is `Busy`, because every released client version retries on it.
     #[cold]
     pub fn shard_was_split(&mut self, to: Caller) {
         let text = "the shard was split, and nothing was done. A client that does not follow splits works again if it is restarted \
@@ -178,13 +181,15 @@ impl<'a> Responder<'a> {
         self.reply(to, Value::KIND, |b| Value { version, value }.encode(b));
     }
 
-    /// Replies with an entry that a near cache may keep for `keep_ms`; 0 means that it must not be cached.
+    /// Replies with an entry that a near cache may keep for `keep_ms`; 0 means that it must not be
+    /// cached.
     pub fn cacheable_entry(&mut self, to: Caller, version: u64, keep_ms: u64, value: &[u8]) {
         assert!(version > 0 || value.is_empty(), "only a missing key has no version");
         self.reply(to, CacheCopy::KIND, |b| CacheCopy { version, keep_ms, value }.encode(b));
     }
 
-    /// Replies with several cache entries. Returns false without replying if the reply is large and must be deferred.
+    /// Replies with several cache entries. Returns false without replying if the reply is large and
+    /// must be deferred.
     pub fn entries(&mut self, to: Caller, mark: u64, entries: &[(u64, &[u8])]) -> bool {
         assert!(
             entries.iter().all(|(version, _)| *version <= mark),
@@ -199,8 +204,8 @@ impl<'a> Responder<'a> {
         true
     }
 
-    /// Replies with several cache entries and their TTLs. Returns false without replying if the reply is large and must
-    /// be deferred.
+    /// Replies with several cache entries and their TTLs. Returns false without replying if the
+    /// reply is large and must be deferred.
     pub fn fetched(&mut self, to: Caller, mark: u64, entries: &[Fetched<'_>]) -> bool {
         assert!(entries.iter().all(|it| it.version <= mark), "no version exceeds the watermark");
         let bytes = entries.iter().map(Fetched::encoded_bytes).sum();
@@ -246,8 +251,8 @@ impl Responder<'_> {
         self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
     }
 
-    /// Refuses a request or a `Hello` that would exceed a quota. Does not allocate, because a principal can cause these
-    /// refusals at any rate.
+    /// Refuses a request or a `Hello` that would exceed a quota. Does not allocate, because a
+    /// principal can cause these refusals at any rate.
     #[inline(never)]
     pub fn over_quota(&mut self, to: Caller, limit: Limit, retry_ms: u32) {
         assert!(retry_ms > 0, "the client is told when to try again");
@@ -263,8 +268,8 @@ impl Responder<'_> {
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);
     }
 
-    /// Refuses a request or a `Hello` because its principal has used up its [share](crate::share) of a table. `table`
-    /// is the name used in the error message.
+    /// Refuses a request or a `Hello` because its principal has used up its [share](crate::share)
+    /// of a table. `table` is the name used in the error message.
     #[cold]
     pub fn over_share(&mut self, to: Caller, table: &str, retry_ms: u32) {
         self.conns.access.counts.quota_refusals.shares += 1;
@@ -280,7 +285,8 @@ impl Responder<'_> {
         self.error_with(to, Code::Busy, Hint::retry(50), why);
     }
 
-    /// Refuses a non-administrator's request to raise or remove a quota or budget that another principal has set.
+    /// Refuses a non-administrator's request to raise or remove a quota or budget that another
+    /// principal has set.
     #[cold]
     pub fn deny_raise(&mut self, to: Caller) {
         let text = "not allowed: raising or removing a quota or budget that another principal has set, or forbidding eviction without a budget, needs the permission cluster:admin";
@@ -343,8 +349,8 @@ impl Responder<'_> {
         self.conns.trail.deny(self.conns.latencies.now, event);
     }
 
-    /// Starts the audit event of a request. The reply must be sent to the returned `Caller`, so that it is recorded as
-    /// the event's outcome.
+    /// Starts the audit event of a request. The reply must be sent to the returned `Caller`, so
+    /// that it is recorded as the event's outcome.
     #[cold]
     #[must_use]
     pub fn audited(&mut self, to: Caller, target: String) -> Caller {

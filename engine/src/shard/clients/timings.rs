@@ -2,22 +2,23 @@
 //!
 //! # How it works
 //!
-//! Nearly every request arrives whole and is proposed in one loop iteration, and is answered in the iteration that
-//! commits it. Its [`Caller`] has all that is needed to time it: the arrival time and the [`TimingState`]. Such a request
-//! needs no row in the `Timings` table, and costs a few comparisons. Any other request is *tracked*: it gets a row when
-//! it leaves that fast path. A traced request gets its row on arrival.
+//! Nearly every request arrives whole and is proposed in one loop iteration, and is answered in the
+//! iteration that commits it. Its [`Caller`] has all that is needed to time it: the arrival time
+//! and the [`TimingState`]. Such a request needs no row in the `Timings` table, and costs a few
+//! comparisons. Any other request is *tracked*: it gets a row when it leaves that fast path. A
+//! traced request gets its row on arrival.
 //!
 //! # Invariants
 //!
-//! - A row exists only while its request is unanswered, so the connections' limit on unanswered requests bounds the
-//!   number of rows.
+//! - A row exists only while its request is unanswered, so the connections' limit on unanswered
+//!   requests bounds the number of rows.
 //! - No reply, proposal or message depends on what is recorded here.
 //!
 //! # Limitations
 //!
-//! Timing stops when an untracked request starts to wait in the state machine, because a row for each waiter would slow
-//! down every contended lock. If that request's reply later waits for queue pages to load from disk, the delay is not
-//! reported.
+//! Timing stops when an untracked request starts to wait in the state machine, because a row for
+//! each waiter would slow down every contended lock. If that request's reply later waits for queue
+//! pages to load from disk, the delay is not reported.
 
 use super::caller::Caller;
 use crate::ids::{ConnId, GroupId, Index};
@@ -64,7 +65,8 @@ pub struct Timings {
 }
 
 impl Default for Timings {
-    /// Creates timings that record nothing. The seed and the secret are never used, so they are zero.
+    /// Creates timings that record nothing. The seed and the secret are never used, so they are
+    /// zero.
     fn default() -> Timings {
         Timings::new(Observed::NOTHING, 0, Secret::new([0; 16]))
     }
@@ -119,8 +121,8 @@ impl Timings {
         Caller { timing_state: self.enter(now, caller, TimePart::Apply, Some(entry)), ..caller }
     }
 
-    /// Notes that a request starts a wait that the client asked for, such as a wait for a lock. Timing continues only
-    /// if the request is already tracked.
+    /// Notes that a request starts a wait that the client asked for, such as a wait for a lock.
+    /// Timing continues only if the request is already tracked.
     #[inline]
     pub fn on_waiting(caller: Caller) -> Caller {
         if caller.timing_state == TimingState::Tracked {
@@ -173,7 +175,8 @@ impl Timings {
         self.slow_after_ns != u64::MAX
     }
 
-    /// Tracks a request from its arrival, if it is traced or took several loop iterations to arrive.
+    /// Tracks a request from its arrival, if it is traced or took several loop iterations to
+    /// arrive.
     #[inline(never)]
     fn begin_tracking(&mut self, now: Time, caller: Caller, id: &[u8; 16]) -> TimingState {
         assert!(caller.since <= now, "a request is whole after it began");
@@ -247,7 +250,8 @@ impl Timings {
         Some(found.ok()?.remove().0.timing)
     }
 
-    /// Inserts a request's row. If two open requests of a connection have the same id, the second is not timed.
+    /// Inserts a request's row. If two open requests of a connection have the same id, the second
+    /// is not timed.
     fn put_row(&mut self, caller: Caller, timing: Timing) -> TimingState {
         let (secret, request_key) = (self.secret, (caller.conn, caller.request));
         let key = hash(&secret, request_key);
@@ -261,7 +265,8 @@ impl Timings {
     }
 }
 
-/// The static properties of the request's kind. `None` for connection and admin requests, which are not timed.
+/// The static properties of the request's kind. `None` for connection and admin requests, which are
+/// not timed.
 fn timed(caller: &Caller) -> Option<&'static Facts> {
     let facts = Request::facts_of(caller.kind)?;
     (!matches!(facts.family, Family::Connection | Family::Admin)).then_some(facts)

@@ -1,9 +1,11 @@
 //! Collects an engine's audit events, which are drained at the end of each loop iteration.
 //!
-//! An administrative request is recorded when it arrives at the leader, and reported once its reply gives the outcome.
+//! An administrative request is recorded when it arrives at the leader, and reported once its reply
+//! gives the outcome.
 //!
-//! Any client can cause denials at will, so only a limited number are reported per second. Each reported denial has a
-//! `skipped` count of the suppressed ones before it, so the total is still known.
+//! Any client can cause denials at will, so only a limited number are reported per second. Each
+//! reported denial has a `skipped` count of the suppressed ones before it, so the total is still
+//! known.
 
 use super::caller::{Caller, CallerFlags};
 use crate::audit::{Event, Outcome};
@@ -14,22 +16,26 @@ use alloc::collections::btree_map::{BTreeMap, Entry};
 use alloc::vec::Vec;
 use wire::Code;
 
-/// The audit events that are ready to be logged, and the audited requests whose outcome is not known yet.
+/// The audit events that are ready to be logged, and the audited requests whose outcome is not
+/// known yet.
 #[derive(Default)]
 pub struct AuditTrail {
     ready: Vec<Event>,
     unanswered: BTreeMap<(ConnId, u64), Event>,
-    /// The end of the current one-second sampling window, and the number of denials reported in that window.
+    /// The end of the current one-second sampling window, and the number of denials reported in
+    /// that window.
     window: Option<(Time, u32)>,
-    /// The latest denial that sampling has suppressed. Its `skipped` field counts the suppressed denials before it.
+    /// The latest denial that sampling has suppressed. Its `skipped` field counts the suppressed
+    /// denials before it.
     left_out: Option<Event>,
 }
 
 impl AuditTrail {
     /// Starts to audit a request, and returns its caller with the `AUDITED` flag set.
     ///
-    /// If the connection already has an unanswered audited request with the same id, the two replies could not be told
-    /// apart. The new request is then reported at once with an unknown outcome, and the flag is not set.
+    /// If the connection already has an unanswered audited request with the same id, the two
+    /// replies could not be told apart. The new request is then reported at once with an unknown
+    /// outcome, and the flag is not set.
     pub fn begin(&mut self, caller: Caller, event: Event) -> Caller {
         assert!(event.outcome == Outcome::Unknown, "the request has not been answered");
         let Entry::Vacant(place) = self.unanswered.entry((caller.conn, caller.request)) else {
@@ -40,8 +46,8 @@ impl AuditTrail {
         caller.with(CallerFlags::AUDITED)
     }
 
-    /// Completes a request's audit event with the outcome of its reply. A request that had no effect and will be
-    /// retried is not reported.
+    /// Completes a request's audit event with the outcome of its reply. A request that had no
+    /// effect and will be retried is not reported.
     pub fn end(&mut self, caller: Caller, refusal: Option<Code>) {
         assert!(
             caller.has(CallerFlags::AUDITED),

@@ -1,8 +1,8 @@
-//! The leader's part in [lending](crate::budget::ledger): it reports the shard's demand, proposes grants, and delays writes
-//! while a loan may be on its way.
+//! The leader's part in [lending](crate::budget::ledger): it reports the shard's demand, proposes
+//! grants, and delays writes while a loan may be on its way.
 //!
-//! Writes are counted against a *credit*, which is a small part of the room under the limits. Only a write that exhausts the credit is
-//! inspected, so the usual write costs one subtraction.
+//! Writes are counted against a *credit*, which is a small part of the room under the limits. Only
+//! a write that exhausts the credit is inspected, so the usual write costs one subtraction.
 
 use super::base::Context;
 use super::base::stage::{Awaited, Proposal};
@@ -30,7 +30,8 @@ const CREDIT_BYTES_MAX: u64 = 64 << 10;
 const GROWTH_PER_BYTE: u64 = 8;
 /// The longest time for which writes wait for a loan.
 const WAIT_MAX: Duration = Duration::from_millis(250);
-/// The interval at which the report is repeated while writes wait. It may have been lost, or overtaken by an older one.
+/// The interval at which the report is repeated while writes wait. It may have been lost, or
+/// overtaken by an older one.
 const REPEAT_EVERY: Duration = Duration::from_millis(50);
 /// The interval between new sessions while they are short of room.
 const OPEN_EVERY: Duration = Duration::from_millis(100);
@@ -44,17 +45,20 @@ pub struct Borrowing {
     open_at: Time,
     /// The index of the grant that is proposed but not applied.
     proposed: Index,
-    /// The limits of that grant. A later write is applied under them, so it must wait if they may be too low.
+    /// The limits of that grant. A later write is applied under them, so it must wait if they may
+    /// be too low.
     proposed_limits: PerResource<u64>,
     /// The demands that were last reported ahead of the periodic report.
     reported: PerResource<Demand>,
     /// The bytes that unapplied and waiting writes may add.
     incoming: PerResource<u64>,
-    /// The time to repeat the report or to end the current wait, or [`Time::MAX`] if no write waits.
+    /// The time to repeat the report or to end the current wait, or [`Time::MAX`] if no write
+    /// waits.
     pub wake_at: Time,
     /// The end of the current wait.
     waits_until: Time,
-    /// The limits at which a wait has timed out. Writes do not wait again until the limit changes or has room.
+    /// The limits at which a wait has timed out. Writes do not wait again until the limit changes
+    /// or has room.
     denied: PerResource<Option<u64>>,
 }
 
@@ -79,7 +83,8 @@ impl Borrowing {
         }
     }
 
-    /// Returns true if a write was staged to wait for a loan, or refused as `Busy` because a node lacks memory or lags.
+    /// Returns true if a write was staged to wait for a loan, or refused as `Busy` because a node
+    /// lacks memory or lags.
     #[inline]
     pub fn delays(
         &mut self,
@@ -132,7 +137,8 @@ impl Borrowing {
             if is_waiting { 0 } else { cx.replica.raft.log().bytes_after(cx.replica.applied) };
         let bytes = unapplied + proposal.body.len() as u64;
         let ([cache, rows, bodies], pushed) = (self.incoming, u64::from(pushes) * bytes);
-        // A row's size does not depend on the message's body, so many bytes need not mean many rows.
+        // A row's size does not depend on the message's body, so many bytes need not mean many
+        // rows.
         let rows = (rows + pushed).min(machine.queue_room().1.rows_bytes / 4);
         self.incoming = [cache + u64::from(pins) * 2 * bytes, rows, bodies + pushed];
         let credit = self.review(cx.replica, step).saturating_sub(bytes).min(CREDIT_BYTES_MAX);
@@ -170,8 +176,8 @@ impl Borrowing {
         true
     }
 
-    /// Reports demand that has risen above a limit, and starts a wait if one is needed. Returns the bytes of requests that
-    /// the limits have room for.
+    /// Reports demand that has risen above a limit, and starts a wait if one is needed. Returns the
+    /// bytes of requests that the limits have room for.
     fn review(&mut self, replica: &Replica, step: &mut Step<'_>) -> u64 {
         let machine = replica.state.machine();
         let Some(report) = machine.budget_report(self.incoming).filter(|it| it.modulus > 1) else {
@@ -214,7 +220,8 @@ impl Borrowing {
             .any(|it| self.incoming[it] > 0 && self.denied[it].is_none() && is_tight(&demands[it]))
     }
 
-    /// Repeats the report, or ends the wait. Returns true if it has ended: the caller must then propose the writes that waited.
+    /// Repeats the report, or ends the wait. Returns true if it has ended: the caller must then
+    /// propose the writes that waited.
     #[cold]
     pub fn on_timer(&mut self, replica: &Replica, step: &mut Step<'_>) -> bool {
         if step.now < self.waits_until {
@@ -238,7 +245,8 @@ impl Borrowing {
         }
     }
 
-    /// Proposes a grant. If that fails, the meta shard's leader repeats the grant after the next report.
+    /// Proposes a grant. If that fails, the meta shard's leader repeats the grant after the next
+    /// report.
     pub fn on_grant(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, grant: &Grant) {
         if self.proposed == NONE
             && matches!(&cx.replica.state, State::Data(it) if it.accepts(grant))

@@ -1,15 +1,15 @@
 //! The state that a replica has only while it leads, and the request paths that use it.
 //!
-//! A [`Leader`] is created when Raft elects the replica, and consumed when the replica stops leading. So nothing in it
-//! can leak into another term, and no code here has to check the role.
+//! A [`Leader`] is created when Raft elects the replica, and consumed when the replica stops
+//! leading. So nothing in it can leak into another term, and no code here has to check the role.
 //!
-//! [`writes`] and [`reads`] are the generic request paths. They reach locks, queues and the cache only through
-//! [`services`]. [`base`] has what all services share.
+//! [`writes`] and [`reads`] are the generic request paths. They reach locks, queues and the cache
+//! only through [`services`]. [`base`] has what all services share.
 //!
 //! # Invariants
 //!
-//! - A caller is answered at most once, by the leader that accepted its request, and only from an applied entry or a
-//!   confirmed read.
+//! - A caller is answered at most once, by the leader that accepted its request, and only from an
+//!   applied entry or a confirmed read.
 //! - A leader that is deposed answers every caller that still waits.
 
 pub(super) mod base;
@@ -54,16 +54,16 @@ pub(super) struct Leader {
     principals: Principals,
     shares: Shares,
     run: Run,
-    /// The barrier of the reads that arrived at this time, since the last flush. Only a flush can acknowledge a write, send
-    /// a heartbeat or give up the lease, so they can share it.
+    /// The barrier of the reads that arrived at this time, since the last flush. Only a flush can
+    /// acknowledge a write, send a heartbeat or give up the lease, so they can share it.
     barrier: Option<(Time, ReadBarrier)>,
     /// Scratch space for the results of calls that are applied together.
     results: Vec<Completion>,
 }
 
 impl Leader {
-    /// Creates the state of a newly elected leader. `counters` carries over the counters from this replica's earlier
-    /// terms.
+    /// Creates the state of a newly elected leader. `counters` carries over the counters from this
+    /// replica's earlier terms.
     pub fn new(replica: &mut Replica, step: &mut Step<'_>, counters: Counters) -> Leader {
         let mut base = Base::new(replica, step.now);
         base.with(replica).begin_outage(step);
@@ -81,8 +81,8 @@ impl Leader {
         }
     }
 
-    /// Ends the leadership and answers all waiting callers. Returns the counters, which carry over to this replica's
-    /// next term as leader.
+    /// Ends the leadership and answers all waiting callers. Returns the counters, which carry over
+    /// to this replica's next term as leader.
     pub fn depose(self, replica: &Replica, step: &mut Step<'_>) -> Counters {
         assert!(replica.raft.term() >= self.base.term, "terms never fall");
         let hint = Hint::retry(20);
@@ -91,8 +91,8 @@ impl Leader {
         self.services.depose(step, hint)
     }
 
-    /// Proposes the staged writes that no longer have to wait, and the internal entries that are due. Called before the
-    /// loop iteration's proposals are flushed as one batch.
+    /// Proposes the staged writes that no longer have to wait, and the internal entries that are
+    /// due. Called before the loop iteration's proposals are flushed as one batch.
     #[inline]
     pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         self.barrier = None;
@@ -128,7 +128,8 @@ impl Leader {
         self.services.after_apply(&mut self.base.with(replica), step);
     }
 
-    /// True if the leader has pending work, so the shard must be processed in every event loop iteration.
+    /// True if the leader has pending work, so the shard must be processed in every event loop
+    /// iteration.
     #[inline]
     pub fn is_busy(&self, replica: &Replica) -> bool {
         let Base { reads, deferred, outage, .. } = &self.base;

@@ -1,26 +1,32 @@
-//! The leader's relay of cross-shard messages, from one shard's replicated outbox into another shard's log.
+//! The leader's relay of cross-shard messages, from one shard's replicated outbox into another
+//! shard's log.
 //!
 //! # How it works
 //!
-//! 1. The sending shard's leader sends the oldest messages of its outbox ([`Mail`]) to the receiving shard's leader. It
-//!    sends them again every [`SEND_AGAIN`] until they are acknowledged.
-//! 2. The receiving leader proposes them as an entry of its own log. Once that entry is applied, it acknowledges the
-//!    highest message sequence number that it has accepted ([`MailTaken`]).
-//! 3. The sending leader proposes an entry that removes the acknowledged messages. The next batch can then be sent.
+//! 1. The sending shard's leader sends the oldest messages of its outbox ([`Mail`]) to the
+//!    receiving shard's leader. It sends them again every [`SEND_AGAIN`] until they are
+//!    acknowledged.
+//! 2. The receiving leader proposes them as an entry of its own log. Once that entry is applied, it
+//!    acknowledges the highest message sequence number that it has accepted ([`MailTaken`]).
+//! 3. The sending leader proposes an entry that removes the acknowledged messages. The next batch
+//!    can then be sent.
 //!
-//! Any of these steps may be lost, duplicated or delayed, and either leader may change between any two steps.
-//! Exactly-once delivery rests on the two state machines alone (`machine/outbox`); the state here lasts for one term.
+//! Any of these steps may be lost, duplicated or delayed, and either leader may change between any
+//! two steps. Exactly-once delivery rests on the two state machines alone (`machine/outbox`); the
+//! state here lasts for one term.
 //!
-//! Topic control messages (create, grow, delete) are added to the outbox by a separate log entry, which the leader
-//! proposes when such a message is due.
+//! Topic control messages (create, grow, delete) are added to the outbox by a separate log entry,
+//! which the leader proposes when such a message is due.
 //!
 //! # Invariants
 //!
 //! - Only applied messages are sent, and only applied messages are acknowledged.
 //! - One batch per receiving shard is in flight at a time.
-//! - Nothing is sent while the feature level is below [`Level::OUTBOX`](crate::level::Level::OUTBOX), so an older build never receives a cross-shard
+//! - Nothing is sent while the feature level is below
+//!   [`Level::OUTBOX`](crate::level::Level::OUTBOX), so an older build never receives a cross-shard
 //!   message.
-//! - Topic control messages are not accepted below the level that introduced them, where they would have no effect.
+//! - Topic control messages are not accepted below the level that introduced them, where they would
+//!   have no effect.
 
 use super::base::Context;
 use crate::entry::kind;
@@ -38,32 +44,36 @@ use wire::queues::Row;
 
 /// The interval at which unacknowledged messages are sent again.
 const SEND_AGAIN: Duration = Duration::from_millis(100);
-/// The delay before a retry, after a send or a proposal found no room in the current loop iteration.
+/// The delay before a retry, after a send or a proposal found no room in the current loop
+/// iteration.
 const SEND_LATER: Duration = Duration::from_millis(5);
 
-/// The leader's progress in sending and accepting cross-shard messages. The messages are in the state machine.
+/// The leader's progress in sending and accepting cross-shard messages. The messages are in the
+/// state machine.
 #[derive(Default)]
 pub struct Outbox {
-    /// For each receiving shard: the sequence number at which the last sent batch starts, and when to resend that
-    /// batch.
+    /// For each receiving shard: the sequence number at which the last sent batch starts, and when
+    /// to resend that batch.
     sent: BTreeMap<GroupId, (u64, Time)>,
-    /// For each sending shard: the log index of the proposed entry that accepts its messages. At most one such entry
-    /// per shard is in flight.
+    /// For each sending shard: the log index of the proposed entry that accepts its messages. At
+    /// most one such entry per shard is in flight.
     accepting: BTreeMap<GroupId, Index>,
-    /// For each receiving shard: the log index of the last entry proposed to remove acknowledged messages. At most one
-    /// such entry per shard is in flight.
+    /// For each receiving shard: the log index of the last entry proposed to remove acknowledged
+    /// messages. At most one such entry per shard is in flight.
     removing: BTreeMap<GroupId, Index>,
-    /// The shards that resent messages which were already accepted. Each is sent another acknowledgement.
+    /// The shards that resent messages which were already accepted. Each is sent another
+    /// acknowledgement.
     to_acknowledge: Vec<GroupId>,
-    /// The log index of the latest proposal that adds topic control messages (create, grow, delete) to the outbox. At
-    /// most one such proposal is in flight.
+    /// The log index of the latest proposal that adds topic control messages (create, grow, delete)
+    /// to the outbox. At most one such proposal is in flight.
     topics_proposed: Option<Index>,
     /// The time at which topic control messages are next due to be written to the outbox.
     topics_due_at: Option<Time>,
 }
 
 impl Outbox {
-    /// The next time at which the topics' control messages must be written to the outbox, or a batch must be resent.
+    /// The next time at which the topics' control messages must be written to the outbox, or a
+    /// batch must be resent.
     #[inline]
     pub fn wake_at(&self) -> Time {
         // Skip the scan in the usual case, in which no batch is in flight.
@@ -76,8 +86,9 @@ impl Outbox {
         self.sent.values().map(|(_, again)| *again).min().unwrap_or(Time::MAX)
     }
 
-    /// Acknowledges the messages that this shard has accepted from other shards, and sends the messages in its own
-    /// outbox. When due, also proposes the entry that adds topic control messages (create, grow, delete) to the outbox.
+    /// Acknowledges the messages that this shard has accepted from other shards, and sends the
+    /// messages in its own outbox. When due, also proposes the entry that adds topic control
+    /// messages (create, grow, delete) to the outbox.
     #[inline]
     pub fn relay(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let Outbox { sent, accepting, to_acknowledge, .. } = &*self;
@@ -90,8 +101,8 @@ impl Outbox {
             cx.replica.state.topics_due().and_then(|due| self.propose_topics(cx, step, due));
     }
 
-    /// Once `due` has passed, proposes the entry that writes the topics' control messages to the outbox. Returns when
-    /// to check again.
+    /// Once `due` has passed, proposes the entry that writes the topics' control messages to the
+    /// outbox. Returns when to check again.
     #[cold]
     fn propose_topics(
         &mut self,
@@ -107,8 +118,8 @@ impl Outbox {
         }
         self.topics_proposed =
             cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.bootstrap_shards));
-        // After a proposal, wake at once so that the next loop iteration flushes it. If the proposal failed, retry
-        // shortly.
+        // After a proposal, wake at once so that the next loop iteration flushes it. If the
+        // proposal failed, retry shortly.
         Some(if self.topics_proposed.is_some() { step.now } else { step.now + SEND_LATER })
     }
 
@@ -132,19 +143,21 @@ impl Outbox {
         groups.sort_unstable();
         groups.dedup();
         for from in groups {
-            // Take the acknowledged sequence number from the state machine, not from the proposed batch. The state
-            // machine accepts fewer messages than were proposed if the shard is paused, or if it must forward them to
-            // another shard and has no room for that.
+            // Take the acknowledged sequence number from the state machine, not from the proposed
+            // batch. The state machine accepts fewer messages than were proposed if the shard is
+            // paused, or if it must forward them to another shard and has no room for that.
             let upto = cx.replica.state.last_accepted_from(from);
             let taken = MailTaken { by: cx.replica.group.0, upto };
-            // Ignore a failure to send: the sender then repeats its batch, which is acknowledged again.
+            // Ignore a failure to send: the sender then repeats its batch, which is acknowledged
+            // again.
             step.shared.envelopes.put(from, MailTaken::KIND, |b| taken.encode(b));
         }
         let applied = cx.replica.applied;
         self.accepting.retain(|_, index| *index > applied);
     }
 
-    /// Sends the oldest batch to each shard that has messages in the outbox, unless that batch was sent recently.
+    /// Sends the oldest batch to each shard that has messages in the outbox, unless that batch was
+    /// sent recently.
     fn send_batches(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut due = Vec::new();
         let sent = &mut self.sent;
@@ -173,14 +186,16 @@ impl Outbox {
         }
     }
 
-    /// Proposes the messages that another shard sent. The sending shard resends any that cannot be accepted now.
+    /// Proposes the messages that another shard sent. The sending shard resends any that cannot be
+    /// accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
         // Ignore a batch with topic control messages in two cases. The sender will repeat it.
         // - The feature level is too low for them.
-        // - A split created the sender, and this shard does not know its own hash range yet. It needs the range to
-        //   route its reply through the shard that owned the name at bootstrap. Without the range, the reply would go
-        //   straight to the sender, and could be reordered with messages that take the normal route.
+        // - A split created the sender, and this shard does not know its own hash range yet. It
+        //   needs the range to route its reply through the shard that owned the name at bootstrap.
+        //   Without the range, the reply would go straight to the sender, and could be reordered
+        //   with messages that take the normal route.
         let lacks_range = || matches!(&cx.replica.state, State::Data(it) if it.range().is_none());
         let level = <&[u8]>::each(mail.mails).flatten().filter_map(control_message_level).max();
         let is_early = level.is_some_and(|level| {
@@ -203,7 +218,8 @@ impl Outbox {
         let mut payload = Vec::new();
         payload.put_u32(mail.from);
         payload.put_u64(mail.first);
-        // Accept only as many messages as fit, because a small WAL never has room for a large batch.
+        // Accept only as many messages as fit, because a small WAL never has room for a large
+        // batch.
         let fits = |bytes| step.has_room(payload.len() + bytes);
         let Some((count, bytes)) = fitting_prefix(mail.mails, fits) else { return };
         payload.put(&mail.mails[..bytes]);
@@ -233,8 +249,8 @@ impl Outbox {
     }
 }
 
-/// The count and size in bytes of the longest prefix of `messages` whose size `fits` accepts. `None` if no message
-/// fits, or if the batch is malformed or over a limit.
+/// The count and size in bytes of the longest prefix of `messages` whose size `fits` accepts.
+/// `None` if no message fits, or if the batch is malformed or over a limit.
 fn fitting_prefix(messages: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64, usize)> {
     let (mut rest, mut count, mut first) = (Reader::new(messages), 0, None);
     while !rest.is_empty() {

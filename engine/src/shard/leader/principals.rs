@@ -1,16 +1,18 @@
-//! The checks of an authenticated write that need a shard's state: session ownership, and the quotas of locks and waiters.
+//! The checks of an authenticated write that need a shard's state: session ownership, and the
+//! quotas of locks and waiters.
 //!
-//! A write is checked before it is proposed, but is applied after all entries that are in the log by then. So the check
-//! must also take those unapplied entries into account. Otherwise:
+//! A write is checked before it is proposed, but is applied after all entries that are in the log
+//! by then. So the check must also take those unapplied entries into account. Otherwise:
 //!
 //! 1. Principal A opens session S. The entry is proposed, and not applied yet.
 //! 2. Principal B sends a call in S. The state has no S, so nothing forbids it.
 //! 3. Both entries are applied, and B's call acts in A's session.
 //!
-//! An entry that may create a session or a lease therefore *claims* that id for its principal until the entry is
-//! applied, so that step 2 is refused. A new leader rebuilds the claims from its log. A write whose session or lease id
-//! is neither in the state nor claimed passes the check, and the state machine decides whether the session exists. So
-//! the check never reports a live session as unknown.
+//! An entry that may create a session or a lease therefore *claims* that id for its principal until
+//! the entry is applied, so that step 2 is refused. A new leader rebuilds the claims from its log.
+//! A write whose session or lease id is neither in the state nor claimed passes the check, and the
+//! state machine decides whether the session exists. So the check never reports a live session as
+//! unknown.
 
 use super::base::stage::Proposal;
 use crate::entry::Entry;
@@ -33,7 +35,8 @@ use wire::{Kind, Request, batch};
 pub enum Refusal {
     /// The write names another principal's session, lease or delivery.
     Foreign,
-    /// The write cannot be checked yet, because the result depends on log entries that are not applied.
+    /// The write cannot be checked yet, because the result depends on log entries that are not
+    /// applied.
     Undecided,
     /// The write would exceed a quota.
     Quota(Limit),
@@ -46,9 +49,11 @@ pub enum Refusal {
 /// The session ids claimed and the quota used by log entries that are not applied yet.
 #[derive(Default)]
 pub struct Principals {
-    /// The pending log entries, in log order. Entries that have since been applied are removed by the next `check`.
+    /// The pending log entries, in log order. Entries that have since been applied are removed by
+    /// the next `check`.
     pending: VecDeque<Pending>,
-    /// Maps a session or lease id to the principal and log index of the last unapplied entry that may create it.
+    /// Maps a session or lease id to the principal and log index of the last unapplied entry that
+    /// may create it.
     claims: BTreeMap<SessionId, (PrincipalId, Index)>,
     /// For each principal, an upper bound on the locks and waiters that the pending entries add.
     in_flight: BTreeMap<PrincipalId, Usage>,
@@ -72,7 +77,8 @@ impl Pending {
 }
 
 impl Principals {
-    /// Builds the state for a new leader. Its log may end with entries from earlier leaders that are not applied yet.
+    /// Builds the state for a new leader. Its log may end with entries from earlier leaders that
+    /// are not applied yet.
     pub fn new(replica: &Replica) -> Principals {
         let mut principals = Principals::default();
         let State::Data(machine) = &replica.state else { return principals };
@@ -165,16 +171,18 @@ impl Principals {
         if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 
-    /// True if an acquire will not wait: the lock admits it now, and no unapplied entry acquires the same lock.
+    /// True if an acquire will not wait: the lock admits it now, and no unapplied entry acquires
+    /// the same lock.
     #[cold]
     fn finds_lock_free(&self, machine: &Machine, request: &Request<'_>) -> bool {
         let lock = request.name().map(wire::crc::sum);
         machine.grants_at_once(request) && self.pending.iter().all(|it| it.lock != lock)
     }
 
-    /// Records an authenticated write that was proposed at `index`, so that checks of later writes can take it into
-    /// account before it is applied. A sender without a quota is counted too, because it may get one before then.
-    /// Cache requests need not be recorded, because they claim no session id and use no lock or waiter quota.
+    /// Records an authenticated write that was proposed at `index`, so that checks of later writes
+    /// can take it into account before it is applied. A sender without a quota is counted too,
+    /// because it may get one before then. Cache requests need not be recorded, because they claim
+    /// no session id and use no lock or waiter quota.
     #[inline(never)]
     pub fn on_proposed(&mut self, index: Index, principal: PrincipalId, request: &Request<'_>) {
         let pending = Pending::of(index, principal, request);
@@ -225,13 +233,15 @@ fn is_other(owner: Option<PrincipalId>, principal: PrincipalId) -> bool {
     owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
 }
 
-/// True if an entry of this kind may create a session or a lease, or add to a principal's locks or waiters.
+/// True if an entry of this kind may create a session or a lease, or add to a principal's locks or
+/// waiters.
 fn may_add(kind: Kind) -> bool {
     matches!(kind, SessionOpenFor::KIND | QueueSettleAs::KIND)
         || Request::facts_of(kind).is_some_and(|facts| facts.grants)
 }
 
-/// Returns the other session or lease that a write acts on, as opposed to the session that sends the write.
+/// Returns the other session or lease that a write acts on, as opposed to the session that sends
+/// the write.
 #[inline]
 fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
     match request {
@@ -247,8 +257,9 @@ fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
     }
 }
 
-/// The id of the session or lease that a write may create. The id is returned even if the lease already exists, because
-/// the lease may expire before the write is applied, and the write would then create it again.
+/// The id of the session or lease that a write may create. The id is returned even if the lease
+/// already exists, because the lease may expire before the write is applied, and the write would
+/// then create it again.
 #[inline(always)]
 fn claim_of(request: &Request<'_>) -> Option<SessionId> {
     let id = match request {
@@ -272,8 +283,9 @@ fn usage_of(request: &Request<'_>) -> Usage {
     Usage { locks: acquires.into(), waiters: (keeps_place || request.wait_ms() > 0).into() }
 }
 
-/// True if a write of this kind is, or may enclose, a `QueueAck` or `QueueNack`. Those two need an ownership check
-/// because, unlike `QueueSettle`, they can end a delivery that was made to another session.
+/// True if a write of this kind is, or may enclose, a `QueueAck` or `QueueNack`. Those two need an
+/// ownership check because, unlike `QueueSettle`, they can end a delivery that was made to another
+/// session.
 #[inline]
 fn may_ack_or_nack(kind: Kind) -> bool {
     matches!(
@@ -282,12 +294,12 @@ fn may_ack_or_nack(kind: Kind) -> bool {
     )
 }
 
-/// Refuses an ack or nack of a message that was delivered to another principal. The recursion is bounded, because the
-/// permission check has already limited how deeply the request nests.
+/// Refuses an ack or nack of a message that was delivered to another principal. The recursion is
+/// bounded, because the permission check has already limited how deeply the request nests.
 ///
-/// An unknown delivery gives `Undecided` until the leader has applied an entry of its own term, because an earlier
-/// leader's entry that is not applied yet may make that delivery. After that, an unknown delivery passes this check,
-/// and is left to the state machine.
+/// An unknown delivery gives `Undecided` until the leader has applied an entry of its own term,
+/// because an earlier leader's entry that is not applied yet may make that delivery. After that, an
+/// unknown delivery passes this check, and is left to the state machine.
 fn check_deliveries(
     replica: &Replica,
     request: &Request<'_>,
@@ -324,8 +336,9 @@ fn sets_limit(kind: Kind) -> bool {
     matches!(kind, QueueQuota::KIND | CacheConfigure::KIND | CacheSetPolicy::KIND)
 }
 
-/// Refuses a tenant's attempt to raise a queue quota or cache budget set by another principal. Returns `Undecided` if
-/// an unapplied entry sets a limit in the same namespace, because that entry may lower the limit.
+/// Refuses a tenant's attempt to raise a queue quota or cache budget set by another principal.
+/// Returns `Undecided` if an unapplied entry sets a limit in the same namespace, because that entry
+/// may lower the limit.
 #[cold]
 fn check_limit(
     replica: &Replica,

@@ -1,8 +1,9 @@
-//! The read path, which is the same for all services: wait for the *read barrier*, then answer from the applied state.
-//! The barrier ensures that this replica still leads and that its state is recent enough.
+//! The read path, which is the same for all services: wait for the *read barrier*, then answer from
+//! the applied state. The barrier ensures that this replica still leads and that its state is
+//! recent enough.
 //!
-//! A read that asks to wait for a change becomes a [watch](super::watches). A large answer to a slow client is
-//! [deferred](super::base::deferred).
+//! A read that asks to wait for a change becomes a [watch](super::watches). A large answer to a
+//! slow client is [deferred](super::base::deferred).
 
 use super::Leader;
 use super::base::deferred::Item;
@@ -21,7 +22,8 @@ use wire::auth::PrincipalId;
 use wire::{Code, Request};
 
 impl Leader {
-    /// Delays a read until it passes its read barrier. That happens no earlier than the end of this loop iteration.
+    /// Delays a read until it passes its read barrier. That happens no earlier than the end of this
+    /// loop iteration.
     #[inline]
     pub fn on_read(
         &mut self,
@@ -46,7 +48,8 @@ impl Leader {
         self.base.reads.hold(caller, ask, until, deadline);
     }
 
-    /// Answers the waiting reads that have passed their read barrier or reached their deadline, oldest first.
+    /// Answers the waiting reads that have passed their read barrier or reached their deadline,
+    /// oldest first.
     #[inline]
     pub(super) fn serve_reads(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         if self.base.reads.is_empty() {
@@ -78,8 +81,9 @@ impl Leader {
         replica.warm = warm;
     }
 
-    /// Answers the oldest read from the applied state. The read may instead have to wait: for a change that it watches
-    /// for, for the log entry that removes an expired item that it reads, or for room for its reply.
+    /// Answers the oldest read from the applied state. The read may instead have to wait: for a
+    /// change that it watches for, for the log entry that removes an expired item that it reads, or
+    /// for room for its reply.
     fn serve_first(
         &mut self,
         replica: &mut Replica,
@@ -124,7 +128,8 @@ impl Leader {
         self.base.deferred.put(Item::Read { caller, deadline, kind, body }, &mut step.shared.conns);
     }
 
-    /// Delays a read of an expired object until the tick entry that records the expiry has been applied.
+    /// Delays a read of an expired object until the tick entry that records the expiry has been
+    /// applied.
     fn await_expiry(
         &mut self,
         replica: &mut Replica,
@@ -137,7 +142,8 @@ impl Leader {
         self.base.reads.hold(caller, ask, ReadBarrier::Applied(self.base.ticked), deadline);
     }
 
-    /// Sends deferred replies, one connection after the other, as far as this iteration's budget allows.
+    /// Sends deferred replies, one connection after the other, as far as this iteration's budget
+    /// allows.
     #[inline]
     pub fn serve_deferred(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         for _ in 0..self.base.deferred.ready() {

@@ -1,6 +1,7 @@
 //! Appends clients' writes to the log. Small calls that arrive together share a [run].
 //!
-//! No write waits for others: a run grows in the log itself, and ends with the loop iteration or at the next other entry.
+//! No write waits for others: a run grows in the log itself, and ends with the loop iteration or at
+//! the next other entry.
 
 use super::base::stage::Proposal;
 use crate::entry::kind;
@@ -15,7 +16,8 @@ use wire::{Call, Request};
 
 /// The run that a leader proposed last.
 pub(super) struct Run {
-    /// The arrival time of its calls. A later call must not join, because its lease would start before it was sent.
+    /// The arrival time of its calls. A later call must not join, because its lease would start
+    /// before it was sent.
     at: Time,
     calls: usize,
     /// The bytes by which it may still grow.
@@ -26,7 +28,8 @@ pub(super) struct Run {
 impl Run {
     pub const NONE: Run = Run { at: Time::ZERO, calls: 0, room: 0, previous: Call::NONE };
 
-    /// Proposes a write, and returns the index of its entry. Returns `None` if the WAL has no room or Raft refuses.
+    /// Proposes a write, and returns the index of its entry. Returns `None` if the WAL has no room
+    /// or Raft refuses.
     #[inline(always)]
     pub fn propose(
         &mut self,

@@ -1,8 +1,8 @@
-//! The leader-only state of the services (locks, queues and the cache), and the hooks through which the generic request
-//! paths call them.
+//! The leader-only state of the services (locks, queues and the cache), and the hooks through which
+//! the generic request paths call them.
 //!
-//! This is the only place that knows which service cares about which event. A service sees a [`Context`] and its own
-//! state, and no other service.
+//! This is the only place that knows which service cares about which event. A service sees a
+//! [`Context`] and its own state, and no other service.
 
 use super::base::Context;
 use super::base::deferred::Wanted;
@@ -48,8 +48,8 @@ impl Services {
         }
     }
 
-    /// Called when leadership is lost. Answers every request that waits in a service, and returns the counters to carry
-    /// over to the next term.
+    /// Called when leadership is lost. Answers every request that waits in a service, and returns
+    /// the counters to carry over to the next term.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> Counters {
         self.queues.deliveries.depose(step, hint);
         Counters {
@@ -83,8 +83,8 @@ impl Services {
 
     // ---- Writes ----
 
-    /// Lets each service inspect a write before it is proposed. Returns true if a service has refused the write, or has
-    /// staged it to wait for cache space or for near-cache invalidations.
+    /// Lets each service inspect a write before it is proposed. Returns true if a service has
+    /// refused the write, or has staged it to wait for cache space or for near-cache invalidations.
     #[inline(always)]
     pub fn intercepts(
         &mut self,
@@ -124,16 +124,17 @@ impl Services {
         self.near_caches.note_written(request, index);
     }
 
-    /// Returns the next near-cache invalidation that has completed, if any. The caller must immediately propose the
-    /// writes that waited for it, before near caches can cache the key again.
+    /// Returns the next near-cache invalidation that has completed, if any. The caller must
+    /// immediately propose the writes that waited for it, before near caches can cache the key
+    /// again.
     #[inline]
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         let directory = &mut self.near_caches.directory;
         if directory.is_idle() { None } else { directory.next_released(now) }
     }
 
-    /// Proposes cache evictions if they are needed. Returns `Some(Awaited::Room)` if the staged writes that waited for
-    /// cache space should be proposed now.
+    /// Proposes cache evictions if they are needed. Returns `Some(Awaited::Room)` if the staged
+    /// writes that waited for cache space should be proposed now.
     #[inline]
     pub fn before_flush(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Option<Awaited> {
         self.evictions
@@ -146,8 +147,8 @@ impl Services {
         self.evictions.is_crowded = replica.state.is_crowded();
     }
 
-    /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk, or if the client
-    /// must first read its pending output.
+    /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk,
+    /// or if the client must first read its pending output.
     #[inline]
     pub fn answer_with(
         &mut self,
@@ -218,8 +219,8 @@ impl Services {
         hides
     }
 
-    /// Answers the oldest pending read. The answer comes from the state machine, unless the read needs a service's
-    /// leader-only state.
+    /// Answers the oldest pending read. The answer comes from the state machine, unless the read
+    /// needs a service's leader-only state.
     #[inline]
     pub fn serve_first_read(
         &mut self,
@@ -231,8 +232,9 @@ impl Services {
     ) -> Served {
         let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
         let replica = &*cx.replica;
-        // Reply `Busy` if a split has paused the shard, or has moved the read's name to another shard. `CacheGet` skips
-        // this check, because the state machine does the same check when it reads the key.
+        // Reply `Busy` if a split has paused the shard, or has moved the read's name to another
+        // shard. `CacheGet` skips this check, because the state machine does the same check when it
+        // reads the key.
         if ask.kind != CacheGet::KIND
             && matches!(&replica.state, State::Data(machine) if machine.refuses(ask))
         {
@@ -276,7 +278,8 @@ impl Services {
 
     // ---- Peers and time ----
 
-    /// Handles a probe from another shard's leader. Returns false if no service recognizes the probe.
+    /// Handles a probe from another shard's leader. Returns false if no service recognizes the
+    /// probe.
     pub fn on_probe(
         &mut self,
         cx: &mut Context<'_>,
@@ -317,8 +320,8 @@ impl Services {
     }
 }
 
-/// True if a read names another principal's session. The check runs when the read is served and not when it arrives, so
-/// that it sees the same state that answers the read.
+/// True if a read names another principal's session. The check runs when the read is served and not
+/// when it arrives, so that it sees the same state that answers the read.
 #[inline(never)]
 fn reads_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
     assert!(matches!(ask.kind, LockWatch::KIND | LockListOwned::KIND), "it names a session");

@@ -1,29 +1,30 @@
-//! Watches: long polls for a change. A lock's holder watches for waiters or for the loss of its grant, and a cache
-//! client watches for changed keys.
+//! Watches: long polls for a change. A lock's holder watches for waiters or for the loss of its
+//! grant, and a cache client watches for changed keys.
 //!
 //! # How it works
 //!
-//! A watch is a read that has no answer yet. It exists only in the leader's memory, never in the log, and is indexed by
-//! the [`Place`] of its subject: a lock, or one grant of a lock. Applying an entry about a lock marks the affected
-//! places, at a cost that does not depend on the number of watches. After the loop iteration's entries are applied, the
-//! watches at the marked places are evaluated again, place by place, at most [`WATCHES_TURN_MAX`] per iteration. No
-//! other watch is evaluated.
+//! A watch is a read that has no answer yet. It exists only in the leader's memory, never in the
+//! log, and is indexed by the [`Place`] of its subject: a lock, or one grant of a lock. Applying an
+//! entry about a lock marks the affected places, at a cost that does not depend on the number of
+//! watches. After the loop iteration's entries are applied, the watches at the marked places are
+//! evaluated again, place by place, at most [`WATCHES_TURN_MAX`] per iteration. No other watch is
+//! evaluated.
 //!
-//! All cache watches are indexed under a single `Place`. Each cache watch has a cursor, which advances past the changes
-//! that the watch has already been checked against.
+//! All cache watches are indexed under a single `Place`. Each cache watch has a cursor, which
+//! advances past the changes that the watch has already been checked against.
 //!
 //! A watch that times out gets an empty reply, and its client may ask again.
 //!
 //! # Invariants
 //!
 //! - Only a leader has watches, and only for open connections.
-//! - At the end of a loop iteration, every watch with something to report has been answered, or is queued for
-//!   evaluation in the next iteration.
+//! - At the end of a loop iteration, every watch with something to report has been answered, or is
+//!   queued for evaluation in the next iteration.
 //!
 //! # Limitations
 //!
-//! A grant that ends without a log entry about its lock, as when the holder's session expires, causes no notification.
-//! The holder instead detects the expiry with its own clock.
+//! A grant that ends without a log entry about its lock, as when the holder's session expires,
+//! causes no notification. The holder instead detects the expiry with its own clock.
 
 use super::base::Context;
 use super::base::deferred::Item;
@@ -47,8 +48,8 @@ use wire::message::{
 use wire::request::Family;
 use wire::{Code, Kind, Request};
 
-/// The key of a lock watch: (hash of the lock's name, fencing token of the watched grant). A token of 0 watches for any
-/// change to the lock.
+/// The key of a lock watch: (hash of the lock's name, fencing token of the watched grant). A token
+/// of 0 watches for any change to the lock.
 type Place = (u64, u64);
 
 /// The single `Place` under which all cache watches are indexed.
@@ -77,14 +78,14 @@ pub struct Watches {
     ends: BTreeSet<(Time, u64)>,
     /// Maps a connection's (index, generation) to the ids of its watches.
     conns: BTreeMap<(u32, u32), BTreeSet<u64>>,
-    /// The `Place`s whose watches must be evaluated again. Each comes with the id of the last watch evaluated there,
-    /// after which evaluation resumes.
+    /// The `Place`s whose watches must be evaluated again. Each comes with the id of the last watch
+    /// evaluated there, after which evaluation resumes.
     marked: VecDeque<(Place, u64)>,
     /// The subset of `marked` for which no watch has been evaluated yet.
     newly_marked: BTreeSet<Place>,
-    /// Maps the hash of a lock's name to the fencing token of the grant that last waited for an upgrade to exclusive.
-    /// The watches on that grant are evaluated after every log entry about the lock, because any such entry may
-    /// complete the upgrade and give the grant a new token.
+    /// Maps the hash of a lock's name to the fencing token of the grant that last waited for an
+    /// upgrade to exclusive. The watches on that grant are evaluated after every log entry about
+    /// the lock, because any such entry may complete the upgrade and give the grant a new token.
     upgrading: BTreeMap<u64, u64>,
     /// The sequence number of the last cache change that the watches have seen.
     last_change: u64,
@@ -161,8 +162,9 @@ impl Watches {
         assert!(self.places.len() == self.all.len(), "each watch is indexed by its place");
     }
 
-    /// If a new watch is on a grant that is already waiting for an upgrade to exclusive, adds that grant to
-    /// `upgrading`. `on_entry` cannot do so, because the upgrade request was applied before the watch existed.
+    /// If a new watch is on a grant that is already waiting for an upgrade to exclusive, adds that
+    /// grant to `upgrading`. `on_entry` cannot do so, because the upgrade request was applied
+    /// before the watch existed.
     pub fn note_upgrade(&mut self, state: &State, ask: ReadAsk<'_>) {
         if ask.kind == LockWatch::KIND
             && let Ok(LockWatch { name, fence, .. }) = LockWatch::decode(ask.body)
@@ -173,7 +175,8 @@ impl Watches {
         }
     }
 
-    /// Decodes a watch request into the `Place` that it watches and its maximum wait in milliseconds.
+    /// Decodes a watch request into the `Place` that it watches and its maximum wait in
+    /// milliseconds.
     fn place_and_wait(&self, ask: ReadAsk<'_>) -> (Place, u32) {
         let validated = "the request was validated on arrival";
         if ask.kind == CacheWatch::KIND {
@@ -184,7 +187,8 @@ impl Watches {
         ((self.secret.hash(watch.name), fence), watch.wait_ms)
     }
 
-    /// Queues the cache watches for evaluation if `last`, the number of the latest cache change, is new.
+    /// Queues the cache watches for evaluation if `last`, the number of the latest cache change, is
+    /// new.
     fn on_change(&mut self, last: u64) {
         if last > self.last_change {
             self.last_change = last;
@@ -192,8 +196,8 @@ impl Watches {
         }
     }
 
-    /// Advances the cursor of a cache watch that found nothing, so that it is not evaluated against the same changes
-    /// again.
+    /// Advances the cursor of a cache watch that found nothing, so that it is not evaluated against
+    /// the same changes again.
     fn advance_cursor(&mut self, number: u64) {
         let cursor = self.last_change + 1;
         let watch = self.all.get_mut(&number).expect("it was just looked at");
@@ -208,7 +212,8 @@ impl Watches {
         }
     }
 
-    /// If the call that was just applied is about a lock, queues the affected watches for evaluation.
+    /// If the call that was just applied is about a lock, queues the affected watches for
+    /// evaluation.
     #[cold]
     pub fn on_call(&mut self, request: &Request<'_>, applied: &Applied) {
         // `LockGuarded` only checks its lock.
@@ -339,7 +344,8 @@ impl Watches {
                     let Watch { deadline, body, .. } = watch;
                     let item = Item::Read { caller, deadline, kind, body };
                     cx.base.deferred.put(item, &mut step.shared.conns);
-                    // The output budget is used up, so the other watches wait for the next loop iteration.
+                    // The output budget is used up, so the other watches wait for the next loop
+                    // iteration.
                     break;
                 }
                 Served::Yes | Served::ExpiryPending => drop(self.end(number)),
@@ -358,8 +364,8 @@ impl Watches {
     }
 }
 
-/// Returns the fencing token of the grant that a log entry targets for release or change, whether or not the attempt
-/// succeeded.
+/// Returns the fencing token of the grant that a log entry targets for release or change, whether
+/// or not the attempt succeeded.
 fn ended_by(request: &Request<'_>, applied: &Applied) -> Option<u64> {
     let Request::Lock(request) = request else { return None };
     match request {

@@ -1,4 +1,5 @@
-//! The write path, which is the same for all services: admit, propose, and answer when the entry is applied.
+//! The write path, which is the same for all services: admit, propose, and answer when the entry is
+//! applied.
 
 use super::Leader;
 use super::base::deferred::Wanted;
@@ -23,7 +24,8 @@ use wire::queues::SubscriptionAction;
 use wire::queues::subscription::Address;
 use wire::{Code, Request};
 
-/// The time after which a principal at its quota of locks or waiters may try again, in milliseconds.
+/// The time after which a principal at its quota of locks or waiters may try again, in
+/// milliseconds.
 const QUOTA_RETRY_MS: u32 = 20;
 
 impl Leader {
@@ -65,8 +67,9 @@ impl Leader {
         step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
     }
 
-    /// Refuses an authenticated write that refers to another principal's object, or that exceeds the principal's quota
-    /// or its share of a table's capacity. Returns true if the write was refused.
+    /// Refuses an authenticated write that refers to another principal's object, or that exceeds
+    /// the principal's quota or its share of a table's capacity. Returns true if the write was
+    /// refused.
     #[inline(never)]
     fn refuses(
         &mut self,
@@ -112,9 +115,10 @@ impl Leader {
         let (conns, sender) = (&step.shared.conns, proposal.sender);
         let rights = &conns.tenant_of(proposal.caller.conn).rights;
         let holder = Holder { principal: sender.principal, rights };
-        // Let a gateway (the server's client for HTTP and Redis callers) open its own session even if the principal has
-        // used up its share of the session table. Without that session, the gateway could not renew or release
-        // anything. The exemption is bounded, because each gateway thread has only one such session per principal.
+        // Let a gateway (the server's client for HTTP and Redis callers) open its own session even
+        // if the principal has used up its share of the session table. Without that session, the
+        // gateway could not renew or release anything. The exemption is bounded, because each
+        // gateway thread has only one such session per principal.
         if proposal.kind == SessionOpenFor::KIND
             && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
         {
@@ -130,8 +134,8 @@ impl Leader {
         })
     }
 
-    /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or Raft refuses the
-    /// entry.
+    /// Proposes a write. Returns false, without replying to the client, if the WAL has no room or
+    /// Raft refuses the entry.
     #[inline(always)]
     fn propose(
         &mut self,
@@ -151,8 +155,8 @@ impl Leader {
         true
     }
 
-    /// Refuses staged writes whose deadline has passed. If a leadership transfer has failed, proposes the writes that
-    /// were waiting for it.
+    /// Refuses staged writes whose deadline has passed. If a leadership transfer has failed,
+    /// proposes the writes that were waiting for it.
     #[inline]
     pub fn maintain_stage(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         if !self.base.stage.is_empty() {
@@ -170,7 +174,8 @@ impl Leader {
         }
     }
 
-    /// Proposes the staged writes that were waiting for the event `awaited`, in their order of arrival.
+    /// Proposes the staged writes that were waiting for the event `awaited`, in their order of
+    /// arrival.
     #[cold]
     pub(super) fn propose_staged(
         &mut self,
@@ -187,8 +192,9 @@ impl Leader {
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();
             let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
-            // Check the write again. While it was staged, another principal may have opened a session with the session
-            // id that this write uses, or the sender may have used up its quota.
+            // Check the write again. While it was staged, another principal may have opened a
+            // session with the session id that this write uses, or the sender may have used up its
+            // quota.
             if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request)
             {
                 continue;
@@ -197,7 +203,8 @@ impl Leader {
             if cx.replica.raft.is_transferring() {
                 cx.hold_back(step, Awaited::Transfer, proposal);
             } else if !self.services.intercepts_again(cx, step, proposal, request, awaited) {
-                // Once one write is refused for lack of room, refuse all later ones so that none overtakes it.
+                // Once one write is refused for lack of room, refuse all later ones so that none
+                // overtakes it.
                 has_room = has_room && self.propose(replica, step, proposal, request);
                 if !has_room {
                     step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
@@ -206,7 +213,8 @@ impl Leader {
         }
     }
 
-    /// Applies the next committed entries, and replies to their callers and to the waiting callers that they wake.
+    /// Applies the next committed entries, and replies to their callers and to the waiting callers
+    /// that they wake.
     #[inline]
     pub fn apply_next(&mut self, replica: &mut Replica, step: &mut Step<'_>, commit: Index) {
         let mut results = core::mem::take(&mut self.results);
@@ -273,8 +281,8 @@ impl Leader {
                 return refuse_as_full(replica, step, caller, code);
             }
             Outcome::Refused { code, detail: None } => {
-                // Suggest a quick retry after `Busy`. The request conflicted with an operation that the state machine
-                // finishes within a few more entries.
+                // Suggest a quick retry after `Busy`. The request conflicted with an operation that
+                // the state machine finishes within a few more entries.
                 let hint = if code == Code::Busy { Hint::retry(5) } else { Hint::NONE };
                 return responder.error(caller, code, hint);
             }
@@ -289,8 +297,9 @@ impl Leader {
     }
 }
 
-/// The capacity that a table can really have. It is at most what this node's memory holds, so that one tenant cannot cause
-/// a shortage for all. It includes budget that the shard has lent, which a write must be able to recall.
+/// The capacity that a table can really have. It is at most what this node's memory holds, so that
+/// one tenant cannot cause a shortage for all. It includes budget that the shard has lent, which a
+/// write must be able to recall.
 fn attainable(step: &Step<'_>, table: SharedTable, fill: Fill) -> Fill {
     let (room, share) = (&step.shared.rooms.own, step.shared.queue_share);
     let used = match table {
@@ -322,10 +331,11 @@ fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: 
     step.responder().explain(caller, code, &shortage.explain(&name));
 }
 
-/// Refuses to widen a subscription's filter for a caller who may not create subscriptions. Returns true if it did.
+/// Refuses to widen a subscription's filter for a caller who may not create subscriptions. Returns
+/// true if it did.
 ///
-/// The request names the version that it replaces, and has no effect on another. So a check against that version holds
-/// whatever the log has by the time that the request is applied.
+/// The request names the version that it replaces, and has no effect on another. So a check against
+/// that version holds whatever the log has by the time that the request is applied.
 #[cold]
 fn refuses_wider_filter(
     replica: &Replica,

@@ -1,5 +1,5 @@
-//! Applies committed log entries. Calls with the same time are decoded first and applied together, so that the state machine can
-//! prefetch their rows.
+//! Applies committed log entries. Calls with the same time are decoded first and applied together,
+//! so that the state machine can prefetch their rows.
 
 use super::Replica;
 use super::state::State;
@@ -15,8 +15,9 @@ use wire::Request;
 const CALLS_ENOUGH: usize = 16;
 
 impl Replica {
-    /// Applies at least one entry, and none after `commit`. Passes each result to `each`, with its request if a run admits that.
-    /// The waiting calls that the entries complete are added to the step's `wakes`.
+    /// Applies at least one entry, and none after `commit`. Passes each result to `each`, with its
+    /// request if a run admits that. The waiting calls that the entries complete are added to the
+    /// step's `wakes`.
     #[inline]
     pub(in crate::shard) fn apply_next(
         &mut self,

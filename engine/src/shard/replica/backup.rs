@@ -1,24 +1,25 @@
-//! A shard's snapshot for a backup. The leader starts it, it is made like a snapshot for a follower, and it stays in
-//! memory while the client reads it.
+//! A shard's snapshot for a backup. The leader starts it, it is made like a snapshot for a
+//! follower, and it stays in memory while the client reads it.
 //!
 //! # How it works
 //!
-//! 1. The client asks the leader, which waits as it does for a linearizable read (a read barrier). The applied state
-//!    then includes everything that was committed when the request arrived.
-//! 2. A snapshot of the applied state is made incrementally, as soon as no other snapshot is being made.
-//! 3. The client reads the backup piece by piece. It is dropped after the last piece, or after [`IDLE_MAX`] without a
-//!    request.
+//! 1. The client asks the leader, which waits as it does for a linearizable read (a read barrier).
+//!    The applied state then includes everything that was committed when the request arrived.
+//! 2. A snapshot of the applied state is made incrementally, as soon as no other snapshot is being
+//!    made.
+//! 3. The client reads the backup piece by piece. It is dropped after the last piece, or after
+//!    [`IDLE_MAX`] without a request.
 //!
-//! Queue message bodies are stored in page files, outside the snapshot. The backup begins with the page files that the
-//! snapshot refers to. They are read from disk one at a time.
+//! Queue message bodies are stored in page files, outside the snapshot. The backup begins with the
+//! page files that the snapshot refers to. They are read from disk one at a time.
 //!
-//! From step 2 on, leadership does not matter, because a snapshot's content never changes. A backup has an id, so that
-//! a client can resume it after its connection breaks.
+//! From step 2 on, leadership does not matter, because a snapshot's content never changes. A backup
+//! has an id, so that a client can resume it after its connection breaks.
 //!
 //! # Cost
 //!
-//! The shard's whole snapshot is in memory. [`Engine`](crate::engine::Engine) therefore allows one backup at a time, and
-//! none while the node lacks the memory.
+//! The shard's whole snapshot is in memory. [`Engine`](crate::engine::Engine) therefore allows one
+//! backup at a time, and none while the node lacks the memory.
 
 use super::Replica;
 use super::pages::FileWork;
@@ -37,7 +38,8 @@ use wire::message::{BackupPiece, BackupReady};
 
 /// The time after which a backup that is not being read is dropped.
 const IDLE_MAX: Duration = Duration::from_millis(BACKUP_IDLE_MS_MAX);
-/// The retry delay, in milliseconds, sent to a client that requests a backup while another is in progress.
+/// The retry delay, in milliseconds, sent to a client that requests a backup while another is in
+/// progress.
 const BUSY_RETRY_MS: u32 = 500;
 
 /// A snapshot for a backup.
@@ -50,7 +52,8 @@ pub(in crate::shard) struct Backup {
 /// The page files that precede the snapshot in a backup.
 #[derive(Default)]
 struct BackupFiles {
-    /// The queue pages whose files are on disk so far, as `(page number, end offset of the file within the backup)`.
+    /// The queue pages whose files are on disk so far, as
+    /// `(page number, end offset of the file within the backup)`.
     ends: Vec<(u64, u64)>,
     /// The number and file contents of the queue page that the client is reading.
     open: Option<(u64, Vec<u8>)>,
@@ -63,8 +66,8 @@ impl BackupFiles {
         self.ends.last().map_or(0, |(_, end)| *end)
     }
 
-    /// A backup begins with page files, back to back. Returns the page whose file contains byte `offset` of the backup,
-    /// and the number of bytes from the offset to the end of that file.
+    /// A backup begins with page files, back to back. Returns the page whose file contains byte
+    /// `offset` of the backup, and the number of bytes from the offset to the end of that file.
     fn at(&self, offset: u64) -> Option<(u64, usize)> {
         let (page, end) = self.ends.get(self.ends.partition_point(|(_, end)| *end <= offset))?;
         Some((*page, (end - offset) as usize))
@@ -74,8 +77,8 @@ impl BackupFiles {
 enum BackupState {
     /// The backup waits for its read barrier.
     Asked { caller: Caller, until: ReadBarrier },
-    /// The backup's snapshot is being made, or will start once another snapshot has finished. It must cover at least
-    /// log index `from`.
+    /// The backup's snapshot is being made, or will start once another snapshot has finished. It
+    /// must cover at least log index `from`.
     Making { caller: Caller, from: Index },
     /// The snapshot is complete, and the backup waits until these pages have been written to files.
     AwaitingFiles { caller: Caller, snapshot: OutgoingSnapshot, pages: Vec<u64> },
@@ -185,7 +188,8 @@ impl Replica {
         }
     }
 
-    /// Starts a pending backup once its read barrier has passed, or drops a backup that has been idle for too long.
+    /// Starts a pending backup once its read barrier has passed, or drops a backup that has been
+    /// idle for too long.
     pub(in crate::shard) fn advance_backup(&mut self, step: &mut Step<'_>) {
         if self.backup.is_some() {
             self.review_backup(step);
@@ -208,7 +212,8 @@ impl Replica {
         }
     }
 
-    /// Attaches a finished snapshot to the backup in progress. Discards the snapshot if no backup can use it.
+    /// Attaches a finished snapshot to the backup in progress. Discards the snapshot if no backup
+    /// can use it.
     pub(in crate::shard) fn backup_made(
         &mut self,
         step: &mut Step<'_>,
@@ -220,8 +225,8 @@ impl Replica {
             return self.snapshots.discard(snapshot);
         };
         if snapshot.point().0 < from {
-            // Discard a snapshot that was begun for an earlier backup, because it is too old for this one. The state
-            // remains `Making`, so a new snapshot will be started.
+            // Discard a snapshot that was begun for an earlier backup, because it is too old for
+            // this one. The state remains `Making`, so a new snapshot will be started.
             return self.snapshots.discard(snapshot);
         }
         let ((index, _), bytes) = (snapshot.point(), snapshot.total());
@@ -230,8 +235,9 @@ impl Replica {
         self.advance_backup_pages(step);
     }
 
-    /// Continues a backup that is waiting for page files. Replies `BackupReady` once all of its pages are on disk.
-    /// Answers a pending request for a piece once the file that contains the piece has been read.
+    /// Continues a backup that is waiting for page files. Replies `BackupReady` once all of its
+    /// pages are on disk. Answers a pending request for a piece once the file that contains the
+    /// piece has been read.
     pub(in crate::shard) fn advance_backup_pages(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = &mut self.backup else { return };
         if let BackupState::AwaitingFiles { caller, pages, .. } = state {
@@ -263,8 +269,8 @@ impl Replica {
         files.asked = None;
     }
 
-    /// Keeps a copy of a page file that was just read, if the backup client's pending request is for a piece of that
-    /// file.
+    /// Keeps a copy of a page file that was just read, if the backup client's pending request is
+    /// for a piece of that file.
     pub(in crate::shard) fn back_up_file(&mut self, page: u64, file: &[u8]) {
         if let Some(Backup { files, .. }) = &mut self.backup
             && files.asked.and_then(|(_, offset)| files.at(offset)).is_some_and(|at| at.0 == page)
@@ -273,7 +279,8 @@ impl Replica {
         }
     }
 
-    /// Refuses a backup that still waits for its read barrier, because this replica no longer leads.
+    /// Refuses a backup that still waits for its read barrier, because this replica no longer
+    /// leads.
     pub(in crate::shard) fn refuse_backup(&mut self, step: &mut Step<'_>) {
         if let Some(Backup { state: BackupState::Asked { caller, .. }, .. }) = self.backup {
             step.responder().error(caller, Code::Unavailable, Hint::retry(20));
@@ -281,15 +288,16 @@ impl Replica {
         }
     }
 
-    /// Drops this shard's snapshot for backup `id`, if there is one. A backup reads one shard at a time, so this is
-    /// called when it asks for another shard's snapshot.
+    /// Drops this shard's snapshot for backup `id`, if there is one. A backup reads one shard at a
+    /// time, so this is called when it asks for another shard's snapshot.
     pub fn forget_backup(&mut self, step: &mut Step<'_>, id: [u8; 16]) {
         if self.backup.as_ref().is_some_and(|backup| backup.id == id) {
             self.end_backup(step);
         }
     }
 
-    /// Aborts the backup, for example because the replica is removed, or a page is damaged or replaced.
+    /// Aborts the backup, for example because the replica is removed, or a page is damaged or
+    /// replaced.
     pub(in crate::shard) fn end_backup(&mut self, step: &mut Step<'_>) {
         self.refuse_backup(step);
         if let Some(Backup {

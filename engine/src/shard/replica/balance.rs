@@ -1,27 +1,33 @@
-//! Leader balancing: leadership returns to the preferred replica, and moves away from a stalled disk.
+//! Leader balancing: leadership returns to the preferred replica, and moves away from a stalled
+//! disk.
 //!
-//! The [`placement`](crate::placement) prefers one replica of each shard, so that all nodes lead equally many. After a
-//! failure other replicas lead. A leader that is not the preferred replica transfers leadership as soon as the
-//! preferred one has kept up for a while; there is no coordinator. A leader whose own disk stalls while its followers
-//! make progress transfers leadership to the follower with the longest log.
+//! The [`placement`](crate::placement) prefers one replica of each shard, so that all nodes lead
+//! equally many. After a failure other replicas lead. A leader that is not the preferred replica
+//! transfers leadership as soon as the preferred one has kept up for a while; there is no
+//! coordinator. A leader whose own disk stalls while its followers make progress transfers
+//! leadership to the follower with the longest log.
 //!
 //! # How it works
 //!
-//! - The preferred replica must keep up for a delay, the `after` argument of [`Balance::new`]. The delay varies by
-//!   shard, so that a node that returns does not get all of its shards at once. During a transfer, writes wait in the
-//!   [`stage`](crate::shard::leader::base::stage) for a round trip.
-//! - A follower *keeps up* if it is heard from, is not suspected to be down, is replicating, and lags by at most
-//!   [`LAG_BYTES_MAX`]. A lapse shorter than [`LAPSE`] is tolerated. A reordered message causes such a lapse, because
-//!   its entries are requested again.
-//! - Balancing never transfers to a node that is at its connection limit. A leader that must transfer chooses such a
-//!   node only as a last resort.
-//! - A leader with no free client connection transfers to a follower that keeps up and has room, and otherwise keeps
-//!   leading. The clients may fill that node too, and make leadership bounce between nodes. So the pause between such
-//!   transfers doubles from [`OFFLOAD_PAUSE_MIN`] to [`OFFLOAD_PAUSE_MAX`].
-//! - The `after` delay doubles each time that this replica transfers leadership, up to 8 times its initial value. So a
-//!   preferred node that keeps failing gets the leadership back less often, and causes fewer elections.
-//! - A requested transfer goes to the named node if that node is able to lead. Any client may ask repeatedly, so a
-//!   request is refused within [`REQUEST_INTERVAL`] of the election or of the last accepted request.
+//! - The preferred replica must keep up for a delay, the `after` argument of [`Balance::new`]. The
+//!   delay varies by shard, so that a node that returns does not get all of its shards at once.
+//!   During a transfer, writes wait in the [`stage`](crate::shard::leader::base::stage) for a round
+//!   trip.
+//! - A follower *keeps up* if it is heard from, is not suspected to be down, is replicating, and
+//!   lags by at most [`LAG_BYTES_MAX`]. A lapse shorter than [`LAPSE`] is tolerated. A reordered
+//!   message causes such a lapse, because its entries are requested again.
+//! - Balancing never transfers to a node that is at its connection limit. A leader that must
+//!   transfer chooses such a node only as a last resort.
+//! - A leader with no free client connection transfers to a follower that keeps up and has room,
+//!   and otherwise keeps leading. The clients may fill that node too, and make leadership bounce
+//!   between nodes. So the pause between such transfers doubles from [`OFFLOAD_PAUSE_MIN`] to
+//!   [`OFFLOAD_PAUSE_MAX`].
+//! - The `after` delay doubles each time that this replica transfers leadership, up to 8 times its
+//!   initial value. So a preferred node that keeps failing gets the leadership back less often, and
+//!   causes fewer elections.
+//! - A requested transfer goes to the named node if that node is able to lead. Any client may ask
+//!   repeatedly, so a request is refused within [`REQUEST_INTERVAL`] of the election or of the last
+//!   accepted request.
 //!
 //! # Invariants
 //!
@@ -33,29 +39,35 @@ use crate::raft::{Progress, Raft};
 use crate::time::{Duration, Time};
 use alloc::collections::BTreeSet;
 
-/// The time for which the preferred leader must stay caught up with the log before leadership is transferred to it.
+/// The time for which the preferred leader must stay caught up with the log before leadership is
+/// transferred to it.
 pub const BALANCE_AFTER: Duration = Duration::from_secs(5);
 /// The maximum replication lag of a leadership transfer's target, in bytes of log entries.
 const LAG_BYTES_MAX: u64 = 1 << 20;
-/// The longest time for which the preferred replica may fall behind or be silent, and still count as keeping up. After
-/// a longer lapse, the delay before leadership is transferred to it starts again.
+/// The longest time for which the preferred replica may fall behind or be silent, and still count
+/// as keeping up. After a longer lapse, the delay before leadership is transferred to it starts
+/// again.
 const LAPSE: Duration = Duration::from_millis(500);
-/// The extra balancing delay for each successive shard number, so that shards do not all transfer leadership at once.
+/// The extra balancing delay for each successive shard number, so that shards do not all transfer
+/// leadership at once.
 const STAGGER: Duration = Duration::from_millis(50);
-/// The number of distinct balancing delays: a shard waits `STAGGER` times its group number modulo this.
+/// The number of distinct balancing delays: a shard waits `STAGGER` times its group number modulo
+/// this.
 const STAGGERED: u32 = 16;
-/// A leader's disk counts as stalled if it is behind the commit index and makes no progress for this long.
+/// A leader's disk counts as stalled if it is behind the commit index and makes no progress for
+/// this long.
 const DISK_STALLED_AFTER: Duration = Duration::from_secs(1);
-/// The minimum time after an election, or after the last accepted transfer request, before a client may request a
-/// leadership transfer.
+/// The minimum time after an election, or after the last accepted transfer request, before a client
+/// may request a leadership transfer.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of times that the balancing delay doubles after repeated transfers.
 const DOUBLINGS_MAX: u32 = 3;
-/// The initial minimum interval between leadership transfers that are caused by the node running out of client
-/// connections.
+/// The initial minimum interval between leadership transfers that are caused by the node running
+/// out of client connections.
 const OFFLOAD_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest pause between leadership transfers caused by the connection limit. The pause doubles from
-/// `OFFLOAD_PAUSE_MIN` up to this value, and is reset after `2 * OFFLOAD_PAUSE_MAX` without such a transfer.
+/// The longest pause between leadership transfers caused by the connection limit. The pause doubles
+/// from `OFFLOAD_PAUSE_MIN` up to this value, and is reset after `2 * OFFLOAD_PAUSE_MAX` without
+/// such a transfer.
 const OFFLOAD_PAUSE_MAX: Duration = Duration::from_secs(64);
 
 /// The state that a leader uses to decide when to transfer leadership, and to which replica.
@@ -65,21 +77,22 @@ pub struct Balance {
     after: Duration,
     /// The number of leadership transfers that this replica has started for balancing.
     transfers: u32,
-    /// The time at which the preferred leader began to keep up with the log, and the time at which it was last seen
-    /// able to lead.
+    /// The time at which the preferred leader began to keep up with the log, and the time at which
+    /// it was last seen able to lead.
     kept_up: Option<(Time, Time)>,
     /// This replica's durable log index, and the time since which that index has been stalled.
     durable: (Index, Time),
-    /// The time of this replica's election, or of the last leadership transfer that a client requested.
+    /// The time of this replica's election, or of the last leadership transfer that a client
+    /// requested.
     led_since: Time,
-    /// The time of the last leadership transfer caused by this node's connection limit, and the pause before the next
-    /// such transfer.
+    /// The time of the last leadership transfer caused by this node's connection limit, and the
+    /// pause before the next such transfer.
     offload: (Time, Duration),
 }
 
 impl Balance {
-    /// Creates the state for moving the leadership of `group` to `preferred`, once that node has kept up with the log
-    /// for `after`.
+    /// Creates the state for moving the leadership of `group` to `preferred`, once that node has
+    /// kept up with the log for `after`.
     pub fn new(group: u32, preferred: NodeId, after: Duration) -> Balance {
         Balance {
             preferred,
@@ -111,8 +124,8 @@ impl Balance {
         self.led_since = now;
     }
 
-    /// Returns true if a client's request for a leadership transfer is allowed now. If so, further requests are refused
-    /// for `REQUEST_INTERVAL`.
+    /// Returns true if a client's request for a leadership transfer is allowed now. If so, further
+    /// requests are refused for `REQUEST_INTERVAL`.
     pub fn admit_requested_transfer(&mut self, now: Time) -> bool {
         let may = now.since(self.led_since) >= REQUEST_INTERVAL;
         if may {
@@ -121,8 +134,8 @@ impl Balance {
         may
     }
 
-    /// Returns true if a node could take over as leader now: it is responding, is not suspected to be down, and has
-    /// nearly the whole log.
+    /// Returns true if a node could take over as leader now: it is responding, is not suspected to
+    /// be down, and has nearly the whole log.
     pub fn is_able(
         &self,
         now: Time,
@@ -134,15 +147,16 @@ impl Balance {
         able.any(|it| it.node == node && !suspected.contains(&node))
     }
 
-    /// Chooses the target of a leadership transfer, among the responsive followers that are not suspected to be down.
-    /// The criteria, from most to least important, are:
+    /// Chooses the target of a leadership transfer, among the responsive followers that are not
+    /// suspected to be down. The criteria, from most to least important, are:
     ///
     /// - The node is not `failed`, the target of an earlier transfer that failed.
     /// - It has room for more client connections.
     /// - It has nearly the whole log.
     /// - It is the preferred leader.
     ///
-    /// Ties are broken by a hash of the node and the group, which spreads the shards over the nodes.
+    /// Ties are broken by a hash of the node and the group, which spreads the shards over the
+    /// nodes.
     pub(crate) fn best_transferee(
         &self,
         now: Time,
@@ -172,8 +186,8 @@ impl Balance {
         self.durable = (Index::ZERO, Time::ZERO);
     }
 
-    /// Returns the node to which the leader should transfer leadership now, if any. A node suspected to be down is
-    /// never chosen.
+    /// Returns the node to which the leader should transfer leadership now, if any. A node
+    /// suspected to be down is never chosen.
     pub(crate) fn due_transferee(
         &mut self,
         now: Time,

@@ -1,14 +1,18 @@
-//! State checks: the replicas of a shard compare a hash of their state, to detect one that has diverged.
+//! State checks: the replicas of a shard compare a hash of their state, to detect one that has
+//! diverged.
 //!
-//! The leader proposes a [`STATE_CHECK`](kind::STATE_CHECK) entry periodically. Each replica incrementally hashes its
-//! state as of that entry, and sends the hash to the other members. A replica that is making a snapshot skips the
-//! check, and a lost hash is not sent again. In both cases, a divergence is found by the next check.
+//! The leader proposes a [`STATE_CHECK`](kind::STATE_CHECK) entry periodically. Each replica
+//! incrementally hashes its state as of that entry, and sends the hash to the other members. A
+//! replica that is making a snapshot skips the check, and a lost hash is not sent again. In both
+//! cases, a divergence is found by the next check.
 //!
 //! A replica has *diverged* if a majority of the voters agrees on another hash. It is then rebuilt:
 //!
-//! 1. It stops leading and serving. Its log is still valid, so it goes on storing entries and voting.
+//! 1. It stops leading and serving. Its log is still valid, so it goes on storing entries and
+//!    voting.
 //! 2. It saves its state in a snapshot, and asks its leader for a [`Rebuild`].
-//! 3. The leader removes it once no other replica is missing or moving, and [adds a new one](super::moves).
+//! 3. The leader removes it once no other replica is missing or moving, and [adds a new
+//!    one](super::moves).
 //! 4. Its files are set aside.
 //!
 //! Any other mismatch is only reported. A replica with another log than its leader's is in
@@ -32,15 +36,17 @@ use xxhash_rust::xxh64::xxh64;
 #[cfg(doc)]
 use crate::entry::kind;
 
-/// Each shard's first state check is delayed, so that an engine's shards do not all hash their state at once. This is
-/// the number of possible delays, which range from half a check period to a whole one.
+/// Each shard's first state check is delayed, so that an engine's shards do not all hash their
+/// state at once. This is the number of possible delays, which range from half a check period to a
+/// whole one.
 const STAGGER_STEPS: u32 = 64;
 
-/// A replica's progress in hashing its state and comparing the hash with those of the other members.
+/// A replica's progress in hashing its state and comparing the hash with those of the other
+/// members.
 #[derive(Default)]
 pub struct Checks {
-    /// The time at which this replica proposes the next state check, if it is the leader. `None` until it first becomes
-    /// leader.
+    /// The time at which this replica proposes the next state check, if it is the leader. `None`
+    /// until it first becomes leader.
     due_at: Option<Time>,
     /// The hash that is being computed, with the log index of the state that it covers.
     running: Option<(Index, Box<Digest>)>,
@@ -48,7 +54,8 @@ pub struct Checks {
     reports: BTreeMap<NodeId, Report>,
     /// The last log index at which the state hashes of at least two replicas were compared.
     compared: Index,
-    /// The log index at which this replica was found to have diverged, until its state agrees again.
+    /// The log index at which this replica was found to have diverged, until its state agrees
+    /// again.
     diverged_at: Option<Index>,
 }
 
@@ -76,7 +83,8 @@ impl Checks {
         self.running = None;
     }
 
-    /// Returns the last log index at which the replicas' state hashes were compared, or zero if they never were.
+    /// Returns the last log index at which the replicas' state hashes were compared, or zero if
+    /// they never were.
     pub fn compared(&self) -> Index {
         self.compared
     }
@@ -90,11 +98,11 @@ impl Checks {
         members.iter().filter(differs).map(|member| member.node).collect()
     }
 
-    /// Records a member's hash, and compares all hashes reported for the same log index. Returns the members that are
-    /// newly found to differ.
+    /// Records a member's hash, and compares all hashes reported for the same log index. Returns
+    /// the members that are newly found to differ.
     ///
-    /// If no hash has a majority of the voters, nothing is decided until all members have reported. All of them then count as
-    /// differing.
+    /// If no hash has a majority of the voters, nothing is decided until all members have reported.
+    /// All of them then count as differing.
     fn record(&mut self, members: &[Member], node: NodeId, index: Index, hash: u64) -> Vec<NodeId> {
         self.reports.retain(|node, report| {
             members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
@@ -138,8 +146,8 @@ impl Checks {
 }
 
 impl Replica {
-    /// Schedules the next state check. Called when [`Checks::due_at`] is reached. Returns true if the leader should
-    /// propose a check now.
+    /// Schedules the next state check. Called when [`Checks::due_at`] is reached. Returns true if
+    /// the leader should propose a check now.
     #[cold]
     pub(in crate::shard) fn plan_check(&mut self, step: &Step<'_>) -> bool {
         assert!(step.now >= self.checks.due_at(), "a check is not planned early");
@@ -168,15 +176,16 @@ impl Replica {
         }
     }
 
-    /// Runs any state hash in progress to completion and discards the result. A snapshot cannot begin while a hash is
-    /// in progress.
+    /// Runs any state hash in progress to completion and discards the result. A snapshot cannot
+    /// begin while a hash is in progress.
     pub(super) fn discard_check(&mut self) {
         if let Some((_, mut digest)) = self.checks.running.take() {
             while self.state.machine_mut().digest_slice(&mut digest, Slice::WHOLE).is_none() {}
         }
     }
 
-    /// Continues the running state hash by one slice of work, and finishes the check once the hash is complete.
+    /// Continues the running state hash by one slice of work, and finishes the check once the hash
+    /// is complete.
     pub(super) fn continue_check(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some((index, mut digest)) = self.checks.running.take() else { return };
         match self.state.machine_mut().digest_slice(&mut digest, slice) {
@@ -230,7 +239,8 @@ impl Replica {
         }
     }
 
-    /// Handles a diverged follower's request to be replaced. The follower repeats it until it is removed.
+    /// Handles a diverged follower's request to be replaced. The follower repeats it until it is
+    /// removed.
     pub(in crate::shard) fn on_rebuild(
         &mut self,
         step: &mut Step<'_>,
@@ -271,7 +281,8 @@ mod tests {
         (1..=count).map(member).collect()
     }
 
-    /// Records the hashes of nodes 1, 2, and so on. Returns, for each hash, the nodes that are newly found to differ.
+    /// Records the hashes of nodes 1, 2, and so on. Returns, for each hash, the nodes that are
+    /// newly found to differ.
     fn check(checks: &mut Checks, members: &[Member], index: u64, hashes: &[u64]) -> Vec<Vec<u32>> {
         let record = |(node, hash): (u32, &u64)| {
             let found = checks.record(members, NodeId(node), Index(index), *hash);

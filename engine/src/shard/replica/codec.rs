@@ -25,7 +25,8 @@ pub fn decode<'a>(header: &Header, body: &'a [u8]) -> Result<Option<Message<'a>>
     }))
 }
 
-/// Appends a Raft message's frame to `out`. Entries are copied directly from `log`, and snapshot data from `piece`.
+/// Appends a Raft message's frame to `out`. Entries are copied directly from `log`, and snapshot
+/// data from `piece`.
 pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Vec<u8>) {
     let header = |kind| Header { shard: group.0, ..Header::new(kind, 0) };
     let mut frame = |kind, body: &dyn Fn(&mut Vec<u8>)| {

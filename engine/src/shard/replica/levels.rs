@@ -1,5 +1,5 @@
-//! Checks against the shard's feature level, which determines the entries that its log may contain. A request above that
-//! level is refused. See [`level`](crate::level).
+//! Checks against the shard's feature level, which determines the entries that its log may contain.
+//! A request above that level is refused. See [`level`](crate::level).
 
 use super::Replica;
 use crate::level::Level;
@@ -9,10 +9,11 @@ use crate::shard::step::Step;
 use wire::Code;
 
 impl Replica {
-    /// True if the shard has reached feature level `level`, so that entries which need that level may be proposed.
+    /// True if the shard has reached feature level `level`, so that entries which need that level
+    /// may be proposed.
     ///
-    /// This is safe even if a follower's build is too old for those entries. That follower refuses the entry that
-    /// raised the level, so it never stores any later entry.
+    /// This is safe even if a follower's build is too old for those entries. That follower refuses
+    /// the entry that raised the level, so it never stores any later entry.
     pub(in crate::shard) fn is_at(&self, level: Level) -> bool {
         level <= self.state.level()
     }
@@ -23,9 +24,9 @@ impl Replica {
         if self.raft.log().term_at(self.applied) == Some(self.raft.term()) {
             return step.responder().level_too_low(caller, level, self.state.level());
         }
-        // The request needs a higher feature level than the applied one. Reply `Busy` instead of refusing for good,
-        // because this leader has not applied all entries of earlier terms. Those entries may raise the level, and may
-        // even include an earlier attempt at this call.
+        // The request needs a higher feature level than the applied one. Reply `Busy` instead of
+        // refusing for good, because this leader has not applied all entries of earlier terms.
+        // Those entries may raise the level, and may even include an earlier attempt at this call.
         step.responder().error(caller, Code::Busy, Hint::retry(5));
     }
 }

@@ -1,7 +1,8 @@
-//! A replica's part in membership changes. Also covers handing over its leadership when the node stops, and removing
-//! the replica from the node.
+//! A replica's part in membership changes. Also covers handing over its leadership when the node
+//! stops, and removing the replica from the node.
 //!
-//! [`moves`](super::moves) chooses the membership changes, and [`balance`](super::balance) chooses the next leader.
+//! [`moves`](super::moves) chooses the membership changes, and [`balance`](super::balance) chooses
+//! the next leader.
 
 use super::Replica;
 use crate::effects::Note;
@@ -16,11 +17,13 @@ use alloc::vec::Vec;
 use wire::Header;
 use wire::peer::{Join, Stray};
 
-/// A learner that has not answered for this long no longer counts as catching up. An engine lets only one learner catch
-/// up at a time, so without this timeout a failed learner would prevent it from adding any other learner.
+/// A learner that has not answered for this long no longer counts as catching up. An engine lets
+/// only one learner catch up at a time, so without this timeout a failed learner would prevent it
+/// from adding any other learner.
 const LEARNER_SILENT: Duration = Duration::from_secs(3);
-/// The maximum number of leadership transfers that a replica attempts while its node is stopping. Without a limit,
-/// replicas would keep passing leadership to each other when all nodes stop together.
+/// The maximum number of leadership transfers that a replica attempts while its node is stopping.
+/// Without a limit, replicas would keep passing leadership to each other when all nodes stop
+/// together.
 pub const RESIGNATIONS_MAX: u8 = 2;
 
 impl Replica {
@@ -34,16 +37,17 @@ impl Replica {
     pub fn is_catching_up_learner(&self, now: Time) -> bool {
         let mut followers = self.raft.progress().iter();
         followers.any(|f| {
-            // An observer stays a learner forever, so it counts as catching up only until it first matches the leader's
-            // log.
+            // An observer stays a learner forever, so it counts as catching up only until it first
+            // matches the leader's log.
             f.suffrage == Suffrage::Learner
                 && f.silence(now) < LEARNER_SILENT
                 && (f.matched == Index::ZERO || !self.moves.observers().contains(&f.node))
         })
     }
 
-    /// On a leader, proposes the next membership change needed to reach the target placement. On a replica that has had
-    /// no leader for a long time, asks the peers whether this replica is still a member.
+    /// On a leader, proposes the next membership change needed to reach the target placement. On a
+    /// replica that has had no leader for a long time, asks the peers whether this replica is still
+    /// a member.
     pub(in crate::shard) fn reconcile_members(&mut self, step: &mut Step<'_>) {
         if !self.raft.is_leader() {
             if self.moves.is_orphan_check_due(step.now, &self.raft) {
@@ -65,7 +69,8 @@ impl Replica {
         let group = self.group;
         if let MemberChange::AddLearner { node, incarnation } = change {
             step.shared.may_add = false;
-            // Send `Join` now, so that the new learner's node creates its replica before the first entry arrives.
+            // Send `Join` now, so that the new learner's node creates its replica before the first
+            // entry arrives.
             let join = Join { term: self.raft.term().0, incarnation: incarnation.0 };
             let header = Header { shard: group.0, ..Header::new(Join::KIND, 0) };
             wire::frame(step.effects.peers.to(node.0), &header, |b| join.encode(b));
@@ -112,17 +117,17 @@ impl Replica {
         self.resignations.is_some_and(|tried| tried < RESIGNATIONS_MAX) && self.raft.is_leader()
     }
 
-    /// True if the node should delay stopping: another replica has yet to take over the leadership, or may need this
-    /// replica's vote to do so.
+    /// True if the node should delay stopping: another replica has yet to take over the leadership,
+    /// or may need this replica's vote to do so.
     pub(in crate::shard) fn awaits_transfer(&self) -> bool {
         let has_others = self.raft.configuration().voters().any(|it| it.node != self.node);
         let is_between = self.resignations > Some(0) && self.raft.leader().is_none();
         (self.should_resign() && has_others) || self.raft.is_transferring() || is_between
     }
 
-    /// Records the replica's removal in the WAL, and ends any backup in progress. If the replica was leading, it must
-    /// already have stepped down. Returns the files that the caller must delete: the snapshot by its index, and the
-    /// pages of message bodies by their numbers.
+    /// Records the replica's removal in the WAL, and ends any backup in progress. If the replica
+    /// was leading, it must already have stepped down. Returns the files that the caller must
+    /// delete: the snapshot by its index, and the pages of message bodies by their numbers.
     pub(in crate::shard) fn end(mut self, step: &mut Step<'_>) -> (Option<Index>, Vec<u64>) {
         assert!(self.is_disk_idle(), "what is on its way to the disk is waited for");
         self.end_backup(step);

@@ -1,12 +1,14 @@
-//! The part of a shard that every replica has, whatever its role: Raft, the state machine, and what it keeps on disk.
+//! The part of a shard that every replica has, whatever its role: Raft, the state machine, and what
+//! it keeps on disk.
 //!
-//! Clients that wait for a proposal or a read are not tracked here, but in the [`leader`](super::leader)'s state.
+//! Clients that wait for a proposal or a read are not tracked here, but in the
+//! [`leader`](super::leader)'s state.
 //!
 //! # Invariants
 //!
 //! - Only committed entries are applied, in order.
-//! - A snapshot is on disk before the WAL records it, and that record is durable before anything that the snapshot
-//!   replaces is freed.
+//! - A snapshot is on disk before the WAL records it, and that record is durable before anything
+//!   that the snapshot replaces is freed.
 
 mod apply;
 pub(super) mod backup;
@@ -58,7 +60,8 @@ pub struct Replica {
     /// The parameters of this shard's state machine.
     pub(super) machine: machine::MachineConfig,
     pub(super) applied: Index,
-    /// The state machine's next deadline. It is cached here, so that an idle shard's state machine is never accessed.
+    /// The state machine's next deadline. It is cached here, so that an idle shard's state machine
+    /// is never accessed.
     pub(super) due: Option<Elapsed>,
     /// Scratch space for the hash table positions of keys that were prefetched into the CPU cache.
     pub(super) warm: Prefetched,
@@ -69,7 +72,8 @@ pub struct Replica {
     pub(super) checks: Checks,
     /// True while `state` is empty although entries were applied: see [`unload`].
     is_unloaded: bool,
-    /// The size of the state that was last unloaded. Its room stays reserved for the state that replaces it.
+    /// The size of the state that was last unloaded. Its room stays reserved for the state that
+    /// replaces it.
     unloaded: Footprint,
     reload: Option<Box<unload::Reload>>,
     stream: stream::Stream,
@@ -77,23 +81,29 @@ pub struct Replica {
     pub(crate) is_compacting: bool,
     /// The snapshot for a backup, if one is in progress.
     backup: Option<Backup>,
-    /// In the parent of a split: the progress of copying this replica to the child's replica on this node.
+    /// In the parent of a split: the progress of copying this replica to the child's replica on
+    /// this node.
     pub(super) feeder: Option<Box<Feeder>>,
-    /// In the child of a split: the progress of copying the parent, until this replica is a member of its own group.
+    /// In the child of a split: the progress of copying the parent, until this replica is a member
+    /// of its own group.
     pub(super) forming: Option<Box<Forming>>,
     /// The target of this replica's last leadership transfer.
     pub(super) transferee: Option<NodeId>,
-    /// The number of leadership transfers attempted since the node began to stop. `None` if the node is not stopping.
+    /// The number of leadership transfers attempted since the node began to stop. `None` if the
+    /// node is not stopping.
     pub(super) resignations: Option<u8>,
-    /// True if the replica has caught up with all committed entries at least once since it was opened.
+    /// True if the replica has caught up with all committed entries at least once since it was
+    /// opened.
     pub(super) has_caught_up: bool,
-    /// The log index of the last reported Raft configuration. `members` lists that configuration's members.
+    /// The log index of the last reported Raft configuration. `members` lists that configuration's
+    /// members.
     members_at: Index,
     members: Vec<Member>,
 }
 
 impl Replica {
-    /// Creates a replica from its stored state. `state` includes the entries that `raft` counts as applied.
+    /// Creates a replica from its stored state. `state` includes the entries that `raft` counts as
+    /// applied.
     pub(super) fn new(
         node: NodeId,
         raft: Raft,
@@ -107,8 +117,8 @@ impl Replica {
         let applied = raft.applied();
         assert!(applied >= snapshot.0, "the state includes the snapshot");
         assert!(raft.commit() >= applied, "only what is committed is in it");
-        // Advance Raft's clock to the state machine's clock. After a snapshot, the log may have no entry from which
-        // Raft could take the time.
+        // Advance Raft's clock to the state machine's clock. After a snapshot, the log may have no
+        // entry from which Raft could take the time.
         raft.raise_time(state.clock());
         Replica {
             group: raft.group(),
@@ -150,8 +160,8 @@ impl Replica {
         self.moves.wanted().iter().copied()
     }
 
-    /// The nodes that must have room for the shard's state: its hosts, and the voters that have yet to leave. A node may
-    /// occur twice.
+    /// The nodes that must have room for the shard's state: its hosts, and the voters that have yet
+    /// to leave. A node may occur twice.
     pub fn storing_nodes(&self) -> impl Iterator<Item = NodeId> {
         self.hosts().chain(self.raft.configuration().voters().map(|voter| voter.node))
     }
@@ -182,7 +192,8 @@ impl Replica {
             awaited: self.awaited_memory(),
             ..Footprint::default()
         };
-        // Until its split has ended, the new shard is a copy of the old one, for which the split's check has found room.
+        // Until its split has ended, the new shard is a copy of the old one, for which the split's
+        // check has found room.
         let is_copy = machine.phase() != machine::Phase::Serving
             && machine.cut().is_some_and(|cut| Some(cut.range.shard) != self.group.shard());
         if is_copy || self.is_forming() {
@@ -193,7 +204,8 @@ impl Replica {
         state + Footprint { compacting: if compacts { state.cache } else { 0 }, ..rest }
     }
 
-    /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted log.
+    /// Sets the limits, in bytes, that the WAL's size imposes on one append and on the uncommitted
+    /// log.
     pub fn set_wal_limits(&mut self, append_bytes: usize, uncommitted_bytes: usize) {
         self.raft.set_limits(append_bytes, uncommitted_bytes);
     }
@@ -208,7 +220,8 @@ impl Replica {
         self.raft.set_log_limit(bytes, tail);
     }
 
-    /// The bytes of log that this leader keeps for running followers. Non-voting nodes do not count.
+    /// The bytes of log that this leader keeps for running followers. Non-voting nodes do not
+    /// count.
     pub fn lag_bytes(&self) -> u64 {
         self.raft.lag_bytes(|node| self.hosts().any(|it| it == node))
     }
@@ -225,8 +238,9 @@ impl Replica {
         if !self.has_caught_up
             && let Message::Append(append) = message
         {
-            // The replica has caught up once it reaches the leader's commit index, provided that the entry there is of
-            // the current term. A new leader's commit index may be out of date until it commits such an entry.
+            // The replica has caught up once it reaches the leader's commit index, provided that
+            // the entry there is of the current term. A new leader's commit index may be out of
+            // date until it commits such an entry.
             let commit = self.raft.commit();
             self.has_caught_up = !self.is_unloaded
                 && commit.0 >= append.commit
@@ -251,7 +265,8 @@ impl Replica {
         let index = self.raft.log().configuration_index();
         if index != self.members_at && index <= self.applied {
             self.members_at = index;
-            // Report only if the members differ. Some configuration entries change only the group's timeouts.
+            // Report only if the members differ. Some configuration entries change only the group's
+            // timeouts.
             if self.members != self.raft.configuration().members() {
                 self.members = self.raft.configuration().members().to_vec();
                 step.effects.notes.push(Note::Members { group: self.group, index });
@@ -267,8 +282,8 @@ impl Replica {
                 step.responder().error(caller, Code::NotLeader, hint);
             }
             None => {
-                // Suggest an earlier retry if this replica is the leader. A leader gets here only while a split has
-                // briefly paused the shard.
+                // Suggest an earlier retry if this replica is the leader. A leader gets here only
+                // while a split has briefly paused the shard.
                 let hint = Hint::retry(if self.raft.is_leader() { 5 } else { 20 });
                 step.responder().error(caller, Code::Unavailable, hint);
             }

@@ -1,39 +1,41 @@
-//! Replica moves: the leader changes its shard's members towards the placement, one replica at a time.
+//! Replica moves: the leader changes its shard's members towards the placement, one replica at a
+//! time.
 //!
-//! The [`placement`](crate::placement) assigns nodes to each shard, and every node knows it from the meta shard's
-//! state. A leader whose members differ from the placement proposes the next change itself, by the rules below. So
-//! there is no separate coordinator that could fail, and each decision is made by the replica that knows the followers'
-//! progress.
+//! The [`placement`](crate::placement) assigns nodes to each shard, and every node knows it from
+//! the meta shard's state. A leader whose members differ from the placement proposes the next
+//! change itself, by the rules below. So there is no separate coordinator that could fail, and each
+//! decision is made by the replica that knows the followers' progress.
 //!
 //! # How it works
 //!
-//! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no such replica, or
-//!    if it lacks entries that it acknowledged.
-//! 2. A learner that the placement lists as a voter is promoted once it has caught up. One that it lists as an observer
-//!    (a non-voting replica) stays a learner. Any other learner is removed.
-//! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and is added as a
-//!    learner.
-//! 4. Once all of the placement's voters have been promoted, any other voter is removed, the leader itself last. If a
-//!    removed voter should be an observer, it joins again as a learner. A group that already has [`VOTERS_MAX`] voters
-//!    has no room for a promotion, so it removes one unwanted voter first.
+//! 1. A replica that is lost is removed. It is lost if its node repeatedly reports that it has no
+//!    such replica, or if it lacks entries that it acknowledged.
+//! 2. A learner that the placement lists as a voter is promoted once it has caught up. One that it
+//!    lists as an observer (a non-voting replica) stays a learner. Any other learner is removed.
+//! 3. A node that is in the placement and has no replica is asked to [join](wire::peer::Join), and
+//!    is added as a learner.
+//! 4. Once all of the placement's voters have been promoted, any other voter is removed, the leader
+//!    itself last. If a removed voter should be an observer, it joins again as a learner. A group
+//!    that already has [`VOTERS_MAX`] voters has no room for a promotion, so it removes one
+//!    unwanted voter first.
 //!
 //! So a shard never has fewer voters than it should, except for those that are lost.
 //!
-//! - **Rate**: at most one step every [`STEP_EVERY`], and one learner at a time among all shards that an engine leads,
-//!   because catching up is the expensive part.
-//! - **Incarnations**: an incarnation is an id that distinguishes successive replicas of a shard on one node. It is
-//!   derived from the shard and from the term and index of the entry that adds the replica, so it is never reused. A
-//!   node that has lost its disk returns as a new replica, so its earlier votes and acknowledgements do not count for
-//!   it.
-//! - **Removed replicas**: a removed replica no longer hears from a leader. After [`ORPHAN_AFTER`] it asks all nodes
-//!   whether it is still a member ([`wire::peer::Stray`]). If a leader knows that the replica was removed, it replies
-//!   with [`wire::peer::Leave`].
+//! - **Rate**: at most one step every [`STEP_EVERY`], and one learner at a time among all shards
+//!   that an engine leads, because catching up is the expensive part.
+//! - **Incarnations**: an incarnation is an id that distinguishes successive replicas of a shard on
+//!   one node. It is derived from the shard and from the term and index of the entry that adds the
+//!   replica, so it is never reused. A node that has lost its disk returns as a new replica, so its
+//!   earlier votes and acknowledgements do not count for it.
+//! - **Removed replicas**: a removed replica no longer hears from a leader. After [`ORPHAN_AFTER`]
+//!   it asks all nodes whether it is still a member ([`wire::peer::Stray`]). If a leader knows that
+//!   the replica was removed, it replies with [`wire::peer::Leave`].
 //!
 //! # Invariants
 //!
-//! - A replica is deleted only on the order of a leader whose term is at least the replica's own, that has committed an
-//!   entry of its term, and that has no membership change in flight. Such a leader's member list is committed, so the
-//!   removal cannot be undone.
+//! - A replica is deleted only on the order of a leader whose term is at least the replica's own,
+//!   that has committed an entry of its term, and that has no membership change in flight. Such a
+//!   leader's member list is committed, so the removal cannot be undone.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::limits::VOTERS_MAX;
@@ -49,7 +51,8 @@ const STEP_EVERY: Duration = Duration::from_millis(100);
 /// A replica that has had no leader for this long asks whether it is still a member of its group.
 const ORPHAN_AFTER: Duration = Duration::from_secs(3);
 
-/// The members that the placement assigns to a shard, and the timers that pace the shard's membership changes.
+/// The members that the placement assigns to a shard, and the timers that pace the shard's
+/// membership changes.
 #[derive(Debug)]
 pub struct Moves {
     wanted: Vec<NodeId>,
@@ -57,7 +60,8 @@ pub struct Moves {
     observers: Vec<NodeId>,
     /// The earliest time at which the next membership change may be attempted.
     not_before: Time,
-    /// The time at which this replica lost contact with its leader, or last asked whether it is still a member.
+    /// The time at which this replica lost contact with its leader, or last asked whether it is
+    /// still a member.
     leaderless_since: Option<Time>,
 }
 
@@ -86,8 +90,8 @@ impl Moves {
         &self.observers
     }
 
-    /// Returns the membership change that the leader should try now, if any. `linked` lists the reachable nodes, and
-    /// `may_add` is true if a learner may be added now.
+    /// Returns the membership change that the leader should try now, if any. `linked` lists the
+    /// reachable nodes, and `may_add` is true if a learner may be added now.
     pub fn next(
         &mut self,
         now: Time,
@@ -127,8 +131,9 @@ impl Moves {
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
     }
 
-    /// Returns the time of the next membership task, or `Time::MAX` if there is none. For a leader, the task is to
-    /// attempt a membership change. For a replica without a leader, it is to ask whether it is still a member.
+    /// Returns the time of the next membership task, or `Time::MAX` if there is none. For a leader,
+    /// the task is to attempt a membership change. For a replica without a leader, it is to ask
+    /// whether it is still a member.
     pub fn wake_at(&self, raft: &Raft) -> Time {
         if raft.is_leader() {
             let waits = self.is_done(raft) || raft.change_in_flight().is_some();
@@ -137,7 +142,8 @@ impl Moves {
         self.leaderless_since.map_or(Time::MAX, |since| since + ORPHAN_AFTER)
     }
 
-    /// True if this replica has been without a leader for so long that it should ask whether it is still a member.
+    /// True if this replica has been without a leader for so long that it should ask whether it is
+    /// still a member.
     pub fn is_orphan_check_due(&mut self, now: Time, raft: &Raft) -> bool {
         if raft.leader().is_some() {
             self.leaderless_since = None;
@@ -168,7 +174,8 @@ impl Moves {
             && !raft.progress().iter().any(|follower| follower.is_absent())
     }
 
-    /// Like [`Moves::is_done`], but can return true even if observers (non-voting replicas) are missing or lost.
+    /// Like [`Moves::is_done`], but can return true even if observers (non-voting replicas) are
+    /// missing or lost.
     pub fn has_voters(&self, raft: &Raft) -> bool {
         let is_lost = |it: &Progress| it.suffrage == Suffrage::Voter && it.is_absent();
         raft.configuration().voters().count() == self.wanted.len()
@@ -190,8 +197,8 @@ fn remove(member: &Member) -> MemberChange {
     MemberChange::Remove { node: member.node, incarnation: member.incarnation }
 }
 
-/// Derives the incarnation of the replica that the next log entry will add. It is unique, because no other entry has
-/// the same index and term.
+/// Derives the incarnation of the replica that the next log entry will add. It is unique, because
+/// no other entry has the same index and term.
 fn incarnation(raft: &Raft, node: NodeId) -> Incarnation {
     assert!(raft.configuration().member(node).is_none(), "a node has one replica of a group");
     let (term, entry) = (raft.term().0, raft.last_index().0);

@@ -1,4 +1,5 @@
-//! Carries out Raft's output: appends WAL records, sends messages to peers, and reports events as `Note`s.
+//! Carries out Raft's output: appends WAL records, sends messages to peers, and reports events as
+//! `Note`s.
 
 use super::Replica;
 use crate::effects::{FileJob, Note, PieceRead, SnapshotRead};
@@ -9,8 +10,9 @@ use crate::wal::{Record, Wal};
 use alloc::vec::Vec;
 
 impl Replica {
-    /// Carries out the WAL records, messages and events that Raft has put in `step.shared.out`. This does not create or
-    /// drop the `Leader` state. After a Raft call that can change the role, use `Shard::process_output` instead.
+    /// Carries out the WAL records, messages and events that Raft has put in `step.shared.out`.
+    /// This does not create or drop the `Leader` state. After a Raft call that can change the role,
+    /// use `Shard::process_output` instead.
     #[inline]
     pub(in crate::shard) fn process_output(&mut self, step: &mut Step<'_>) {
         if !step.shared.out.is_empty() {
@@ -18,8 +20,8 @@ impl Replica {
         }
     }
 
-    /// Appends the WAL records, then sends the messages. The order matters: a message that needs a sync waits only for
-    /// the records appended before it.
+    /// Appends the WAL records, then sends the messages. The order matters: a message that needs a
+    /// sync waits only for the records appended before it.
     fn carry_out(&mut self, step: &mut Step<'_>) {
         let mut out = core::mem::take(&mut step.shared.out);
         assert!(out.install.is_none(), "the snapshot piece was taken with its message");
@@ -38,9 +40,10 @@ impl Replica {
                 step.effects.files.push(FileJob::SaveConflict { group: self.group, leader });
             }
             let note = Note::of_raft(self.group, event);
-            // During a split, do not report "no leader" for a replica of the new (child) shard that is still copying
-            // its parent. The child may already have a leader on another node, which this engine learns of from its
-            // peers. Reporting "no leader" would make this node's other engines forget that leader.
+            // During a split, do not report "no leader" for a replica of the new (child) shard that
+            // is still copying its parent. The child may already have a leader on another node,
+            // which this engine learns of from its peers. Reporting "no leader" would make this
+            // node's other engines forget that leader.
             if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
                 step.effects.notes.push(note);
             }
@@ -52,8 +55,8 @@ impl Replica {
         }
     }
 
-    /// Sends Raft messages to peers. Followers that keep up get identical appends, so a repeated message is copied
-    /// instead of encoded and checksummed again.
+    /// Sends Raft messages to peers. Followers that keep up get identical appends, so a repeated
+    /// message is copied instead of encoded and checksummed again.
     fn send(&self, step: &mut Step<'_>, messages: &[Outgoing]) {
         let (appended, synced) = (step.shared.wal.appended(), step.shared.wal.synced());
         let peers = &mut step.effects.peers;

@@ -1,4 +1,5 @@
-//! Read barriers for linearizable reads. Also the weaker reads, which any replica may answer from its applied state.
+//! Read barriers for linearizable reads. Also the weaker reads, which any replica may answer from
+//! its applied state.
 
 use super::Replica;
 use crate::ids::Index;
@@ -19,8 +20,8 @@ pub enum ReadBarrier {
 }
 
 impl Replica {
-    /// Returns the condition that a read starting now must wait for to be linearizable, or `None` if this replica is
-    /// not the leader.
+    /// Returns the condition that a read starting now must wait for to be linearizable, or `None`
+    /// if this replica is not the leader.
     #[inline]
     pub(in crate::shard) fn read_barrier(&mut self, step: &Step<'_>) -> Option<ReadBarrier> {
         match self.raft.read(step.now, step.reads()) {
@@ -41,21 +42,24 @@ impl Replica {
         }
     }
 
-    /// Returns the shard's clock and term for a read that is answered now. The term is used as `tenure`, which ties a
-    /// list cursor to the state machine instance that issued it. That works because a leader never replaces its state
-    /// machine within a term.
+    /// Returns the shard's clock and term for a read that is answered now. The term is used as
+    /// `tenure`, which ties a list cursor to the state machine instance that issued it. That works
+    /// because a leader never replaces its state machine within a term.
     pub(in crate::shard) fn read_at(&self, now: Time) -> ReadAt {
         ReadAt { clock: self.raft.clock(now), tenure: self.raft.term().0 }
     }
 
-    /// Tries to answer a cache read from the applied state, without a read barrier. Any replica may do so.
+    /// Tries to answer a cache read from the applied state, without a read barrier. Any replica may
+    /// do so.
     ///
     /// Returns false, so that the read takes the linearizable path, in these cases:
     ///
     /// - The client asked for a linearizable read (`at_least` is 0).
-    /// - The state has not reached version `at_least`, or is still being copied from the parent shard in a split.
+    /// - The state has not reached version `at_least`, or is still being copied from the parent
+    ///   shard in a split.
     /// - The state differs from the majority's.
-    /// - Keys may have expired while the shard was down, and the state's expiry clock does not include that time yet.
+    /// - Keys may have expired while the shard was down, and the state's expiry clock does not
+    ///   include that time yet.
     /// - The cache entries cannot be read or sent now.
     #[inline(never)]
     pub(in crate::shard) fn read_as_applied(

@@ -1,8 +1,8 @@
 //! Recovers a shard that has lost its majority, from everything that one replica has.
 //!
-//! The replica can no longer learn which of its last entries were committed, so it applies all of them. They include
-//! every acknowledged write that this replica received. They may also include unacknowledged writes, whose callers were
-//! told that the outcome is unknown.
+//! The replica can no longer learn which of its last entries were committed, so it applies all of
+//! them. They include every acknowledged write that this replica received. They may also include
+//! unacknowledged writes, whose callers were told that the outcome is unknown.
 
 use super::Replica;
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
@@ -25,13 +25,13 @@ pub struct Salvaged {
     pub commit: Index,
     /// The index and term of each term's first entry, as far back as the log was in memory.
     pub terms: Vec<(Index, Term)>,
-    /// The Raft group's members according to this replica. If the node has no replica, both this list and the salvaged
-    /// state are empty.
+    /// The Raft group's members according to this replica. If the node has no replica, both this
+    /// list and the salvaged state are empty.
     pub members: Vec<Member>,
     /// A snapshot of the state with all entries applied.
     pub snapshot: Vec<u8>,
-    /// The pages of message bodies that filled up while the log was applied, as a map from page number to file
-    /// contents. The other pages that `snapshot` refers to are already on disk.
+    /// The pages of message bodies that filled up while the log was applied, as a map from page
+    /// number to file contents. The other pages that `snapshot` refers to are already on disk.
     pub sealed: BTreeMap<u64, Vec<u8>>,
 }
 
@@ -40,14 +40,16 @@ pub struct Salvaged {
 pub struct History<'a> {
     /// The term and the index of the last entry.
     pub last: (Term, Index),
-    /// The index up to which the entries may have been acknowledged, and so must not be dropped unasked.
+    /// The index up to which the entries may have been acknowledged, and so must not be dropped
+    /// unasked.
     pub commit: Index,
     /// As [`Salvaged::terms`]; empty if unknown.
     pub terms: &'a [(Index, Term)],
 }
 
 impl History<'_> {
-    /// True if the two logs have forked, and choosing the newer one would drop committed entries of the other.
+    /// True if the two logs have forked, and choosing the newer one would drop committed entries of
+    /// the other.
     pub fn conflicts_with(&self, other: &History<'_>) -> bool {
         let (older, newer) = if self.last <= other.last { (self, other) } else { (other, self) };
         let terms = older.term_at(older.commit).zip(newer.term_at(older.commit));
@@ -61,8 +63,8 @@ impl History<'_> {
 }
 
 impl Salvaged {
-    /// A placeholder for a group of which `node` has no replica. `state` appends the encoding of the group's initial
-    /// state.
+    /// A placeholder for a group of which `node` has no replica. `state` appends the encoding of
+    /// the group's initial state.
     pub fn without_replica(
         group: GroupId,
         node: NodeId,
@@ -85,8 +87,8 @@ impl Salvaged {
 }
 
 impl Replica {
-    /// Applies all entries, committed or not, and returns the result. Returns `None` if the replica has neither a log
-    /// nor a snapshot. The replica must not be used afterwards.
+    /// Applies all entries, committed or not, and returns the result. Returns `None` if the replica
+    /// has neither a log nor a snapshot. The replica must not be used afterwards.
     pub fn salvage(&mut self) -> Option<Salvaged> {
         let (index, mut wakes) = (self.raft.last_index(), Vec::new());
         if index == Index::ZERO {
@@ -103,7 +105,8 @@ impl Replica {
         assert_eq!(self.applied, index, "all that it has is in the state");
         let known = self.raft.configuration();
         let only_self = [(self.node, self.raft.incarnation())].into_iter();
-        // A replica that was still catching up may not know the members yet. It then lists itself as the only voter.
+        // A replica that was still catching up may not know the members yet. It then lists itself
+        // as the only voter.
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
         self.take_page_updates();

@@ -2,26 +2,28 @@
 //!
 //! A snapshot replaces a prefix of the log in three steps, each of which waits for the one before:
 //!
-//! 1. Its file is on disk (`Input::SnapshotSaved`), and so are the [pages](super::pages) of message bodies that it
-//!    refers to.
+//! 1. Its file is on disk (`Input::SnapshotSaved`), and so are the [pages](super::pages) of message
+//!    bodies that it refers to.
 //! 2. Its WAL record is durable.
 //! 3. The log prefix and the older snapshot file are freed.
 //!
-//! After a crash at any point, recovery finds either the old snapshot with its log, or the new one with its log.
+//! After a crash at any point, recovery finds either the old snapshot with its log, or the new one
+//! with its log.
 //!
-//! Long work is divided into bounded *slices*. One runs in each event loop iteration, after the iteration's replies
-//! ([`Replica::work`]):
+//! Long work is divided into bounded *slices*. One runs in each event loop iteration, after the
+//! iteration's replies ([`Replica::work`]):
 //!
-//! - A snapshot captures the applied state as of the snapshot's start. It is passed to the disk piece by piece while it
-//!   is made. A small snapshot for followers stays in memory until none of them needs it, and a large one is
-//!   [read from its file](super::stream).
-//! - A snapshot received from the leader is decoded into a second state machine. Each piece goes to the disk, and leaves
-//!   memory, once it is decoded. The new state machine then replaces the old one, which is also freed in slices.
-//!   A large old state is [freed beforehand](super::unload).
+//! - A snapshot captures the applied state as of the snapshot's start. It is passed to the disk
+//!   piece by piece while it is made. A small snapshot for followers stays in memory until none of
+//!   them needs it, and a large one is [read from its file](super::stream).
+//! - A snapshot received from the leader is decoded into a second state machine. Each piece goes to
+//!   the disk, and leaves memory, once it is decoded. The new state machine then replaces the old
+//!   one, which is also freed in slices. A large old state is [freed beforehand](super::unload).
 //!
-//! One snapshot is made at a time. Followers that need another one meanwhile are served next, before a
-//! [backup](super::backup) or the new shard of a split. A request to compact the log (`make_snapshot`) is not queued,
-//! and must be repeated later. At most one snapshot is being written to disk.
+//! One snapshot is made at a time. Followers that need another one meanwhile are served next,
+//! before a [backup](super::backup) or the new shard of a split. A request to compact the log
+//! (`make_snapshot`) is not queued, and must be repeated later. At most one snapshot is being
+//! written to disk.
 
 use super::Replica;
 use super::state::{Restoring, State, Unreadable};
@@ -56,7 +58,8 @@ pub struct Snapshots {
     wanted: bool,
     /// The snapshot that is being written to disk.
     saving: Option<Saving>,
-    /// A snapshot that is on disk but whose WAL record is not durable yet, with that record's position.
+    /// A snapshot that is on disk but whose WAL record is not durable yet, with that record's
+    /// position.
     recording: Option<(Point, Position)>,
     /// The snapshot that is offered to followers.
     outgoing: Option<OutgoingSnapshot>,
@@ -95,9 +98,11 @@ struct Making {
 
 struct Saving {
     point: Point,
-    /// For a snapshot received from the leader: the members and state to install once the snapshot is on disk.
+    /// For a snapshot received from the leader: the members and state to install once the snapshot
+    /// is on disk.
     installs: Option<(Configuration, State)>,
-    /// True once the snapshot file is on disk, and only the queue pages that it refers to remain to be saved.
+    /// True once the snapshot file is on disk, and only the queue pages that it refers to remain to
+    /// be saved.
     is_written: bool,
 }
 
@@ -126,7 +131,8 @@ struct Installing {
     restoring: Restoring,
     /// The pieces that have not been fed to the restore yet.
     unread: VecDeque<Vec<u8>>,
-    /// The piece that was fed last. It is held back, so that the file is completed only if the state is usable.
+    /// The piece that was fed last. It is held back, so that the file is completed only if the
+    /// state is usable.
     read: Vec<u8>,
     /// The size of the earlier pieces, which have been passed to the disk, in bytes.
     saved: u64,
@@ -150,13 +156,14 @@ impl Snapshots {
         }
     }
 
-    /// Returns the last index that the durable snapshot covers. WAL entries up to this index are no longer needed.
+    /// Returns the last index that the durable snapshot covers. WAL entries up to this index are no
+    /// longer needed.
     pub fn durable(&self) -> Index {
         self.durable.0
     }
 
-    /// True if a snapshot that will be stored on disk is being built, restored, written to its file, or recorded in the
-    /// WAL.
+    /// True if a snapshot that will be stored on disk is being built, restored, written to its
+    /// file, or recorded in the WAL.
     pub fn is_busy(&self) -> bool {
         let making = self.making.as_ref().is_some_and(|making| making.goal == Goal::Disk);
         making || self.installing.is_some() || self.saving.is_some() || self.recording.is_some()
@@ -167,7 +174,8 @@ impl Snapshots {
         self.making.as_ref().is_some_and(|making| making.goal == Goal::Seed)
     }
 
-    /// The state from the leader's snapshot, once it is decoded and until it replaces the current one.
+    /// The state from the leader's snapshot, once it is decoded and until it replaces the current
+    /// one.
     pub(super) fn arriving(&self) -> Option<&State> {
         self.saving.as_ref()?.installs.as_ref().map(|(_, state)| state)
     }
@@ -189,8 +197,9 @@ impl Snapshots {
         making || self.wanted || installing || discarded
     }
 
-    /// Frees the in-memory snapshots that Raft no longer uses. `offered` is the snapshot that Raft is offering to
-    /// followers, and `receiving` is the one that it is receiving from the leader. Those two are kept.
+    /// Frees the in-memory snapshots that Raft no longer uses. `offered` is the snapshot that Raft
+    /// is offering to followers, and `receiving` is the one that it is receiving from the leader.
+    /// Those two are kept.
     pub fn retain_only(&mut self, offered: Option<Index>, receiving: Option<Point>) {
         if offered.is_none()
             && let Some(outgoing) = self.outgoing.take()
@@ -245,11 +254,12 @@ impl Snapshots {
 }
 
 impl Making {
-    /// Removes the complete pieces from the buffer `piece`, and returns each with its offset in the snapshot. If
-    /// `progress` is `Done`, also returns the final piece, which may be shorter.
+    /// Removes the complete pieces from the buffer `piece`, and returns each with its offset in the
+    /// snapshot. If `progress` is `Done`, also returns the final piece, which may be shorter.
     fn cut(&mut self, progress: SliceProgress) -> Vec<(u64, Vec<u8>)> {
         let rest = (self.piece.len().saturating_sub(1) / PIECE) * PIECE;
-        // Copy the pieces, because a large row can make the buffer take twice the memory that a piece needs.
+        // Copy the pieces, because a large row can make the buffer take twice the memory that a
+        // piece needs.
         let mut cut = Vec::from_iter(self.piece[..rest].chunks(PIECE).map(<[u8]>::to_vec));
         self.piece.drain(..rest);
         if progress == SliceProgress::Done {
@@ -275,8 +285,8 @@ impl OutgoingSnapshot {
         self.total
     }
 
-    /// Returns the bytes from `offset` to the end of the piece that contains it, or `None` if `offset` is past the end
-    /// of the snapshot or that piece was freed.
+    /// Returns the bytes from `offset` to the end of the piece that contains it, or `None` if
+    /// `offset` is past the end of the snapshot or that piece was freed.
     pub(in crate::shard) fn piece_at(&self, offset: u64) -> Option<&[u8]> {
         let offset = usize::try_from(offset).ok()?;
         self.pieces.get(offset / PIECE)?.get(offset % PIECE..).filter(|bytes| !bytes.is_empty())
@@ -302,8 +312,8 @@ impl OutgoingSnapshot {
 }
 
 impl Replica {
-    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if the last snapshot
-    /// has that state and is intact, or if one is in progress.
+    /// Starts a snapshot of the applied state, so that the WAL can free older entries. False if the
+    /// last snapshot has that state and is intact, or if one is in progress.
     pub fn make_snapshot(&mut self) -> bool {
         let is_needed = self.applied > self.snapshots.durable() || self.snapshots.is_damaged;
         let nothing = !is_needed || self.is_unloaded;
@@ -324,8 +334,8 @@ impl Replica {
             || self.checks.is_running()
     }
 
-    /// Does a bounded amount of the replica's background work: checking the state's hash, or making, installing
-    /// or freeing a snapshot.
+    /// Does a bounded amount of the replica's background work: checking the state's hash, or
+    /// making, installing or freeing a snapshot.
     pub fn work(&mut self, step: &mut Step<'_>, slice: Slice) {
         if self.checks.is_running() {
             self.continue_check(step, slice);
@@ -399,8 +409,9 @@ impl Replica {
         }
     }
 
-    /// Starts the snapshot from the applied state, and returns its index and term. Returns `None` if the log no longer
-    /// has the applied entry's term, or if the snapshot was for a split's child that no longer needs it.
+    /// Starts the snapshot from the applied state, and returns its index and term. Returns `None`
+    /// if the log no longer has the applied entry's term, or if the snapshot was for a split's
+    /// child that no longer needs it.
     fn begin_making(&mut self, making: &mut Making) -> Option<(Point, SliceProgress)> {
         let mut point = (self.applied, self.raft.log().term_at(self.applied)?);
         let is_for_followers = making.goal == Goal::Followers
@@ -453,7 +464,8 @@ impl Replica {
         self.snapshots.is_busy() && !self.awaits_pages()
     }
 
-    /// True if the leader's snapshot is on disk and its pages are being fetched. The fetch may take minutes.
+    /// True if the leader's snapshot is on disk and its pages are being fetched. The fetch may take
+    /// minutes.
     fn awaits_pages(&self) -> bool {
         let saving = self.snapshots.saving.as_ref();
         saving.is_some_and(|it| it.is_written && it.installs.is_some()) && !self.pages.is_whole()
@@ -464,14 +476,14 @@ impl Replica {
         !self.snapshots.is_busy() && !self.pages.is_busy() && self.reload.is_none()
     }
 
-    /// Lets the WAL free its oldest segment, which still has this replica's entries `first..=last`. If `first` is
-    /// applied, this starts a snapshot. Otherwise it copies the entries to the end of the WAL. Returns true if a
-    /// snapshot was started.
+    /// Lets the WAL free its oldest segment, which still has this replica's entries `first..=last`.
+    /// If `first` is applied, this starts a snapshot. Otherwise it copies the entries to the end of
+    /// the WAL. Returns true if a snapshot was started.
     pub fn unpin(&mut self, step: &mut Step<'_>, first: Index, last: Index) -> bool {
         if first <= self.applied {
-            // If a snapshot from the leader is still waiting for its pages, abandon it, because it blocks
-            // `make_snapshot`. Fetching the pages can take minutes, and meanwhile the WAL, which all shards share,
-            // could fill up.
+            // If a snapshot from the leader is still waiting for its pages, abandon it, because it
+            // blocks `make_snapshot`. Fetching the pages can take minutes, and meanwhile the WAL,
+            // which all shards share, could fill up.
             self.give_up_install(step);
             return self.make_snapshot();
         }
@@ -501,12 +513,14 @@ impl Replica {
         self.record_if_saved(step);
     }
 
-    /// Records a saved snapshot in the WAL once the snapshot's pages are also on disk. A snapshot received from the
-    /// leader is abandoned if no replica supplies its pages. Waiting for them forever could deadlock the shard:
+    /// Records a saved snapshot in the WAL once the snapshot's pages are also on disk. A snapshot
+    /// received from the leader is abandoned if no replica supplies its pages. Waiting for them
+    /// forever could deadlock the shard:
     ///
-    /// 1. Node 1 sends a snapshot to node 2, and fails. Node 2 accepts no entries until it has the snapshot's pages.
-    /// 2. Node 3 has the entries that fill those pages, but does not know that they are committed. So it has not
-    ///    applied them, and cannot supply the pages.
+    /// 1. Node 1 sends a snapshot to node 2, and fails. Node 2 accepts no entries until it has the
+    ///    snapshot's pages.
+    /// 2. Node 3 has the entries that fill those pages, but does not know that they are committed.
+    ///    So it has not applied them, and cannot supply the pages.
     /// 3. Node 3 can commit nothing without node 2, so each waits for the other.
     pub(in crate::shard) fn record_if_saved(&mut self, step: &mut Step<'_>) {
         if self.awaits_pages() {
@@ -520,8 +534,9 @@ impl Replica {
         }
     }
 
-    /// Abandons the installation of the leader's snapshot if the pages of message bodies that it refers to are still
-    /// being fetched. The leader will send the snapshot again. The pages fetched so far are kept.
+    /// Abandons the installation of the leader's snapshot if the pages of message bodies that it
+    /// refers to are still being fetched. The leader will send the snapshot again. The pages
+    /// fetched so far are kept.
     pub fn give_up_install(&mut self, step: &mut Step<'_>) {
         if !self.awaits_pages() {
             return;
@@ -539,8 +554,8 @@ impl Replica {
         let (index, term) = saving.point;
         match saving.installs {
             Some((configuration, state)) => {
-                // Let Raft emit the snapshot's WAL record, so that the record precedes all entries that Raft appends
-                // later.
+                // Let Raft emit the snapshot's WAL record, so that the record precedes all entries
+                // that Raft appends later.
                 let raft = &mut self.raft;
                 raft.on_snapshot_installed(
                     step.now,
@@ -558,16 +573,16 @@ impl Replica {
                 self.process_output(step);
             }
             None => {
-                // Record the saved snapshot's own index and term. `self.applied` may have advanced while it was
-                // written.
+                // Record the saved snapshot's own index and term. `self.applied` may have advanced
+                // while it was written.
                 step.shared.wal.append(Record::Snapshot { group: self.group, index, term });
             }
         }
         self.snapshots.recording = Some((saving.point, step.shared.wal.appended()));
     }
 
-    /// Handles a WAL sync up to `position`. If that covers a pending snapshot's record, the snapshot becomes the
-    /// durable one.
+    /// Handles a WAL sync up to `position`. If that covers a pending snapshot's record, the
+    /// snapshot becomes the durable one.
     #[inline]
     pub(in crate::shard) fn on_recorded(&mut self, step: &mut Step<'_>, position: Position) {
         if let Some((point, _)) =
@@ -577,8 +592,8 @@ impl Replica {
         }
     }
 
-    /// Makes the snapshot at `point` the durable one, now that its WAL record is synced, and releases the previous
-    /// snapshot.
+    /// Makes the snapshot at `point` the durable one, now that its WAL record is synced, and
+    /// releases the previous snapshot.
     #[cold]
     #[inline(never)]
     fn on_record_durable(&mut self, step: &mut Step<'_>, point: Point) {
@@ -593,7 +608,8 @@ impl Replica {
         if self.is_snapshot_awaited() {
             self.offer_file(step);
         }
-        // If the log does not continue this file, Raft requests another, but only while a follower still needs one.
+        // If the log does not continue this file, Raft requests another, but only while a follower
+        // still needs one.
         self.stream.is_awaited = false;
         self.install();
     }
@@ -604,16 +620,17 @@ impl Replica {
         let replaced = core::mem::replace(&mut self.state, state);
         self.due = self.state.next_deadline();
         self.checks.abandon();
-        // Discard any unfinished snapshot of the old state. If it was for followers, it is no longer needed, because
-        // this replica does not lead. If it was for a backup, a new one will be started.
+        // Discard any unfinished snapshot of the old state. If it was for followers, it is no
+        // longer needed, because this replica does not lead. If it was for a backup, a new one will
+        // be started.
         if let Some(making) = self.snapshots.making.take() {
             self.snapshots.discarded.extend(making.pieces);
         }
         self.snapshots.replaced.push(replaced);
     }
 
-    /// Offers a snapshot to a follower. Reuses the snapshot that is already in memory if the log still has all entries
-    /// after it. Otherwise requests a new one.
+    /// Offers a snapshot to a follower. Reuses the snapshot that is already in memory if the log
+    /// still has all entries after it. Otherwise requests a new one.
     pub(in crate::shard) fn offer_snapshot(&mut self, step: &mut Step<'_>) {
         let usable = |o: &&OutgoingSnapshot| o.point.0.next() >= self.raft.log().first_index();
         if let Some(outgoing) = self.snapshots.outgoing.as_ref().filter(usable) {
@@ -653,7 +670,8 @@ impl Replica {
         self.install();
     }
 
-    /// Begins to install the leader's snapshot once it is complete, and no other snapshot is being saved.
+    /// Begins to install the leader's snapshot once it is complete, and no other snapshot is being
+    /// saved.
     fn install(&mut self) {
         let whole = |i: &&IncomingSnapshot| i.received >= i.total;
         if self.snapshots.is_busy() || self.snapshots.incoming.as_ref().filter(whole).is_none() {
@@ -679,7 +697,8 @@ impl Replica {
         let Some(mut installing) = self.snapshots.installing.take() else { return };
         if self.is_forming() && step.shared.rooms.own.is_exhausted() && installing.unread.len() > 1
         {
-            // Give up the copy of a shard that splits. Its parent starts another once there is memory for it.
+            // Give up the copy of a shard that splits. Its parent starts another once there is
+            // memory for it.
             return self.finish_restoring(step, installing);
         }
         let restored = installing.restoring.slice(slice);
@@ -687,7 +706,8 @@ impl Replica {
         if matches!(restored, Ok(Restored::NeedsInput | Restored::Whole))
             && let Some(piece) = installing.unread.pop_front()
         {
-            // Skip the Raft configuration at the start of the first piece, which is already decoded.
+            // Skip the Raft configuration at the start of the first piece, which is already
+            // decoded.
             let split = Configuration::split(&piece).filter(|_| installing.read.is_empty());
             installing.restoring.feed(split.map_or(&piece[..], |(_, state)| state));
             let (previous, offset) =
@@ -704,7 +724,8 @@ impl Replica {
         }
     }
 
-    /// Completes the file of the leader's snapshot. The restored state replaces the current one once that is on disk.
+    /// Completes the file of the leader's snapshot. The restored state replaces the current one
+    /// once that is on disk.
     fn finish_restoring(&mut self, step: &mut Step<'_>, installing: Installing) {
         let Installing { point, configuration, restoring, unread, read, saved } = installing;
         let (group, index, bytes) = (self.group, point.0, saved + read.len() as u64);
@@ -728,8 +749,8 @@ impl Replica {
         self.snapshots.saving = Some(Saving { point, installs, is_written: false });
     }
 
-    /// Encodes a peer message as a frame. Log entries and snapshot pieces are copied directly from the log or the
-    /// snapshot.
+    /// Encodes a peer message as a frame. Log entries and snapshot pieces are copied directly from
+    /// the log or the snapshot.
     pub(in crate::shard) fn encode(&self, body: &Body, out: &mut Vec<u8>) {
         let piece = match (body, &self.snapshots.outgoing) {
             (Body::Snapshot(piece), Some(outgoing)) => outgoing.read(piece.range()),
@@ -742,9 +763,9 @@ impl Replica {
 /// Passes a snapshot's bytes to a callback, piece by piece. Returns false if there is no snapshot.
 pub(crate) type Source<'a> = dyn FnMut(&mut dyn FnMut(&[u8])) -> bool + 'a;
 
-/// Reads a snapshot from `source`, and returns its Raft configuration and its state, which is of the same kind as
-/// `state`. Returns `None` if the source has no snapshot. The bytes are streamed, so the whole snapshot is never in
-/// memory together with the restored state.
+/// Reads a snapshot from `source`, and returns its Raft configuration and its state, which is of
+/// the same kind as `state`. Returns `None` if the source has no snapshot. The bytes are streamed,
+/// so the whole snapshot is never in memory together with the restored state.
 ///
 /// # Errors
 /// [`Unreadable`] if the snapshot cannot be decoded.

@@ -1,4 +1,5 @@
-//! The state machine to which a replica applies its log entries. The meta shard and data shards have different kinds.
+//! The state machine to which a replica applies its log entries. The meta shard and data shards
+//! have different kinds.
 
 use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;
@@ -17,8 +18,8 @@ use wire::{Code, Kind};
 
 /// The state machine of one Raft group.
 pub enum State {
-    /// The meta shard's state, which describes the cluster. The second field has the entries that the leader proposes
-    /// if the cluster is not bootstrapped yet.
+    /// The meta shard's state, which describes the cluster. The second field has the entries that
+    /// the leader proposes if the cluster is not bootstrapped yet.
     Meta(Box<Meta>, Vec<(Kind, Vec<u8>)>),
     /// A data shard's sessions, locks, queues and cache.
     Data(Box<Machine>),
@@ -46,7 +47,8 @@ impl Restoring {
         }
     }
 
-    /// Decodes the next part of the snapshot bytes that were passed to `feed`. `slice` limits the amount of work.
+    /// Decodes the next part of the snapshot bytes that were passed to `feed`. `slice` limits the
+    /// amount of work.
     ///
     /// # Errors
     /// [`Unreadable`] if the snapshot cannot be decoded.
@@ -96,8 +98,8 @@ impl State {
         }
     }
 
-    /// Appends a complete snapshot in one call, in the same format as `snapshot_begin` and `snapshot_slice`. No other
-    /// snapshot may be in progress.
+    /// Appends a complete snapshot in one call, in the same format as `snapshot_begin` and
+    /// `snapshot_slice`. No other snapshot may be in progress.
     pub fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
         match self {
             State::Meta(meta, _) => meta.snapshot(out),
@@ -105,8 +107,8 @@ impl State {
         }
     }
 
-    /// Begins a snapshot of the current state. The meta shard's state is small, so it is written at once and the result
-    /// is `Done`. For a data shard, continue with `snapshot_slice`.
+    /// Begins a snapshot of the current state. The meta shard's state is small, so it is written at
+    /// once and the result is `Done`. For a data shard, continue with `snapshot_slice`.
     pub fn snapshot_begin(&mut self, out: &mut Vec<u8>) -> SliceProgress {
         match self {
             State::Meta(meta, _) => {
@@ -128,7 +130,8 @@ impl State {
         }
     }
 
-    /// Begins an incremental restore from a snapshot. The new state is of the same kind (meta or data) as this one.
+    /// Begins an incremental restore from a snapshot. The new state is of the same kind (meta or
+    /// data) as this one.
     pub fn restore_begin(&self, config: &machine::MachineConfig) -> Restoring {
         match self {
             State::Meta(_, bootstrap_entries) => {
@@ -181,7 +184,8 @@ impl State {
         matches!(self, State::Data(machine) if machine.is_paused())
     }
 
-    /// Returns the shard's range of names and its split phase. Each step of a split changes one of the two.
+    /// Returns the shard's range of names and its split phase. Each step of a split changes one of
+    /// the two.
     #[inline]
     pub fn split_stage(&self) -> (Option<wire::layout::Range>, machine::Phase) {
         match self {
@@ -230,7 +234,8 @@ impl State {
         }
     }
 
-    /// The numbers of expired sessions and of broken deadlocks, since this state was created or restored.
+    /// The numbers of expired sessions and of broken deadlocks, since this state was created or
+    /// restored.
     pub fn event_counts(&self) -> (u64, u64) {
         match self {
             State::Meta(..) => (0, 0),
@@ -266,7 +271,8 @@ impl State {
         machine.principal_of(session).is_some_and(is_other)
     }
 
-    /// Evaluates a read. If the key was prefetched, `probe` is its already computed hash table position.
+    /// Evaluates a read. If the key was prefetched, `probe` is its already computed hash table
+    /// position.
     #[inline(always)]
     pub(in crate::shard) fn read(
         &self,
@@ -280,7 +286,8 @@ impl State {
         }
     }
 
-    /// Returns the structure that tracks a data shard's queue message bodies, or `None` for the meta shard.
+    /// Returns the structure that tracks a data shard's queue message bodies, or `None` for the
+    /// meta shard.
     pub fn bodies(&self) -> Option<&Bodies> {
         match self {
             State::Meta(..) => None,
@@ -294,8 +301,8 @@ impl State {
         matches!(self, State::Data(machine) if machine.queue_room().0 > 0)
     }
 
-    /// Returns the entries that the meta shard's leader must propose to bootstrap the cluster. There are none once the
-    /// cluster is bootstrapped.
+    /// Returns the entries that the meta shard's leader must propose to bootstrap the cluster.
+    /// There are none once the cluster is bootstrapped.
     pub fn bootstrap_entries(&self) -> &[(Kind, Vec<u8>)] {
         match self {
             State::Meta(meta, bootstrap_entries) if meta.cluster() == ClusterId::NONE => {
@@ -330,7 +337,8 @@ impl State {
         }
     }
 
-    /// Returns each destination shard in the outbox, with the sequence number of its first unacknowledged message.
+    /// Returns each destination shard in the outbox, with the sequence number of its first
+    /// unacknowledged message.
     pub fn outbox_heads(&self) -> impl Iterator<Item = (GroupId, u64)> {
         let machine = match self {
             State::Meta(..) => None,
@@ -407,8 +415,9 @@ impl State {
         matches!(self, State::Data(machine) if machine.has_waits())
     }
 
-    /// Returns the waiting lock requests whose ticket (arrival number) is above `ticket`, for deadlock detection across
-    /// shards. Only requests of transactions that may hold locks in other shards are included.
+    /// Returns the waiting lock requests whose ticket (arrival number) is above `ticket`, for
+    /// deadlock detection across shards. Only requests of transactions that may hold locks in other
+    /// shards are included.
     #[inline]
     pub(in crate::shard) fn waits_after(&self, ticket: u64) -> impl Iterator<Item = LocalWait> {
         let machine = match self {
@@ -418,7 +427,8 @@ impl State {
         machine.into_iter().flat_map(move |machine| machine.waits_after(ticket))
     }
 
-    /// The time since which a wait has been blocked by the same holder. See `Machine::blocked_since`.
+    /// The time since which a wait has been blocked by the same holder. See
+    /// `Machine::blocked_since`.
     pub(in crate::shard) fn kept_since(&self, wait: &LocalWait) -> Option<Elapsed> {
         match self {
             State::Meta(..) => None,
@@ -426,7 +436,8 @@ impl State {
         }
     }
 
-    /// If transaction `by` blocks `wait`, returns the lock's name and the fencing token of the blocking grant.
+    /// If transaction `by` blocks `wait`, returns the lock's name and the fencing token of the
+    /// blocking grant.
     pub(in crate::shard) fn blocking_grant(
         &self,
         wait: &WaitId,
@@ -438,8 +449,9 @@ impl State {
         }
     }
 
-    /// Returns up to `most` transactions that hold a lock and thereby block the waiting request `wait`. Each comes with
-    /// the fencing token of its grant. The scan of the lock's holders resumes at `cursor`.
+    /// Returns up to `most` transactions that hold a lock and thereby block the waiting request
+    /// `wait`. Each comes with the fencing token of its grant. The scan of the lock's holders
+    /// resumes at `cursor`.
     pub(in crate::shard) fn holders_against(
         &self,
         wait: &WaitId,

@@ -1,7 +1,9 @@
-//! Sends a follower the leader's snapshot file, so that the leader needs no copy of a large state in memory.
+//! Sends a follower the leader's snapshot file, so that the leader needs no copy of a large state
+//! in memory.
 //!
-//! Each piece that Raft sends is read from the disk first, which to Raft is a delay in the network. If the file has been
-//! replaced or cannot be read, the offer is withdrawn, and Raft asks for another snapshot.
+//! Each piece that Raft sends is read from the disk first, which to Raft is a delay in the network.
+//! If the file has been replaced or cannot be read, the offer is withdrawn, and Raft asks for
+//! another snapshot.
 
 use super::Replica;
 use super::snapshots::Point;
@@ -10,7 +12,8 @@ use crate::effects::PieceRead;
 use crate::raft::Body;
 use crate::shard::step::Step;
 
-/// A file that was sent this many times over is not used again: followers may be rejecting its checksum.
+/// A file that was sent this many times over is not used again: followers may be rejecting its
+/// checksum.
 const SENDS_MAX: u64 = 8;
 
 #[derive(Default)]
@@ -29,8 +32,8 @@ impl Stream {
 }
 
 impl Replica {
-    /// Offers the snapshot file to followers, or asks the engine for a new file. Returns false if a snapshot in memory is to
-    /// be used instead.
+    /// Offers the snapshot file to followers, or asks the engine for a new file. Returns false if a
+    /// snapshot in memory is to be used instead.
     pub(super) fn offer_file(&mut self, step: &mut Step<'_>) -> bool {
         let (State::Data(machine), room) = (&self.state, &step.shared.rooms.own) else {
             return false;
@@ -56,7 +59,8 @@ impl Replica {
         self.stream.is_awaited
     }
 
-    /// Reports that the file of the durable snapshot is damaged. It is no longer sent, and the next snapshot replaces it.
+    /// Reports that the file of the durable snapshot is damaged. It is no longer sent, and the next
+    /// snapshot replaces it.
     pub fn on_snapshot_damaged(&mut self) {
         self.snapshots.is_damaged = true;
         let durable = self.snapshots.durable();

@@ -1,18 +1,24 @@
-//! Frees a follower's large, outdated state before the leader's snapshot arrives, so that the two are never in memory together.
+//! Frees a follower's large, outdated state before the leader's snapshot arrives, so that the two
+//! are never in memory together.
 //!
-//! 1. The follower ignores the snapshot's pieces, which the leader repeats, and saves a snapshot of its own.
-//! 2. It *unloads*: it replaces its state with an empty one, and keeps its log and its applied index.
+//! 1. The follower ignores the snapshot's pieces, which the leader repeats, and saves a snapshot of
+//!    its own.
+//! 2. It *unloads*: it replaces its state with an empty one, and keeps its log and its applied
+//!    index.
 //! 3. Once the old state is freed, it receives and installs the leader's snapshot as usual.
 //!
-//! If a new leader continues the follower's log instead, the follower reloads the snapshot of step 1 from its disk.
+//! If a new leader continues the follower's log instead, the follower reloads the snapshot of step
+//! 1 from its disk.
 //!
-//! A split's child is unloaded in the same way if its copy is outdated, and the node lacks the memory for a second one.
+//! A split's child is unloaded in the same way if its copy is outdated, and the node lacks the
+//! memory for a second one.
 //!
 //! # Invariants
 //!
-//! - While the state is unloaded, the durable snapshot is at the applied index, and no entry is appended or applied.
-//! - An unloaded replica still votes, but cannot win an election: its log lacks the committed entry at which the leader's
-//!   snapshot ends, or it is a child that is not a member yet.
+//! - While the state is unloaded, the durable snapshot is at the applied index, and no entry is
+//!   appended or applied.
+//! - An unloaded replica still votes, but cannot win an election: its log lacks the committed entry
+//!   at which the leader's snapshot ends, or it is a child that is not a member yet.
 
 use super::Replica;
 use super::state::{Restoring, State};
@@ -82,7 +88,8 @@ impl Replica {
         true
     }
 
-    /// Takes the next step towards unloading a split's child whose copy the parent can no longer continue.
+    /// Takes the next step towards unloading a split's child whose copy the parent can no longer
+    /// continue.
     pub fn unload_outdated_copy(&mut self) {
         let has_copy = self.is_forming() && self.applied > Index::ZERO && !self.is_unloaded;
         if has_copy
@@ -105,7 +112,8 @@ impl Replica {
         }
     }
 
-    /// True if the pieces of a snapshot must be ignored, because the old state is still being freed, or is being reloaded.
+    /// True if the pieces of a snapshot must be ignored, because the old state is still being
+    /// freed, or is being reloaded.
     pub(super) fn defers_pieces(&self) -> bool {
         self.is_unloaded && (self.reload.is_some() || self.snapshots.is_freeing_state())
     }

@@ -1,5 +1,5 @@
-//! Proposes the log entries of a shard split, one at a time. The next entry is determined from the applied state, so a
-//! new leader can continue a split that its predecessor began.
+//! Proposes the log entries of a shard split, one at a time. The next entry is determined from the
+//! applied state, so a new leader can continue a split that its predecessor began.
 
 use super::readiness::Readiness;
 use crate::entry::kind;
@@ -13,8 +13,8 @@ use wire::Kind;
 use wire::bytes::Put;
 use wire::peer::SplitAsk;
 
-/// The retry interval for a refused proposal. After `SPLIT`, the parent shard's leader also asks at this interval
-/// whether the child shard has applied `SPLIT_TAKE`.
+/// The retry interval for a refused proposal. After `SPLIT`, the parent shard's leader also asks at
+/// this interval whether the child shard has applied `SPLIT_TAKE`.
 const RETRY: Duration = Duration::from_millis(5);
 
 /// The state with which a shard's leader drives a split. It lasts for one Raft term.
@@ -27,7 +27,8 @@ pub(in crate::shard) struct Driver {
     pub wake_at: Time,
     ask_at: Time,
     cursor: SplitCursor,
-    /// The log index of the last proposed entry. No further entry is proposed until this index is applied.
+    /// The log index of the last proposed entry. No further entry is proposed until this index is
+    /// applied.
     proposed: Index,
 }
 
@@ -37,16 +38,17 @@ impl Driver {
         self.proposed > replica.applied && replica.state.machine().phase() == Phase::Serving
     }
 
-    /// Proposes the split's next log entry, if it is due. Proposes nothing if `may_propose` is false, which is the case
-    /// while a new leader is still measuring how long the shard was down (see `outage.rs`).
+    /// Proposes the split's next log entry, if it is due. Proposes nothing if `may_propose` is
+    /// false, which is the case while a new leader is still measuring how long the shard was down
+    /// (see `outage.rs`).
     pub fn drive(&mut self, replica: &mut Replica, step: &mut Step<'_>, may_propose: bool) {
         self.wake_at = Time::MAX;
         if let Some(report) = replica.feeder.as_ref().and_then(|it| it.report) {
             self.readiness.note(step.now, replica.node, report);
         }
         self.readiness.review(replica, step.now);
-        // Propose nothing until an entry of this term is applied. Before that, the log may have split entries from
-        // earlier leaders that the applied state does not reflect yet.
+        // Propose nothing until an entry of this term is applied. Before that, the log may have
+        // split entries from earlier leaders that the applied state does not reflect yet.
         let is_current = replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
         if !may_propose || !is_current || self.proposed > replica.applied {
             return;
@@ -77,8 +79,9 @@ impl Driver {
         Some(kind::SPLIT)
     }
 
-    /// Writes to `payload` the `SPLIT_TAKE` entry, which narrows the shard to its half of the hash range. In the child
-    /// shard, this succeeds at once. In the parent, it returns `None` until the child has applied its own `SPLIT_TAKE`.
+    /// Writes to `payload` the `SPLIT_TAKE` entry, which narrows the shard to its half of the hash
+    /// range. In the child shard, this succeeds at once. In the parent, it returns `None` until the
+    /// child has applied its own `SPLIT_TAKE`.
     fn take(
         &mut self,
         replica: &Replica,

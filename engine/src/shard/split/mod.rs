@@ -1,37 +1,44 @@
-//! A shard's part in an online split: the shard pauses and resumes when its state machine does, and its leader proposes
-//! the split's log entries.
+//! A shard's part in an online split: the shard pauses and resumes when its state machine does, and
+//! its leader proposes the split's log entries.
 //!
-//! A split moves half of the hash range of a shard, the *parent*, to a new shard, the *child*. The *cut* is the `SPLIT`
-//! entry, at which their logs part.
+//! A split moves half of the hash range of a shard, the *parent*, to a new shard, the *child*. The
+//! *cut* is the `SPLIT` entry, at which their logs part.
 //!
 //! # How it works
 //!
-//! 1. **Prepare.** Each replica of the parent copies its state and log to a replica of the child on its own node
-//!    (`replica/feed`). The parent keeps serving.
-//! 2. **Cut.** Once the child of every voter is durable and has nearly caught up, the leader proposes `SPLIT`, which names those
-//!    replicas. Applying it freezes the state, in the parent and in each child. Each child then appends its configuration
-//!    (`raft/fork.rs`), and the children elect a leader.
-//! 3. **Take.** The child's leader proposes `SPLIT_TAKE`. This entry narrows a shard to its half of the range. The
-//!    parent's leader polls the child until the child has applied it, then proposes the parent's own `SPLIT_TAKE`.
+//! 1. **Prepare.** Each replica of the parent copies its state and log to a replica of the child on
+//!    its own node (`replica/feed`). The parent keeps serving.
+//! 2. **Cut.** Once the child of every voter is durable and has nearly caught up, the leader
+//!    proposes `SPLIT`, which names those replicas. Applying it freezes the state, in the parent
+//!    and in each child. Each child then appends its configuration (`raft/fork.rs`), and the
+//!    children elect a leader.
+//! 3. **Take.** The child's leader proposes `SPLIT_TAKE`. This entry narrows a shard to its half of
+//!    the range. The parent's leader polls the child until the child has applied it, then proposes
+//!    the parent's own `SPLIT_TAKE`.
 //! 4. **Resume.** Each half drops the other's rows and resumes by itself (`machine/split`).
 //!
-//! The state is copied before the cut, so the pause from 2 to 4 is an election and three commits, whatever the state's size.
+//! The state is copied before the cut, so the pause from 2 to 4 is an election and three commits,
+//! whatever the state's size.
 //!
 //! # Safety
 //!
-//! - **There is one child.** A range is cut once, and the cut names the child's replicas by incarnation. A replica that is created
-//!   again has a new random incarnation, so it can neither vote in place of the old replica nor start a second group.
-//! - **No name has two owners.** The child serves only after the cut is committed. The parent serves nothing from the
-//!   cut until it has given the child's names up. A leader that inherits an unapplied cut serves nothing either, not
-//!   even heartbeats: the child may already be serving, and this leader's clock may be behind the child's.
-//! - **Nothing is lost.** A frozen state equals the state at the cut, so every parent replica can still initialize a
-//!   child replica from it. The parent stays frozen, with the same members, until the child has committed an entry of
-//!   its own. By then a majority of the child's replicas has everything up to the cut.
-//! - **No leader state survives.** A paused shard has no [`Leader`](super::leader::Leader), and the leader that proposed the cut starts
-//!   a new term. So near caches, list cursors and waiting callers see an ordinary change of leader, in both halves.
+//! - **There is one child.** A range is cut once, and the cut names the child's replicas by
+//!   incarnation. A replica that is created again has a new random incarnation, so it can neither
+//!   vote in place of the old replica nor start a second group.
+//! - **No name has two owners.** The child serves only after the cut is committed. The parent
+//!   serves nothing from the cut until it has given the child's names up. A leader that inherits an
+//!   unapplied cut serves nothing either, not even heartbeats: the child may already be serving,
+//!   and this leader's clock may be behind the child's.
+//! - **Nothing is lost.** A frozen state equals the state at the cut, so every parent replica can
+//!   still initialize a child replica from it. The parent stays frozen, with the same members,
+//!   until the child has committed an entry of its own. By then a majority of the child's replicas
+//!   has everything up to the cut.
+//! - **No leader state survives.** A paused shard has no [`Leader`](super::leader::Leader), and the
+//!   leader that proposed the cut starts a new term. So near caches, list cursors and waiting
+//!   callers see an ordinary change of leader, in both halves.
 //!
-//! A child's replica that the cut does not name is an orphan, which the child's leader tells to delete itself. Nothing
-//! else deletes such a replica.
+//! A child's replica that the cut does not name is an orphan, which the child's leader tells to
+//! delete itself. Nothing else deletes such a replica.
 
 mod driver;
 mod readiness;
@@ -62,7 +69,8 @@ impl Shard {
         self.driver.is_some() || self.replica.feeder.is_some() || self.replica.is_forming()
     }
 
-    /// Advances a split after entries were applied. Must run before any request is answered from the new state.
+    /// Advances a split after entries were applied. Must run before any request is answered from
+    /// the new state.
     #[inline]
     pub(super) fn update_split(&mut self, step: &mut Step<'_>) {
         if self.is_splitting() || self.stage != self.state().split_stage() {
@@ -73,8 +81,8 @@ impl Shard {
     #[cold]
     fn advance_split(&mut self, step: &mut Step<'_>) {
         self.stage = self.state().split_stage();
-        // Announce the new layout to this engine's clients as soon as `SPLIT` is applied, without waiting for the meta
-        // shard.
+        // Announce the new layout to this engine's clients as soon as `SPLIT` is applied, without
+        // waiting for the meta shard.
         if let Some(layout) = self.replica.state.machine().layout() {
             step.shared.raise_layout(layout, step.effects);
         }
@@ -109,8 +117,8 @@ impl Shard {
 
     /// On the Raft leader, sets up the state that leading needs. On other replicas, does nothing.
     ///
-    /// The `Leader` state is created once the shard is not paused and every `SPLIT` entry is applied. The `Driver` is
-    /// created while a split is in progress, and dropped afterwards.
+    /// The `Leader` state is created once the shard is not paused and every `SPLIT` entry is
+    /// applied. The `Driver` is created while a split is in progress, and dropped afterwards.
     pub(super) fn lead(&mut self, step: &mut Step<'_>) {
         if !self.raft().is_leader() {
             return;
@@ -134,15 +142,16 @@ impl Shard {
         unapplied.filter_map(|index| log.entry(index)).any(|it| it.header.kind == kind::SPLIT)
     }
 
-    /// True if membership changes are forbidden: from the proposal of the `SPLIT` entry until the shard serves again.
+    /// True if membership changes are forbidden: from the proposal of the `SPLIT` entry until the
+    /// shard serves again.
     #[inline]
     pub(super) fn holds_members(&self) -> bool {
         let is_cutting = |it: &Driver| self.leader.is_none() || it.is_cutting(&self.replica);
         self.driver.as_deref().is_some_and(is_cutting)
     }
 
-    /// Refuses a write if this shard must slow down so that its split's child shard can catch up. Returns true if the
-    /// write was refused.
+    /// Refuses a write if this shard must slow down so that its split's child shard can catch up.
+    /// Returns true if the write was refused.
     #[cold]
     pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
         assert!(self.driver.is_some(), "only the driver of a split slows writes down");
@@ -172,7 +181,8 @@ impl Shard {
         }
     }
 
-    /// Handles a query from a frozen parent's leader, and replies if this child has applied its `SPLIT_TAKE` entry.
+    /// Handles a query from a frozen parent's leader, and replies if this child has applied its
+    /// `SPLIT_TAKE` entry.
     pub fn on_split_ask(&self, step: &mut Step<'_>, ask: SplitAsk) {
         let Some(shard) = self.group().shard() else { return };
         if self.state().split_stage().0.is_some_and(|range| range.shard == shard) {
@@ -188,7 +198,8 @@ impl Shard {
         }
     }
 
-    /// True if this shard is the child that results from splitting `range`, and has finished the split.
+    /// True if this shard is the child that results from splitting `range`, and has finished the
+    /// split.
     pub fn has_ended_split(&self, range: Range) -> bool {
         self.state().split_stage() == (Some(range.halves()[1]), Phase::Serving)
     }

@@ -1,11 +1,13 @@
-//! Decides when the leader of a splitting shard (the parent) may propose `SPLIT`. Each parent replica copies its state
-//! and log to a replica of the new shard (the child) on its node, and reports whether that child has caught up. The
-//! leader collects these reports, and throttles client writes while a child lags.
+//! Decides when the leader of a splitting shard (the parent) may propose `SPLIT`. Each parent
+//! replica copies its state and log to a replica of the new shard (the child) on its node, and
+//! reports whether that child has caught up. The leader collects these reports, and throttles
+//! client writes while a child lags.
 //!
-//! Without the throttle, a child that applies entries more slowly than its parent accepts them would never be ready.
-//! The log that the parent retains for the child would also grow past its size limit. So each report carries a
-//! *pressure*, a number that rises with the child's lag, and the leader uses the highest one. Each increase by one
-//! halves the allowed write rate. The pressure is capped, so writes never stop.
+//! Without the throttle, a child that applies entries more slowly than its parent accepts them
+//! would never be ready. The log that the parent retains for the child would also grow past its
+//! size limit. So each report carries a *pressure*, a number that rises with the child's lag, and
+//! the leader uses the highest one. Each increase by one halves the allowed write rate. The
+//! pressure is capped, so writes never stop.
 
 use crate::entry::ENTRY_HEADER_BYTES;
 use crate::ids::{Incarnation, NodeId};
@@ -24,13 +26,14 @@ const PRESSURE_MAX: u8 = 6;
 /// The throttle's burst allowance, as a duration at the throttled rate.
 const BURST: Duration = Duration::from_millis(10);
 
-/// Each replica's latest report on its readiness for a split, and the write throttle that these reports control.
+/// Each replica's latest report on its readiness for a split, and the write throttle that these
+/// reports control.
 #[derive(Default)]
 pub(in crate::shard) struct Readiness {
     reports: BTreeMap<NodeId, (SplitReady, Time)>,
-    /// The state of the write rate limiter: the time at which the writes admitted so far would finish at the allowed
-    /// rate. Each admitted write advances it by `bytes / rate`. Writes are refused while it is more than `BURST` in the
-    /// future.
+    /// The state of the write rate limiter: the time at which the writes admitted so far would
+    /// finish at the allowed rate. Each admitted write advances it by `bytes / rate`. Writes are
+    /// refused while it is more than `BURST` in the future.
     spent_until: Time,
 }
 
@@ -39,7 +42,8 @@ impl Readiness {
         self.reports.insert(from, (report, now));
     }
 
-    /// A member's readiness report, if it is recent and concerns the split that the leader is preparing.
+    /// A member's readiness report, if it is recent and concerns the split that the leader is
+    /// preparing.
     fn report_of(&self, replica: &Replica, member: &Member, now: Time) -> Option<SplitReady> {
         let own = replica.feeder.as_ref()?.report?;
         let (report, at) = self.reports.get(&member.node)?;
@@ -56,8 +60,9 @@ impl Readiness {
         unready.map(|member| member.node)
     }
 
-    /// The child shard's initial Raft configuration, or `None` until every voter of the parent reports that its child
-    /// replica is ready. Learners do not delay the split: a learner that has not reported a child replica is left out.
+    /// The child shard's initial Raft configuration, or `None` until every voter of the parent
+    /// reports that its child replica is ready. Learners do not delay the split: a learner that has
+    /// not reported a child replica is left out.
     pub fn child_members(&self, replica: &Replica, now: Time) -> Option<Configuration> {
         if self.unready(replica, now).next().is_some() {
             return None;
@@ -72,8 +77,9 @@ impl Readiness {
         Some(child)
     }
 
-    /// Drops expired readiness reports, or all of them once the split has paused the shard. Also zeroes the
-    /// backpressure level in non-voters' reports, so that non-voters cannot throttle writes.
+    /// Drops expired readiness reports, or all of them once the split has paused the shard. Also
+    /// zeroes the backpressure level in non-voters' reports, so that non-voters cannot throttle
+    /// writes.
     pub fn review(&mut self, replica: &Replica, now: Time) {
         self.reports.retain(|node, (report, at)| {
             if !replica.raft.configuration().is_voter(*node, Incarnation(report.replica)) {
@@ -84,7 +90,8 @@ impl Readiness {
         assert!(self.reports.is_empty() || !replica.state.is_paused(), "no report outlives a cut");
     }
 
-    /// Returns true if the throttle allows a write of this size now, and if so charges the write to the throttle.
+    /// Returns true if the throttle allows a write of this size now, and if so charges the write to
+    /// the throttle.
     pub fn admit(&mut self, now: Time, bytes: usize) -> bool {
         let pressure = self.reports.values().map(|(report, _)| report.pressure).max();
         let Some(halvings) = pressure.unwrap_or(0).min(PRESSURE_MAX).checked_sub(1) else {
@@ -104,7 +111,8 @@ impl Readiness {
 mod tests {
     use super::*;
 
-    /// Returns the kilobytes of writes admitted in one second of overload, when a replica reports this `pressure`.
+    /// Returns the kilobytes of writes admitted in one second of overload, when a replica reports
+    /// this `pressure`.
     fn admitted(pressure: u8) -> usize {
         let mut readiness = Readiness::default();
         let (replica, incarnation) = ([1; 16], [2; 16]);

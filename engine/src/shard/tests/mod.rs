@@ -1,7 +1,8 @@
-//! Scripted tests of one shard. A script's file name states the behaviour that it tests. Its output is what the shard
-//! sends to its peers, its clients and its disk.
+//! Scripted tests of one shard. A script's file name states the behaviour that it tests. Its output
+//! is what the shard sends to its peers, its clients and its disk.
 //!
-//! `UPDATE_GOLDENFILES=1 cargo test -p engine shard::tests` regenerates the outputs; review the diff.
+//! `UPDATE_GOLDENFILES=1 cargo test -p engine shard::tests` regenerates the outputs; review the
+//! diff.
 
 mod world;
 

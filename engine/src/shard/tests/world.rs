@@ -158,8 +158,8 @@ impl World {
         self.turn();
     }
 
-    /// Simulates `peer` campaigning after a leadership transfer, by delivering its vote request. The request claims a
-    /// log equal to this replica's.
+    /// Simulates `peer` campaigning after a leadership transfer, by delivering its vote request.
+    /// The request claims a log equal to this replica's.
     pub fn campaign(&mut self, peer: NodeId) {
         let raft = self.shard.raft();
         let (last_index, last_term) = (raft.last_index().0, raft.log().last_term().0);
@@ -201,8 +201,8 @@ impl World {
         self.sent.retain(|(to, _)| *to != peer);
     }
 
-    /// Delivers the frames that were sent to `peer`, and replies for it like a follower whose disk syncs instantly.
-    /// Returns a description of each message.
+    /// Delivers the frames that were sent to `peer`, and replies for it like a follower whose disk
+    /// syncs instantly. Returns a description of each message.
     pub fn deliver(&mut self, peer: NodeId) -> String {
         let mut output = String::new();
         let all = core::mem::take(&mut self.sent);
@@ -272,7 +272,8 @@ impl World {
         self.turn();
     }
 
-    /// Returns a text description of the replies to the client and the other effects, and clears them.
+    /// Returns a text description of the replies to the client and the other effects, and clears
+    /// them.
     pub fn output(&mut self) -> String {
         let mut output = String::new();
         self.effects.clients.drain(|_, bytes| {

@@ -205,7 +205,8 @@ fn when_entries_have_no_room_votes_and_carried_entries_still_do() {
 fn the_smallest_wal_has_room_after_a_restart_though_no_more_is_committed() {
     for turns in 20..36 {
         let mut world = World::of(WalConfig { segments_max: SEGMENTS_MIN, ..config() });
-        // Fill the WAL without making snapshots, and keep each group at its limit of uncommitted entries.
+        // Fill the WAL without making snapshots, and keep each group at its limit of uncommitted
+        // entries.
         let open = world.wal.tail_bytes_max() as u64 / 1_100;
         for _ in 0..turns {
             for group in 0..GROUPS {
@@ -220,7 +221,8 @@ fn the_smallest_wal_has_room_after_a_restart_though_no_more_is_committed() {
         }
         world.crash(0);
         for turn in 0..20 {
-            // Reclaim before the sync, so that the next batch fills while the previous one is still in flight.
+            // Reclaim before the sync, so that the next batch fills while the previous one is still
+            // in flight.
             world.prepare();
             world.reclaim();
             let has_room = world.wal.has_room(world.wal.append_bytes_max());
@@ -334,8 +336,8 @@ fn segments_may_get_another_size_and_groups_be_added() {
 #[test]
 fn groups_that_the_configuration_does_not_list_are_added_and_recovered() {
     let mut world = World::of(WalConfig { groups: Vec::new(), ..config() });
-    // Add the groups in descending order, so that each is inserted before a group that has entries in the pending
-    // batch.
+    // Add the groups in descending order, so that each is inserted before a group that has entries
+    // in the pending batch.
     for group in (0..GROUPS).rev() {
         world.renew(group);
         for _ in 0..30 {
@@ -373,8 +375,8 @@ fn no_more_segments_than_allowed_are_asked_for() {
 
 #[test]
 fn a_number_of_a_torn_batch_is_never_given_again() {
-    // Each crash below keeps only the batch's second page, so recovery cannot read the torn batch's number from its
-    // header. `World` asserts that no batch number is used twice.
+    // Each crash below keeps only the batch's second page, so recovery cannot read the torn batch's
+    // number from its header. `World` asserts that no batch number is used twice.
     let mut world = World::new();
     world.entries(0, 10, 1000);
     world.turn();

@@ -1,5 +1,5 @@
-//! Random operations and crashes. Everything synced survives a crash, and the batch in flight survives completely or
-//! not at all.
+//! Random operations and crashes. Everything synced survives a crash, and the batch in flight
+//! survives completely or not at all.
 
 use super::world::{GROUPS, World, config, open};
 use crate::entry::ENTRY_HEADER_BYTES;
@@ -89,9 +89,9 @@ fn run(world: &mut World, op: &Op) {
             let g = &world.now[group as usize];
             let first = g.snapshot.0 + 1 + skip;
             let last = (first + count - 1).min(g.last());
-            // `Op::Carry` rewrites random entries at the end of the WAL, whether or not that helps to free a segment.
-            // So it must not use the space reserved for freeing segments. Skip it unless ordinary entries of the same
-            // size would fit.
+            // `Op::Carry` rewrites random entries at the end of the WAL, whether or not that helps
+            // to free a segment. So it must not use the space reserved for freeing segments. Skip
+            // it unless ordinary entries of the same size would fit.
             if first <= last && world.wal.has_room(g.entries(first, last).len()) {
                 world.carry(group, first, last);
             }
@@ -106,8 +106,8 @@ fn run(world: &mut World, op: &Op) {
     }
 }
 
-/// Runs an operation as an engine would: reclaims WAL space in each iteration, and respects the limit on uncommitted
-/// bytes.
+/// Runs an operation as an engine would: reclaims WAL space in each iteration, and respects the
+/// limit on uncommitted bytes.
 fn run_as_engine(world: &mut World, op: &Op) {
     match *op {
         Op::Seal => {
@@ -144,7 +144,8 @@ proptest! {
             run(&mut world, op);
         }
         world.crash(kept);
-        // Check that the WAL still accepts records: a new vote must be durable after two iterations.
+        // Check that the WAL still accepts records: a new vote must be durable after two
+        // iterations.
         world.vote(0, Some(1));
         world.turn();
         world.turn();

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 type Disk = BTreeMap<u32, Vec<u8>>;
 
-/// Builds a WAL with three live segments, one of them in a reused slot. Returns it with the list of its disk writes.
+/// Builds a WAL with three live segments, one of them in a reused slot. Returns it with the list of
+/// its disk writes.
 pub(super) fn long() -> (World, Vec<Write>) {
     let mut world = World::new();
     let mut writes = Vec::new();
@@ -141,8 +142,9 @@ fn a_batch_behind_one_that_opened_its_segment_in_another_slot_is_damage() {
         world.sync();
     }
     let first = first.expect("a record was pending");
-    // Move the first batch to slot 1. Recovery finds it there, so neither the high-water mark nor the second batch's
-    // `durable_below` shows a gap. The only sign of damage is that the second batch is unreachable in slot 0.
+    // Move the first batch to slot 1. Recovery finds it there, so neither the high-water mark nor
+    // the second batch's `durable_below` shows a gap. The only sign of damage is that the second
+    // batch is unreachable in slot 0.
     let disk = misdirect(&world.disk, &first, 1, 0);
     let (slot, offset, what) = damaged(&disk);
     assert_eq!((slot, offset), (0, PAGE_BYTES as u64), "{what}");
@@ -185,9 +187,9 @@ fn a_whole_batch_that_is_not_of_this_place_is_damage_unless_it_is_older_or_forei
     world.seal();
     let write = world.write.expect("a record is pending");
     world.sync();
-    // Corrupt one field of the batch header at a time, and repair the checksum. The offsets are those of the WAL id,
-    // seed, segment number, batch number and page. Recovery must report damage if `is_damage`, and otherwise ignore the
-    // batch.
+    // Corrupt one field of the batch header at a time, and repair the checksum. The offsets are
+    // those of the WAL id, seed, segment number, batch number and page. Recovery must report damage
+    // if `is_damage`, and otherwise ignore the batch.
     for (field, is_damage) in [(16, false), (24, true), (32, true), (40, false), (56, true)] {
         let mut disk = world.disk.clone();
         let at = write.offset as usize;
@@ -260,8 +262,8 @@ fn a_missing_segment_is_damage_and_so_is_one_that_is_there_twice() {
         *file(&mut disk, slot) = zeros();
         live += usize::from(open(&disk, 9).is_err());
     }
-    // `live` counts the segments whose loss was detected. That must be every live segment but the newest, whose loss
-    // only a high-water mark would reveal.
+    // `live` counts the segments whose loss was detected. That must be every live segment but the
+    // newest, whose loss only a high-water mark would reveal.
     assert_eq!(live + 1, world.wal.status().segments_live as usize);
     let mut disk = world.disk.clone();
     let newest = disk.values().max_by_key(|bytes| segment_number(bytes));
@@ -312,7 +314,8 @@ fn a_newer_format_is_named_and_a_flipped_version_is_not_taken_for_one() {
     let mut disk = world.disk.clone();
     file(&mut disk, second_last.slot)[second_last.offset as usize + 8] ^= 2;
     damaged(&disk);
-    // Now raise the version and repair the checksum. Recovery must report a newer format instead of damage.
+    // Now raise the version and repair the checksum. Recovery must report a newer format instead of
+    // damage.
     let last = writes[writes.len() - 1];
     for write in [second_last, last] {
         let mut disk = world.disk.clone();

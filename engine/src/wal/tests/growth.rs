@@ -1,4 +1,5 @@
-//! Tests of a WAL that starts with sparse segment files, of when it requests that segments be zero-filled, and of its limit.
+//! Tests of a WAL that starts with sparse segment files, of when it requests that segments be
+//! zero-filled, and of its limit.
 
 use super::world::{SEGMENT, World, config};
 use crate::wal::batch::PAGE_BYTES;

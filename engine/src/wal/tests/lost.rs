@@ -1,4 +1,5 @@
-//! Tests of WAL files that are missing, zeroed or reverted, and of power failures while a segment is being opened.
+//! Tests of WAL files that are missing, zeroed or reverted, and of power failures while a segment
+//! is being opened.
 
 use super::damage::{long, without_commit};
 use super::world::{World, copies, fresh, open, open_with, zeros};
@@ -69,9 +70,9 @@ fn a_segment_older_than_it_was_is_damage_unless_it_is_the_newest_since_it_was_op
             let same_use = opened(bytes) == opened(&world.disk[slot]);
             match open_with(&disk, copies(&world.high_water_marks), 9) {
                 Err(_) => noticed += 1,
-                // This success is acceptable. The file was not reused since the old copy, so restoring that copy only
-                // cut off the WAL's last batches. Recovery cannot detect that, because only a later batch would prove
-                // that they were synced.
+                // This success is acceptable. The file was not reused since the old copy, so
+                // restoring that copy only cut off the WAL's last batches. Recovery cannot detect
+                // that, because only a later batch would prove that they were synced.
                 Ok(_) if *slot == newest && same_use => {}
                 Ok((_, found)) => {
                     let whole = without_commit(found) == without_commit(world.now.clone());
@@ -178,8 +179,8 @@ fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
                 assert!(without_commit(found) == without_commit(expected.clone()), "{what}");
                 whole
             };
-            // Simulate a power failure during the batch's write. Recovery must succeed with any subset of its pages on
-            // the disk.
+            // Simulate a power failure during the batch's write. Recovery must succeed with any
+            // subset of its pages on the disk.
             let (blank, before) = (world.disk.clone(), world.high_water_marks.clone());
             let pages = write.length / batch::PAGE_BYTES;
             for kept in 0..1u64 << pages.min(8) {
@@ -187,8 +188,8 @@ fn a_power_failure_at_any_step_of_opening_a_segment_is_harmless() {
                 world.put_on(&mut disk, write, |page| kept >> page & 1 == 1);
                 there(&disk, &before, "a torn batch");
             }
-            // Simulate a power failure after the batch's sync, while the copies of the high-water mark are written one
-            // after the other. Tear each copy at every byte.
+            // Simulate a power failure after the batch's sync, while the copies of the high-water
+            // mark are written one after the other. Tear each copy at every byte.
             let mut disk = blank;
             world.put_on(&mut disk, write, |_| true);
             let mut high_water_marks = before;

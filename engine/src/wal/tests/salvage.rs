@@ -60,7 +60,8 @@ fn a_lost_batch_costs_only_the_group_that_needs_its_entries() {
     let whole = Vec::from_iter(world.now.iter().map(|group| group.log.clone()));
     assert_eq!(salvage(&world, Vec::new()), whole);
 
-    // The groups take turns, so this batch has the last but one record of its group, with three entries.
+    // The groups take turns, so this batch has the last but one record of its group, with three
+    // entries.
     let lost = writes.len() - 5;
     damage(&mut world, writes[lost]);
 

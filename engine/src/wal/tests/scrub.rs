@@ -1,4 +1,5 @@
-//! Tests of verifying and retiring segments. A busy WAL reuses its segments soon anyway, so random seeds rarely tell.
+//! Tests of verifying and retiring segments. A busy WAL reuses its segments soon anyway, so random
+//! seeds rarely tell.
 
 use super::damage::long;
 use super::world::{World, open};

@@ -4,7 +4,8 @@ use super::damage::without_commit;
 use super::world::{SEGMENT, World};
 use crate::wal::batch::PAGE_BYTES;
 
-/// Masks for `World::crash`, in which every page of the batch survives except the first, or except the second.
+/// Masks for `World::crash`, in which every page of the batch survives except the first, or except
+/// the second.
 const WITHOUT_FIRST: u64 = !1;
 const WITHOUT_SECOND: u64 = !2;
 
@@ -50,9 +51,9 @@ fn a_torn_batch_is_not_completed_by_the_next_one_in_its_place() {
 
 #[test]
 fn a_torn_batch_never_comes_back_whatever_is_written_after_it() {
-    // Write the same entry twice, and crash during each write. The first crash keeps the pages in the mask `kept`. The
-    // second keeps the remaining pages, except the header page. Recovery must not combine the two parts into a valid
-    // batch.
+    // Write the same entry twice, and crash during each write. The first crash keeps the pages in
+    // the mask `kept`. The second keeps the remaining pages, except the header page. Recovery must
+    // not combine the two parts into a valid batch.
     for kept in 1..64u64 {
         let mut world = World::new();
         world.entries(0, 1, 10);

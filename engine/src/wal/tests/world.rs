@@ -1,4 +1,5 @@
-//! A test fixture that drives a WAL together with an in-memory disk and a reference model (the oracle).
+//! A test fixture that drives a WAL together with an in-memory disk and a reference model (the
+//! oracle).
 
 use crate::entry::{self, EntryHeader, kind};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Position, Term};
@@ -72,14 +73,15 @@ pub struct World {
     pub write: Option<Write>,
     /// The copies of the high-water mark on the disk.
     pub high_water_marks: [Option<Vec<u8>>; HIGH_WATER_MARK_COPIES],
-    /// The expected state after all appended records. `sealed` is the expected state after the last sealed batch, and
-    /// `synced` after the last synced batch.
+    /// The expected state after all appended records. `sealed` is the expected state after the last
+    /// sealed batch, and `synced` after the last synced batch.
     pub now: Oracle,
     pub sealed: Oracle,
     pub synced: Oracle,
     /// The slots whose files are sparse.
     pub sparse: BTreeSet<u32>,
-    /// The slots of the segment files that were filled with zeros, in the order in which they were filled.
+    /// The slots of the segment files that were filled with zeros, in the order in which they were
+    /// filled.
     pub filled: Vec<u32>,
     wanted: Vec<u32>,
     seed: u64,
@@ -131,7 +133,8 @@ impl World {
         }
     }
 
-    /// Appends `count` entries with payloads of `size` bytes. Returns false if the WAL has no room for them.
+    /// Appends `count` entries with payloads of `size` bytes. Returns false if the WAL has no room
+    /// for them.
     pub fn entries(&mut self, group: u32, count: u64, size: usize) -> bool {
         let g = &mut self.now[group as usize];
         let (first, last) = (g.last() + 1, g.last() + count);
@@ -165,8 +168,8 @@ impl World {
         true
     }
 
-    /// Removes up to `count` uncommitted entries from the end of a group's log. Also picks a new term for the entries
-    /// appended afterwards, which may be lower than the previous term.
+    /// Removes up to `count` uncommitted entries from the end of a group's log. Also picks a new
+    /// term for the entries appended afterwards, which may be lower than the previous term.
     pub fn truncate(&mut self, group: u32, count: u64) {
         let g = &mut self.now[group as usize];
         let from = (g.last() + 1).saturating_sub(count).max(g.commit + 1);
@@ -200,8 +203,8 @@ impl World {
         self.wal.on_commit(GroupId(group), Index(g.commit));
     }
 
-    /// Records a snapshot at the commit index. If `beyond` is not 0, records an installed snapshot instead, `beyond`
-    /// entries past the end of the log.
+    /// Records a snapshot at the commit index. If `beyond` is not 0, records an installed snapshot
+    /// instead, `beyond` entries past the end of the log.
     pub fn snapshot(&mut self, group: u32, beyond: u64) {
         let g = &mut self.now[group as usize];
         let index = if beyond > 0 { g.last() + beyond } else { g.commit };
@@ -298,8 +301,8 @@ impl World {
         }
     }
 
-    /// Starts preparing every segment that the WAL has requested. A segment's slot has no file until the preparation
-    /// finishes.
+    /// Starts preparing every segment that the WAL has requested. A segment's slot has no file
+    /// until the preparation finishes.
     pub fn request(&mut self) {
         self.wal.take_wanted_segments(&mut |slot| {
             self.disk.remove(&slot);
@@ -319,8 +322,8 @@ impl World {
         assert!(self.disk.len() <= self.config.segments_max as usize);
     }
 
-    /// Simulates one event loop iteration without faults: prepares and reclaims segments, then seals and syncs the
-    /// pending batch.
+    /// Simulates one event loop iteration without faults: prepares and reclaims segments, then
+    /// seals and syncs the pending batch.
     pub fn turn(&mut self) {
         self.prepare();
         self.reclaim();
@@ -351,8 +354,8 @@ impl World {
         }
     }
 
-    /// Simulates a power failure, in which the pages of the batch in flight survive if their bit is set in `kept`.
-    /// Recovery must return the synced state, with or without that batch.
+    /// Simulates a power failure, in which the pages of the batch in flight survive if their bit is
+    /// set in `kept`. Recovery must return the synced state, with or without that batch.
     pub fn crash(&mut self, kept: u64) {
         if let Some(write) = self.write.take() {
             self.put(write, |page| kept >> (page % 64) & 1 == 1);
@@ -391,8 +394,8 @@ fn pages_of(write: Write) -> impl Iterator<Item = (u32, u64)> {
     pages.step_by(PAGE_BYTES).map(move |at| (write.slot, at))
 }
 
-/// Copies the recovered commit indexes into `expected`, so that a comparison ignores them. Recovery may find a lower
-/// commit index than expected, because not every change of it is stored.
+/// Copies the recovered commit indexes into `expected`, so that a comparison ignores them. Recovery
+/// may find a lower commit index than expected, because not every change of it is stored.
 fn forget_commit(expected: &mut Oracle, found: &Oracle) {
     for (e, f) in expected.iter_mut().zip(found) {
         e.commit = f.commit;

@@ -1,7 +1,8 @@
-//! Records the writes that one system under test has acknowledged, so that reads and deliveries can be verified.
+//! Records the writes that one system under test has acknowledged, so that reads and deliveries can
+//! be verified.
 //!
-//! Within a sample (one timed run of one operation), each key belongs to one client, and samples do not overlap. A read
-//! therefore has exactly one correct result: the key's last acknowledged write.
+//! Within a sample (one timed run of one operation), each key belongs to one client, and samples do
+//! not overlap. A read therefore has exactly one correct result: the key's last acknowledged write.
 
 use super::value::Value;
 use crate::limits::KEYS;
@@ -15,7 +16,8 @@ pub struct Ledger {
     serials: AtomicU64,
     /// Each key's name, and the serial number of its value.
     keys: Vec<(String, AtomicU64)>,
-    /// The serial number and the subscription of each copy of a message that the server has accepted but not yet delivered.
+    /// The serial number and the subscription of each copy of a message that the server has
+    /// accepted but not yet delivered.
     backlog: Mutex<HashSet<(u64, usize)>>,
 }
 

@@ -1,7 +1,8 @@
 //! The closed-loop load, which is the same code for every system.
 //!
-//! Each client is a task with one operation in flight. A system takes part by implementing [`Session`]. The [`Ledger`]
-//! records what the system has acknowledged, and reads and deliveries are checked against it.
+//! Each client is a task with one operation in flight. A system takes part by implementing
+//! [`Session`]. The [`Ledger`] records what the system has acknowledged, and reads and deliveries
+//! are checked against it.
 
 mod ledger;
 mod sample;

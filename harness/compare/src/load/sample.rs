@@ -20,7 +20,8 @@ pub struct Outcome {
     pub latencies: Histogram<u64>,
     /// The wall-clock duration of the measurement.
     pub elapsed: Duration,
-    /// The number of failed operations and checks, including those outside the measurement interval.
+    /// The number of failed operations and checks, including those outside the measurement
+    /// interval.
     pub errors: u64,
     pub first_error: Option<String>,
 }
@@ -73,7 +74,8 @@ pub async fn drain(sessions: Sessions, ledger: &Arc<Ledger>, copies: usize) -> R
         let (mut backlog, mut progress) = (client.ledger.backlog(), start);
         let mut began = Instant::now();
         while backlog > 0 && progress.elapsed() < STALL_MAX {
-            // If no message arrives, the latency timer keeps running, so the wait counts towards the next delivery.
+            // If no message arrives, the latency timer keeps running, so the wait counts towards
+            // the next delivery.
             match client.consume(client.index % copies).await {
                 Ok(false) => {}
                 Ok(true) => {

@@ -7,7 +7,8 @@ use async_trait::async_trait;
 /// One session for each client.
 pub type Sessions = Vec<Box<dyn Session>>;
 
-/// One client's access to a system. A method returns when the system has acknowledged the operation.
+/// One client's access to a system. A method returns when the system has acknowledged the
+/// operation.
 ///
 /// A system implements the methods for the operations that it is measured on.
 #[async_trait]

@@ -61,8 +61,9 @@ impl Session for Fake {
     }
 }
 
-/// Runs a sample of puts or publishes against a fake system with `bug`, then a sample that reads the data back, and
-/// returns both outcomes. There are four clients. A timed sample has 0.2 s of ramp-up and 1 s of measurement.
+/// Runs a sample of puts or publishes against a fake system with `bug`, then a sample that reads
+/// the data back, and returns both outcomes. There are four clients. A timed sample has 0.2 s of
+/// ramp-up and 1 s of measurement.
 async fn write_then_check(write: Operation, bug: Bug) -> [Outcome; 2] {
     let fake = Fake { bug, keys: Arc::default(), queue: Arc::default() };
     let sessions = || (0..4).map(|_| Box::new(fake.clone()) as Box<dyn Session>).collect();

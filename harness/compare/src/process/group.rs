@@ -1,8 +1,8 @@
 //! The servers of one system, in a process group and a directory of their own.
 //!
-//! Dropping a [`Group`] kills the process group and removes the directory. If this program is killed or aborts, `Drop`
-//! does not run. The process group's leader is therefore a watchdog process, which reads a pipe from this program and
-//! kills the group when the pipe closes.
+//! Dropping a [`Group`] kills the process group and removes the directory. If this program is
+//! killed or aborts, `Drop` does not run. The process group's leader is therefore a watchdog
+//! process, which reads a pipe from this program and kills the group when the pipe closes.
 
 use super::{listeners, usage};
 use crate::limits::{ATTEMPT_MAX, RETRY_PAUSE, WAIT_MAX};
@@ -42,7 +42,8 @@ impl Group {
     pub fn new(dir: &Path) -> Result<Group> {
         let dir = std::path::absolute(dir)?;
         fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        // Use `/proc/self/exe`, because it names the running program even after a rebuild has replaced its file.
+        // Use `/proc/self/exe`, because it names the running program even after a rebuild has
+        // replaced its file.
         let mut watchdog = Command::new("/proc/self/exe");
         watchdog.arg(WATCHDOG).process_group(0).stdin(Stdio::piped());
         let watchdog = watchdog.spawn().context("cannot start the watchdog process")?;
@@ -54,8 +55,9 @@ impl Group {
         &self.dir
     }
 
-    /// Returns a command that runs in the group's directory. It inherits only `PATH`. Most servers also take settings
-    /// from the environment, so the user's variables could otherwise change what is measured.
+    /// Returns a command that runs in the group's directory. It inherits only `PATH`. Most servers
+    /// also take settings from the environment, so the user's variables could otherwise change what
+    /// is measured.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.current_dir(&self.dir).env_clear().env("HOME", &self.dir).env("LANG", "C.UTF-8");
@@ -139,16 +141,16 @@ impl Group {
 impl Drop for Group {
     fn drop(&mut self) {
         let (pids, deadline) = (self.pids(), Instant::now() + ATTEMPT_MAX);
-        // Kill the process group, whose id is the watchdog's pid. The watchdog has not been reaped yet, so the kernel
-        // cannot have given this id to another group.
+        // Kill the process group, whose id is the watchdog's pid. The watchdog has not been reaped
+        // yet, so the kernel cannot have given this id to another group.
         let _ = kill_process_group(Pid::from_child(&self.watchdog), Signal::KILL);
         for child in self.servers.iter_mut().map(|(_, child)| child).chain([&mut self.watchdog]) {
             // Kill each child directly too, in case it has left the process group.
             let _ = child.kill();
             let _ = child.wait();
         }
-        // The processes that a start script spawns are not our children, so `wait` cannot be used. Poll their resident
-        // memory instead, which is zero once they have exited.
+        // The processes that a start script spawns are not our children, so `wait` cannot be used.
+        // Poll their resident memory instead, which is zero once they have exited.
         while usage::resident_bytes(&pids) > 0 && Instant::now() < deadline {
             std::thread::sleep(RETRY_PAUSE);
         }

@@ -3,7 +3,8 @@
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 
-/// The state codes that the tables in `/proc/net` show for a listening TCP socket and for an unconnected UDP socket.
+/// The state codes that the tables in `/proc/net` show for a listening TCP socket and for an
+/// unconnected UDP socket.
 const LISTENING: [&str; 2] = ["0A", "07"];
 
 /// Returns the addresses other than loopback on which any of the processes listens.

@@ -1,7 +1,8 @@
-//! Server processes: finding their programs, starting and stopping them, and measuring their resource usage.
+//! Server processes: finding their programs, starting and stopping them, and measuring their
+//! resource usage.
 //!
-//! **Invariants:** no server outlives this program, however this program ends. A server that listens on any address
-//! other than loopback is stopped, and is not measured.
+//! **Invariants:** no server outlives this program, however this program ends. A server that
+//! listens on any address other than loopback is stopped, and is not measured.
 
 mod group;
 mod listeners;

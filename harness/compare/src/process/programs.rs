@@ -5,8 +5,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The error for a compared system whose server is not installed or is too old. It contains the installation
-/// instructions.
+/// The error for a compared system whose server is not installed or is too old. It contains the
+/// installation instructions.
 #[derive(Debug)]
 pub struct NotInstalled(pub &'static str);
 
@@ -18,8 +18,9 @@ impl fmt::Display for NotInstalled {
 
 impl std::error::Error for NotInstalled {}
 
-/// Searches the directories of `PATH` in order, tries each of `names` in each directory, and returns the first file
-/// found. A name may be a relative path, such as `../share/java/zookeeper.jar`.
+/// Searches the directories of `PATH` in order, tries each of `names` in each directory, and
+/// returns the first file found. A name may be a relative path, such as
+/// `../share/java/zookeeper.jar`.
 pub fn find(names: &[&str]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     let mut files =

@@ -42,8 +42,8 @@ fn stat(pid: u32) -> Option<Stat> {
 }
 
 fn parse(line: &str) -> Option<Stat> {
-    // Skip past field 2, the program's name, because it can contain spaces and parentheses. Fields are numbered as in
-    // proc(5).
+    // Skip past field 2, the program's name, because it can contain spaces and parentheses. Fields
+    // are numbered as in proc(5).
     let fields: Vec<_> = line.rsplit_once(')')?.1.split_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     Some(Stat {

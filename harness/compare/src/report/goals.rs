@@ -7,7 +7,8 @@ use serde::Serialize;
 
 const QUEUES: &[System] = &[System::Nats, System::Rabbitmq];
 
-/// The goals, as (operation, peers, minimum throughput ratio). Tercet is compared with the fastest of a goal's peers.
+/// The goals, as (operation, peers, minimum throughput ratio). Tercet is compared with the fastest
+/// of a goal's peers.
 const GOALS: [(Operation, &[System], f64); 8] = [
     (Operation::Put, &[System::Etcd], 8.0),
     (Operation::Get, &[System::Etcd], 12.0),
@@ -24,8 +25,8 @@ const GOALS: [(Operation, &[System], f64); 8] = [
 pub enum Verdict {
     Met,
     Missed,
-    /// The result is incomplete. Tercet meets the goal against every product that was measured, but at least one
-    /// product that the goal names has no measured throughput ratio.
+    /// The result is incomplete. Tercet meets the goal against every product that was measured, but
+    /// at least one product that the goal names has no measured throughput ratio.
     NotJudged,
 }
 
@@ -33,8 +34,8 @@ pub enum Verdict {
 #[derive(Serialize)]
 pub struct Judgement {
     pub operation: Operation,
-    /// The product that Tercet is compared with. Among the products that the goal names, it is the fastest one with a
-    /// measured throughput ratio, or the first one if none was measured.
+    /// The product that Tercet is compared with. Among the products that the goal names, it is the
+    /// fastest one with a measured throughput ratio, or the first one if none was measured.
     pub peer: System,
     pub ratio_min: f64,
     pub ratio: Option<Spread>,

@@ -1,5 +1,5 @@
-//! The report: samples are summarized over the rounds, judged against the goals, and written as text, Markdown, JSON and
-//! SVG.
+//! The report: samples are summarized over the rounds, judged against the goals, and written as
+//! text, Markdown, JSON and SVG.
 
 mod document;
 mod goals;

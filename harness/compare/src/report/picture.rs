@@ -1,7 +1,8 @@
-//! Throughput at 64 clients as an SVG bar chart, with one panel for each operation and number of nodes.
+//! Throughput at 64 clients as an SVG bar chart, with one panel for each operation and number of
+//! nodes.
 //!
-//! Each panel has its own linear scale from zero. The background is transparent, and the colors have enough contrast on
-//! both a white and a nearly black page.
+//! Each panel has its own linear scale from zero. The background is transparent, and the colors
+//! have enough contrast on both a white and a nearly black page.
 
 use super::Report;
 use super::document::count;

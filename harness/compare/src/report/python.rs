@@ -1,18 +1,20 @@
-//! The results of `make pair WHAT=python`. That benchmark starts its own servers, and compares Tercet's Python package
-//! with redis-py.
+//! The results of `make pair WHAT=python`. That benchmark starts its own servers, and compares
+//! Tercet's Python package with redis-py.
 
 use super::table::{Table, number};
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
-/// The throughput of one Python client for one kind of operation. The rates and the ratio are medians over the rounds.
+/// The throughput of one Python client for one kind of operation. The rates and the ratio are
+/// medians over the rounds.
 #[derive(Serialize, Deserialize)]
 pub struct PythonRow {
     name: String,
     tercet_per_second: f64,
     valkey_per_second: f64,
     ratio: f64,
-    /// The minimum `ratio` that meets this row's performance goal, or `None` if the row has no goal.
+    /// The minimum `ratio` that meets this row's performance goal, or `None` if the row has no
+    /// goal.
     goal: Option<f64>,
 }
 

@@ -13,11 +13,14 @@ pub struct Measurement {
     pub p99_ms: f64,
     /// The CPU time of all of the measured system's servers, in milliseconds per 1,000 operations.
     pub server_cpu_ms_per_1000: f64,
-    /// The CPU time of this benchmark process, including the client library, in milliseconds per 1,000 operations.
+    /// The CPU time of this benchmark process, including the client library, in milliseconds per
+    /// 1,000 operations.
     pub client_cpu_ms_per_1000: f64,
-    /// The average number of CPUs that the idle systems (those not being measured) used during this measurement.
+    /// The average number of CPUs that the idle systems (those not being measured) used during this
+    /// measurement.
     pub idle_systems_cpus: f64,
-    /// The total resident memory of the measured system's server processes, read after the measurement.
+    /// The total resident memory of the measured system's server processes, read after the
+    /// measurement.
     pub resident_bytes: u64,
     pub errors: u64,
     pub first_error: Option<String>,
@@ -41,14 +44,15 @@ pub struct Spread {
     pub max: f64,
 }
 
-/// The summary of one case over all rounds. Latencies, CPU times and memory are medians, and errors are a sum.
+/// The summary of one case over all rounds. Latencies, CPU times and memory are medians, and errors
+/// are a sum.
 #[derive(Serialize)]
 pub struct Row {
     #[serde(flatten)]
     pub case: Case,
     pub per_second: Spread,
-    /// Tercet's throughput divided by the other product's, computed for each round. `System::pair` chooses the two
-    /// systems. A round is skipped if either system's sample had errors.
+    /// Tercet's throughput divided by the other product's, computed for each round. `System::pair`
+    /// chooses the two systems. A round is skipped if either system's sample had errors.
     pub ratio: Option<Spread>,
     pub p50_ms: f64,
     pub p99_ms: f64,

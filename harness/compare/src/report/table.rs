@@ -7,7 +7,8 @@ pub enum Format {
     Markdown,
 }
 
-/// A table whose first `labels` columns are aligned left, and whose other columns are aligned right.
+/// A table whose first `labels` columns are aligned left, and whose other columns are aligned
+/// right.
 pub struct Table<const COLUMNS: usize> {
     pub header: [&'static str; COLUMNS],
     pub labels: usize,
@@ -40,8 +41,8 @@ impl<const COLUMNS: usize> Table<COLUMNS> {
     }
 }
 
-/// Formats a number with three significant digits. A number with more than three integer digits is formatted as an
-/// integer with thousands separators.
+/// Formats a number with three significant digits. A number with more than three integer digits is
+/// formatted as an integer with thousands separators.
 pub fn number(value: f64) -> String {
     if value < 99.95 {
         let decimals = [9.995, 0.9995].iter().filter(|limit| value < **limit).count() + 1;

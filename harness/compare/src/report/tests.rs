@@ -36,8 +36,8 @@ fn a_ratio_pairs_the_samples_of_one_round() {
         samples(System::Tercet, Operation::Put, &[80.0, 200.0, 90.0]),
         samples(System::Etcd, Operation::Put, &[10.0, 20.0, 30.0]),
     ]);
-    // The ratio is the median of the per-round ratios, which is 8. Dividing the two systems' median throughputs would
-    // give 4.5.
+    // The ratio is the median of the per-round ratios, which is 8. Dividing the two systems' median
+    // throughputs would give 4.5.
     assert_eq!(goal(&report, Operation::Put), (System::Etcd, Some(8.0), Verdict::Met));
 }
 

@@ -1,12 +1,13 @@
 //! The run: start every system, warm each up, and measure them in interleaved rounds.
 //!
-//! All systems keep running while one is measured. Restarting them would discard the JVM's compiled code, and pausing
-//! them would cause elections.
+//! All systems keep running while one is measured. Restarting them would discard the JVM's compiled
+//! code, and pausing them would cause elections.
 //!
-//! To limit interference, each sample first waits for the idle systems to finish their background work. The report
-//! shows how much CPU they still used during the samples.
+//! To limit interference, each sample first waits for the idle systems to finish their background
+//! work. The report shows how much CPU they still used during the samples.
 //!
-//! If a system other than Tercet fails, it is stopped and reported, and the run continues without it.
+//! If a system other than Tercet fails, it is stopped and reported, and the run continues without
+//! it.
 
 mod subject;
 
@@ -46,7 +47,8 @@ pub async fn run(options: &Options) -> Result<Report> {
         eprintln!("round {} of {}, after {:.0?}", round + 1, options.rounds, began.elapsed());
         run.measure(round).await?;
     }
-    // Stop all systems, so that they do not disturb the Python benchmark, which starts its own servers.
+    // Stop all systems, so that they do not disturb the Python benchmark, which starts its own
+    // servers.
     run.subjects.clear();
     if let Some(command) = options.python.as_ref().filter(|_| has_valkey) {
         eprintln!("running `{command}`");
@@ -93,8 +95,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Takes one warm-up sample of each operation on each system. The measurements are discarded, but errors are
-    /// reported.
+    /// Takes one warm-up sample of each operation on each system. The measurements are discarded,
+    /// but errors are reported.
     async fn warm_up(&mut self) -> Result<()> {
         for case in self.cases(0).into_iter().filter(|case| case.clients == CLIENTS_MAX) {
             let factor = if case.system == System::Zookeeper { JVM_WARM_UP_FACTOR } else { 1 };
@@ -113,7 +115,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Measures one benchmark case for the duration `length`. Returns `None` if the system under test has failed.
+    /// Measures one benchmark case for the duration `length`. Returns `None` if the system under
+    /// test has failed.
     async fn sample(&mut self, case: Case, length: Duration) -> Result<Option<Measurement>> {
         let others = self.subjects.iter().filter(|(system, _)| **system != case.system);
         let idle: Vec<u32> = others.flat_map(|(_, subject)| subject.pids()).copied().collect();
@@ -132,7 +135,8 @@ impl Run<'_> {
         }
     }
 
-    /// Handles the failure of a system under test. The run continues without that system, unless it is Tercet.
+    /// Handles the failure of a system under test. The run continues without that system, unless it
+    /// is Tercet.
     fn on_failure(&mut self, system: System, error: anyhow::Error) -> Result<()> {
         let error = error.context(format!("{} failed", system.name()));
         if !system.is_peer() {

@@ -64,7 +64,8 @@ impl Subject {
         idle: &[u32],
     ) -> Result<Measurement> {
         let apply = async |sessions| self.apply(sessions, case.operation, length, idle).await;
-        // Allow ten extra sample lengths, because draining a queue can take several times as long as filling it.
+        // Allow ten extra sample lengths, because draining a queue can take several times as long
+        // as filling it.
         let result = self.with_sessions(case, WAIT_MAX + length * 10, apply).await;
         self.group.check_running()?;
         let (outcome, [before, after]) = result?;

@@ -1,5 +1,5 @@
-//! The driver for a three-member etcd cluster. It acquires and releases locks with the `Lock` and `Unlock` calls of
-//! etcd's concurrency API, under one lease for each client.
+//! The driver for a three-member etcd cluster. It acquires and releases locks with the `Lock` and
+//! `Unlock` calls of etcd's concurrency API, under one lease for each client.
 
 use super::{Cluster, Connection, Product, lock_name};
 use crate::limits::LEASE;

@@ -1,10 +1,12 @@
-//! The systems under test. Each file starts one product's servers and drives them with its usual client library.
+//! The systems under test. Each file starts one product's servers and drives them with its usual
+//! client library.
 //!
-//! Each product runs with its defaults, except for addresses, durability, and the settings needed to run several nodes
-//! on one machine.
+//! Each product runs with its defaults, except for addresses, durability, and the settings needed
+//! to run several nodes on one machine.
 //!
-//! Clients connect to the leader, so that their requests need no forwarding. The exception is Tercet's Redis port. Its
-//! clients connect to the first node, which forwards commands for the shards that other nodes lead.
+//! Clients connect to the leader, so that their requests need no forwarding. The exception is
+//! Tercet's Redis port. Its clients connect to the first node, which forwards commands for the
+//! shards that other nodes lead.
 
 mod etcd;
 mod nats;
@@ -60,7 +62,8 @@ pub trait Connection {
 
 /// Starts a system's servers in `group`, and waits until they are ready.
 ///
-/// The error is [`NotInstalled`](crate::process::NotInstalled) if the compared system's server program is missing.
+/// The error is [`NotInstalled`](crate::process::NotInstalled) if the compared system's server
+/// program is missing.
 pub async fn start(system: System, group: &mut Group, tercetd: &Path) -> Result<Box<dyn Cluster>> {
     Ok(match system {
         System::Tercet | System::TercetSingle => {

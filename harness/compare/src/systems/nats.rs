@@ -1,7 +1,8 @@
-//! NATS JetStream with three servers and one work-queue stream of three replicas, which syncs every write.
+//! NATS JetStream with three servers and one work-queue stream of three replicas, which syncs every
+//! write.
 //!
-//! The clients share one durable pull consumer. Each client keeps its subscription, pulls one message at a time, and
-//! waits for the server to confirm its acknowledgement.
+//! The clients share one durable pull consumer. Each client keeps its subscription, pulls one
+//! message at a time, and waits for the server to confirm its acknowledgement.
 
 use super::{Cluster, Connection, Product, QUEUE};
 use crate::limits::{LEASE, RECEIVE_WAIT};
@@ -23,8 +24,8 @@ const INSTALL: NotInstalled = NotInstalled(
 
 const CONSUMER: &str = "workers";
 
-/// The timeout of a request during startup. It is short because the cluster ignores requests until it has a leader, so
-/// they must be retried.
+/// The timeout of a request during startup. It is short because the cluster ignores requests until
+/// it has a leader, so they must be retried.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct Nats {

@@ -1,11 +1,11 @@
 //! RabbitMQ with three nodes, one quorum queue, and a fanout exchange with five more.
 //!
-//! Each client has a channel. A publisher waits for each confirm. AMQP has no reply to a consumer's acknowledgement.
-//! But a consumer has a prefetch of 1, so it gets its next message only after the broker has processed that
-//! acknowledgement.
+//! Each client has a channel. A publisher waits for each confirm. AMQP has no reply to a consumer's
+//! acknowledgement. But a consumer has a prefetch of 1, so it gets its next message only after the
+//! broker has processed that acknowledgement.
 //!
-//! The nodes use a private Erlang port mapper (epmd) in the same process group. The default one would listen on every
-//! interface and outlive the run.
+//! The nodes use a private Erlang port mapper (epmd) in the same process group. The default one
+//! would listen on every interface and outlive the run.
 
 use super::{Cluster, Connection, Product, QUEUE, TOPIC, subscription_name};
 use crate::limits::{RECEIVE_WAIT, SUBSCRIPTIONS};
@@ -29,16 +29,18 @@ const INSTALL: NotInstalled = NotInstalled(
     "Install rabbitmq-server from conda-forge or Debian, and put it and `epmd` in PATH.",
 );
 
-/// The candidate paths of RabbitMQ's start script, relative to a directory in `PATH`, as Debian and conda-forge install
-/// it. The plain `rabbitmq-server` comes last, because it is a wrapper that uses the system-wide account or directory.
+/// The candidate paths of RabbitMQ's start script, relative to a directory in `PATH`, as Debian and
+/// conda-forge install it. The plain `rabbitmq-server` comes last, because it is a wrapper that
+/// uses the system-wide account or directory.
 const SCRIPTS: [&str; 3] = [
     "../lib/rabbitmq/bin/rabbitmq-server",
     "../lib/rabbitmq/sbin/rabbitmq-server",
     "rabbitmq-server",
 ];
 
-/// The flags of every Erlang VM, including any short-lived one that a node starts. They disable the default port mapper
-/// and bind sockets to loopback. That includes the UDP socket that the syslog library opens while a node boots.
+/// The flags of every Erlang VM, including any short-lived one that a node starts. They disable the
+/// default port mapper and bind sockets to loopback. That includes the UDP socket that the syslog
+/// library opens while a node boots.
 const ERLANG_FLAGS: &str = "-start_epmd false -kernel inet_dist_use_interface {127,0,0,1} \
                             -syslog protocol {rfc3164,udp,[{ip,{127,0,0,1}}]}";
 
@@ -64,8 +66,8 @@ pub async fn start(group: &mut Group) -> Result<Rabbitmq> {
     for (id, port) in (1..).zip(ports) {
         spawn_node(group, &script, &Node { id, port, epmd_port })?;
     }
-    // Wait until every node accepts clients, which means that it has joined the cluster. The queue that is declared
-    // next then gets a replica on each node.
+    // Wait until every node accepts clients, which means that it has joined the cluster. The queue
+    // that is declared next then gets a replica on each node.
     for port in ports {
         group.retry(async || Connection::close(&connect(port).await?).await).await?;
     }
@@ -79,7 +81,8 @@ pub async fn start(group: &mut Group) -> Result<Rabbitmq> {
     Ok(Rabbitmq { version: version.context("the log of rabbit-1 has no version")?, port: ports[0] })
 }
 
-/// Writes the Erlang cookie, the nodes' shared secret. Nodes that start together would otherwise race to create it.
+/// Writes the Erlang cookie, the nodes' shared secret. Nodes that start together would otherwise
+/// race to create it.
 fn write_cookie(group: &Group) -> Result<()> {
     let mut secret = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut secret)?;
@@ -105,8 +108,8 @@ fn spawn_node(group: &mut Group, script: &Path, node: &Node) -> Result<()> {
         config += &format!("cluster_formation.classic_config.nodes.{id} = rabbit-{id}@localhost\n");
     }
     let [distribution_port] = free_ports()?;
-    // Start Erlang's inter-node listener through VM flags. If RabbitMQ started it, RabbitMQ would first test the port
-    // by listening on every interface.
+    // Start Erlang's inter-node listener through VM flags. If RabbitMQ started it, RabbitMQ would
+    // first test the port by listening on every interface.
     let distribution = format!(
         "-sname {name}@localhost -kernel inet_dist_listen_min {distribution_port} \
          -kernel inet_dist_listen_max {distribution_port}"
@@ -123,8 +126,8 @@ fn spawn_node(group: &mut Group, script: &Path, node: &Node) -> Result<()> {
         .env("RABBITMQ_LOGS", "-")
         .env("RABBITMQ_DIST_PORT", distribution_port.to_string())
         .env("RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS", distribution)
-        // Leave the Erlang schedulers unbound. By default all three nodes would bind their first scheduler to the same
-        // CPU.
+        // Leave the Erlang schedulers unbound. By default all three nodes would bind their first
+        // scheduler to the same CPU.
         .env("RABBITMQ_SCHEDULER_BIND_TYPE", "u")
         .env("ERL_EPMD_PORT", node.epmd_port.to_string())
         .env("ERL_EPMD_ADDRESS", "127.0.0.1")
@@ -137,8 +140,8 @@ async fn connect(port: u16) -> Result<lapin::Connection> {
     Ok(lapin::Connection::connect(&uri, Default::default()).await?)
 }
 
-/// Creates the queues. With the `passive` option, only checks that the node knows them, which proves that the node
-/// is in the same cluster.
+/// Creates the queues. With the `passive` option, only checks that the node knows them, which
+/// proves that the node is in the same cluster.
 async fn declare(port: u16, options: QueueDeclareOptions) -> Result<()> {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));

@@ -64,7 +64,8 @@ async fn start_nodes(
         let mut command = group.command(&program);
         command.args(["--node", &(node + 1).to_string(), "--peers", &peers.join(",")]);
         command.args(["--listen", listen, "--http", &address(http[node]), "--data-dir", &name]);
-        // Give each node one data thread, as `make bench` does. By default each node would use every CPU.
+        // Give each node one data thread, as `make bench` does. By default each node would use
+        // every CPU.
         command.args(["--cores", "1", "--pin", "none"]);
         if let (0, Some(port)) = (node, resp_port) {
             command.args(["--resp", &address(port)]);

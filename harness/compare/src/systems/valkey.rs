@@ -1,8 +1,10 @@
-//! The driver for one Valkey or Redis server that syncs its append-only file before it answers a write.
+//! The driver for one Valkey or Redis server that syncs its append-only file before it answers a
+//! write.
 //!
-//! Valkey's replication is asynchronous, so it is compared with one Tercet node. Locks follow Redis's recipe for a
-//! single instance: `SET NX PX` with a unique token acquires the lock, and a script releases it by deleting the key if
-//! it still has that token. The same client drives Tercet's Redis port.
+//! Valkey's replication is asynchronous, so it is compared with one Tercet node. Locks follow
+//! Redis's recipe for a single instance: `SET NX PX` with a unique token acquires the lock, and a
+//! script releases it by deleting the key if it still has that token. The same client drives
+//! Tercet's Redis port.
 
 use super::{Cluster, Connection, Product, lock_name};
 use crate::limits::{ATTEMPT_MAX, LEASE};
@@ -65,7 +67,8 @@ impl Cluster for RespServer {
     }
 
     async fn connect(&self) -> Result<Box<dyn Connection>> {
-        // Raise the response timeout, because the default of 500 ms would turn a slow disk sync into an error.
+        // Raise the response timeout, because the default of 500 ms would turn a slow disk sync
+        // into an error.
         let config = AsyncConnectionConfig::new().set_response_timeout(Some(ATTEMPT_MAX));
         let mut connection =
             self.client.get_multiplexed_async_connection_with_config(&config).await?;

@@ -1,8 +1,8 @@
 //! ZooKeeper with three servers.
 //!
-//! A read is `sync` and `getData`, sent together. That is the strongest read that ZooKeeper offers. Locks follow
-//! ZooKeeper's recipe. To acquire, a client creates an ephemeral sequential node, and lists the siblings to check that
-//! its node is first. To release, it deletes the node.
+//! A read is `sync` and `getData`, sent together. That is the strongest read that ZooKeeper offers.
+//! Locks follow ZooKeeper's recipe. To acquire, a client creates an ephemeral sequential node, and
+//! lists the siblings to check that its node is first. To release, it deletes the node.
 
 use super::{Cluster, Connection, Product, lock_name};
 use crate::load::{Session, Value};
@@ -62,7 +62,8 @@ pub async fn start(group: &mut Group) -> Result<Zookeeper> {
 
 fn classpath() -> Option<OsString> {
     std::env::var_os("ZOOKEEPER_CLASSPATH").or_else(|| {
-        // The manifest of Debian's jar lists its dependencies but no logger, so add a logger if one is installed.
+        // The manifest of Debian's jar lists its dependencies but no logger, so add a logger if one
+        // is installed.
         let zookeeper = find(&["../share/java/zookeeper.jar"])?;
         let jute = zookeeper.with_file_name("zookeeper-jute.jar");
         let logger = find(&["../share/java/slf4j-simple.jar"]);
@@ -70,7 +71,8 @@ fn classpath() -> Option<OsString> {
     })
 }
 
-/// Sends ZooKeeper's `srvr` command and returns the reply. Fails if the server is not part of a quorum.
+/// Sends ZooKeeper's `srvr` command and returns the reply. Fails if the server is not part of a
+/// quorum.
 async fn status(port: u16) -> Result<String> {
     let mut stream = TcpStream::connect(address(port)).await?;
     stream.write_all(b"srvr").await?;
@@ -131,8 +133,9 @@ impl Session for ZookeeperSession {
     }
 
     async fn get(&mut self, key: &str) -> Result<Value> {
-        // Pipeline the two requests. The read still follows the sync, because the library sends each request at the
-        // call, not at the `await`, and the server answers a session's requests in order.
+        // Pipeline the two requests. The read still follows the sync, because the library sends
+        // each request at the call, not at the `await`, and the server answers a session's requests
+        // in order.
         let (synced, read) = (self.client.sync(key), self.client.get_data(key));
         synced.await?;
         Value::parse(&read.await?.0)

@@ -1,9 +1,10 @@
-//! Makes calls, so that `harness/bench/cost` can count their instructions and allocations: `library-cost OPERATION
-//! BATCH`. The operation is `get`, `put` or `lock`. Each round makes `BATCH` calls, 1 by default, and then waits for them.
+//! Makes calls, so that `harness/bench/cost` can count their instructions and allocations:
+//! `library-cost OPERATION BATCH`. The operation is `get`, `put` or `lock`. Each round makes
+//! `BATCH` calls, 1 by default, and then waits for them.
 //!
-//! The server is the fake node from the client library's tests. It runs in a child process, so its instructions are not
-//! counted. It delays each round's replies by 5 ms, so every lone call takes the same path: the calling thread sleeps,
-//! wakes up and reads its own reply.
+//! The server is the fake node from the client library's tests. It runs in a child process, so its
+//! instructions are not counted. It delays each round's replies by 5 ms, so every lone call takes
+//! the same path: the calling thread sleeps, wakes up and reads its own reply.
 
 #[path = "../../../../client/src/tests/fake.rs"]
 #[allow(dead_code, clippy::unwrap_used)]
@@ -17,7 +18,8 @@ use std::time::Duration;
 use wire::message::{CacheGet, CachePut};
 
 const ROUNDS: usize = 200;
-/// The client's deadline and session TTL. CI runs this at the lowest priority, so it can stall for many seconds.
+/// The client's deadline and session TTL. CI runs this at the lowest priority, so it can stall for
+/// many seconds.
 const PATIENCE: Duration = Duration::from_secs(600);
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -62,7 +64,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Marks the end of a round. Callgrind dumps its instruction counts whenever this function is called.
+/// Marks the end of a round. Callgrind dumps its instruction counts whenever this function is
+/// called.
 #[inline(never)]
 fn end_of_round() {
     std::hint::black_box(ROUNDS);

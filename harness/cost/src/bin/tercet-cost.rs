@@ -1,5 +1,5 @@
-//! `tercet-cost`: runs operations of one kind on one engine, so that callgrind can count their instructions. See `make cost`
-//! and `make cost-scale`.
+//! `tercet-cost`: runs operations of one kind on one engine, so that callgrind can count their
+//! instructions. See `make cost` and `make cost-scale`.
 
 use clap::{Parser, ValueEnum};
 use engine::effects::Effects;
@@ -38,7 +38,8 @@ struct Args {
     rounds: u64,
     #[command(flatten)]
     size: Size,
-    /// Warms up first, and then turns on callgrind's instrumentation. Start callgrind with `--instr-atstart=no`.
+    /// Warms up first, and then turns on callgrind's instrumentation. Start callgrind with
+    /// `--instr-atstart=no`.
     #[arg(long)]
     late_start: bool,
     /// Runs the operations as a principal with permissions on 5 prefixes.
@@ -83,7 +84,8 @@ enum Operation {
     Messages,
     /// Like `messages`, with 8 messages in different message groups.
     Groups,
-    /// Sends a message of 128 bytes to a topic. Prints the number of bytes that the run has written to the WAL.
+    /// Sends a message of 128 bytes to a topic. Prints the number of bytes that the run has written
+    /// to the WAL.
     Send,
     /// Releases a lock that has 15 waiters, and rejoins its wait queue. Requires `--batch 1`.
     Line,
@@ -97,20 +99,22 @@ const SLOW_AFTER: std::time::Duration = std::time::Duration::from_millis(500);
 const DEPTH: u64 = 16;
 /// The number of lock names that operations cycle through.
 const NAMES: u64 = 4_096;
-/// The distance between the keys of consecutive operations. It is prime, so that every key is visited.
+/// The distance between the keys of consecutive operations. It is prime, so that every key is
+/// visited.
 const KEY_STRIDE: u64 = 2_654_435_761;
 /// The number of operations per event loop iteration while the initial state is being loaded.
 const FILL_BATCH: u64 = 512;
-/// The number of warm-up operations with `--late-start`: enough to use each of 10,000 connections, and to fill the
-/// history of cache changes.
+/// The number of warm-up operations with `--late-start`: enough to use each of 10,000 connections,
+/// and to fill the history of cache changes.
 const WARM_UP: u64 = 200_000;
 /// The number of contended locks. Each client waits for one of them.
 const ENTRIES: u64 = 4;
-/// The batch size for ungrouped messages. `GROUPS_MESSAGES` is the batch size for messages in distinct groups.
+/// The batch size for ungrouped messages. `GROUPS_MESSAGES` is the batch size for messages in
+/// distinct groups.
 const LOOSE_MESSAGES: u32 = 64;
 const GROUPS_MESSAGES: u32 = 8;
-/// The number of 10 ms ticks before the first operation: enough to win the elections and reach the newest feature
-/// level.
+/// The number of 10 ms ticks before the first operation: enough to win the elections and reach the
+/// newest feature level.
 const TICKS_MAX: u32 = 1_000;
 const SEGMENT_BYTES: u64 = 64 << 20;
 const PAYLOAD: [u8; 128] = [7; 128];
@@ -180,7 +184,8 @@ fn start_instrumentation() {
     let mut control = Command::new("callgrind_control");
     control.args(["--instr=on", &std::process::id().to_string()]);
     let mut control = control.spawn().expect("callgrind_control is installed with valgrind");
-    // Busy-wait for the child, because Valgrind polls for the child's command only while this program is running.
+    // Busy-wait for the child, because Valgrind polls for the child's command only while this
+    // program is running.
     let status = loop {
         if let Some(status) = control.try_wait().expect("it is this process's child") {
             break status;
@@ -229,7 +234,8 @@ impl Node {
         self.answers();
     }
 
-    /// Calls the engine. `harness/bench/cost-scale` counts only the instructions inside this function.
+    /// Calls the engine. `harness/bench/cost-scale` counts only the instructions inside this
+    /// function.
     #[inline(never)]
     fn in_engine(&mut self, call: impl FnOnce(&mut Engine, Time, &mut Effects)) {
         call(&mut self.engine, self.now, &mut self.effects);
@@ -346,8 +352,8 @@ impl Node {
         name("cache", number * KEY_STRIDE % self.size.keys)
     }
 
-    /// Returns the session id of the client that sends operation `number`, and allocates that client's next sequence
-    /// number.
+    /// Returns the session id of the client that sends operation `number`, and allocates that
+    /// client's next sequence number.
     fn stamp(&mut self, number: u64) -> ([u8; 16], u64) {
         let client = self.client(number);
         let sequence = &mut self.sequences[client as usize];
@@ -396,8 +402,8 @@ impl Node {
         self.send(name, number, LockRelease::KIND, |b| release.encode(b));
     }
 
-    /// Passes the contended locks around. In each loop iteration, one holder releases its lock and rejoins the wait
-    /// queue.
+    /// Passes the contended locks around. In each loop iteration, one holder releases its lock and
+    /// rejoins the wait queue.
     fn rotate_holders(&mut self, turns: u64, watched: bool) {
         for client in 0..self.size.connections {
             self.join_wait_queue(client, watched);
@@ -420,8 +426,8 @@ impl Node {
         let number = client * DEPTH;
         let (session, sequence) = self.stamp(number);
         let begun_ms = if watched { self.now.0 / 1_000_000 } else { 0 };
-        // `answered_below` tells the server which replies the client has received. It must exclude the previous call, a
-        // release that has not been answered yet.
+        // `answered_below` tells the server which replies the client has received. It must exclude
+        // the previous call, a release that has not been answered yet.
         let (answered_below, transaction, ahead_max) = ((sequence - 1).max(1), sequence, u32::MAX);
         let (wait_ms, lease_ms, mode) = (60_000, 0, LockMode::Exclusive);
         let name = &name("lines", client % ENTRIES)[..];
@@ -506,8 +512,8 @@ impl Node {
         }
     }
 
-    /// Runs one operation for each of `numbers`: it sends `messages` messages to a queue, then receives and acks that
-    /// many. The caller must call `answers` to complete the acks.
+    /// Runs one operation for each of `numbers`: it sends `messages` messages to a queue, then
+    /// receives and acks that many. The caller must call `answers` to complete the acks.
     fn pass_messages(&mut self, numbers: Range<u64>, messages: u32, has_groups: bool) {
         let (name, mut rows) = (&name("queue", 0)[..], Vec::new());
         self.send_messages(numbers.clone(), messages, has_groups);
@@ -533,14 +539,15 @@ impl Node {
         }
     }
 
-    /// Returns the next `Call` for the client that runs operation `number`. It marks all of that client's earlier calls
-    /// as answered.
+    /// Returns the next `Call` for the client that runs operation `number`. It marks all of that
+    /// client's earlier calls as answered.
     fn call(&mut self, number: u64) -> Call {
         let (session, sequence) = self.stamp(number);
         Call { session, sequence, answered_below: sequence }
     }
 
-    /// Ends the loop iteration, completes all its disk writes, and returns the replies in order of request id.
+    /// Ends the loop iteration, completes all its disk writes, and returns the replies in order of
+    /// request id.
     fn answers(&mut self) -> Vec<(u64, Vec<u8>)> {
         self.now = self.now + Duration::from_micros(100);
         loop {

@@ -2,18 +2,19 @@
 
 use super::Violation;
 
-/// The highest version of a key that any reply has reported, and the unique stamp embedded in that version's value.
+/// The highest version of a key that any reply has reported, and the unique stamp embedded in that
+/// version's value.
 #[derive(Clone, Copy, Default)]
 struct KeyState {
     version: u64,
     stamp: u64,
 }
 
-/// Checks reads and writes of cache keys, which are identified by index. Every written value contains a *stamp*, a
-/// number that is unique within the run and so identifies the write.
+/// Checks reads and writes of cache keys, which are identified by index. Every written value
+/// contains a *stamp*, a number that is unique within the run and so identifies the write.
 ///
-/// Operations may be concurrent. The `floor` of an operation is the key's highest version that any reply had shown when
-/// the operation began.
+/// Operations may be concurrent. The `floor` of an operation is the key's highest version that any
+/// reply had shown when the operation began.
 pub struct CacheCheck {
     states: Vec<KeyState>,
 }
@@ -35,7 +36,8 @@ impl CacheCheck {
         node::bench::prefetch::touch(&self.states[key as usize]);
     }
 
-    /// Checks the acknowledgement of a put. `floor` is the key's highest known version when the put began.
+    /// Checks the acknowledgement of a put. `floor` is the key's highest known version when the put
+    /// began.
     ///
     /// # Errors
     /// `version-not-rising` if `version` is not above `floor`.
@@ -51,8 +53,8 @@ impl CacheCheck {
     /// Checks the reply to a get. `floor` is the key's highest known version when the get began.
     ///
     /// # Errors
-    /// `stale-read` if the version is below `floor`. It also fails if an earlier reply paired versions and values
-    /// differently. `stamp` is the unique number in the value.
+    /// `stale-read` if the version is below `floor`. It also fails if an earlier reply paired
+    /// versions and values differently. `stamp` is the unique number in the value.
     pub fn got(&mut self, key: u32, floor: u64, version: u64, stamp: u64) -> Result<(), Violation> {
         if version < floor {
             let text = format!("key {key}: a get gave version {version} after version {floor}");
@@ -61,10 +63,12 @@ impl CacheCheck {
         self.learn(key, version, stamp)
     }
 
-    /// Checks a get that found no entry. `floor` is the key's highest known version when the get began.
+    /// Checks a get that found no entry. `floor` is the key's highest known version when the get
+    /// began.
     ///
     /// # Errors
-    /// `line-lost` if the key existed before the get began, because the workloads never delete keys.
+    /// `line-lost` if the key existed before the get began, because the workloads never delete
+    /// keys.
     pub fn missing(&self, key: u32, floor: u64) -> Result<(), Violation> {
         if floor == 0 {
             return Ok(());

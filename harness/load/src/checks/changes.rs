@@ -14,18 +14,20 @@ pub struct ChangeCheck<'a> {
 }
 
 impl<'a> ChangeCheck<'a> {
-    /// Creates a checker from the versions of the acknowledged writes and the number of writes with an unknown outcome.
+    /// Creates a checker from the versions of the acknowledged writes and the number of writes with
+    /// an unknown outcome.
     pub fn new(written: &'a [u64], unsure: usize) -> ChangeCheck<'a> {
         assert!(written.is_sorted(), "later writes have higher versions");
         ChangeCheck { written, next: 0, unsure, last: 0 }
     }
 
-    /// Checks a change that the watcher received, whose version is `number`. Returns the index in `written` of the
-    /// write that caused it, or `None` if the change is attributed to a write with an unknown outcome.
+    /// Checks a change that the watcher received, whose version is `number`. Returns the index in
+    /// `written` of the write that caused it, or `None` if the change is attributed to a write with
+    /// an unknown outcome.
     ///
     /// # Errors
-    /// `change-twice` if this or a later change was already received, `change-missed` if an earlier one was skipped,
-    /// and `change-invented` if no write caused it.
+    /// `change-twice` if this or a later change was already received, `change-missed` if an earlier
+    /// one was skipped, and `change-invented` if no write caused it.
     pub fn received(&mut self, number: u64) -> Result<Option<usize>, Violation> {
         let wrong = |rule, what| Violation::new(rule, what).map(|()| None);
         if number <= self.last {

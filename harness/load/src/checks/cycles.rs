@@ -15,7 +15,8 @@ enum Cycle {
     },
     /// One transaction was refused as the deadlock victim.
     Broken,
-    /// One transaction may have left the deadlock without the checker seeing it, so any outcome is accepted.
+    /// One transaction may have left the deadlock without the checker seeing it, so any outcome is
+    /// accepted.
     Left,
 }
 
@@ -38,12 +39,12 @@ impl CycleCheck {
         self.closed += 1;
     }
 
-    /// Checks that the server was right to choose transaction `who` as a deadlock victim. `pair` identifies the two
-    /// transactions that the workload makes wait for each other.
+    /// Checks that the server was right to choose transaction `who` as a deadlock victim. `pair`
+    /// identifies the two transactions that the workload makes wait for each other.
     ///
     /// # Errors
-    /// `deadlock-without-circle` if the pair was not deadlocked, `deadlock-wrong-victim` if the other transaction is
-    /// younger, and `deadlock-two-victims` if the cycle already had a victim.
+    /// `deadlock-without-circle` if the pair was not deadlocked, `deadlock-wrong-victim` if the
+    /// other transaction is younger, and `deadlock-two-victims` if the cycle already had a victim.
     pub fn refused(&mut self, pair: u32, who: u32) -> Result<(), Violation> {
         self.victims += 1;
         let cycle = &mut self.pairs[pair as usize];
@@ -69,13 +70,14 @@ impl CycleCheck {
         }
     }
 
-    /// Records that a transaction of the pair lost its session, or that its request may not have arrived.
+    /// Records that a transaction of the pair lost its session, or that its request may not have
+    /// arrived.
     pub fn left(&mut self, pair: u32) {
         self.pairs[pair as usize] = Cycle::Left;
     }
 
-    /// Checks an acquire that timed out in one of the two transactions of `pair`. The server must break a deadlock
-    /// between them before any timeout.
+    /// Checks an acquire that timed out in one of the two transactions of `pair`. The server must
+    /// break a deadlock between them before any timeout.
     ///
     /// # Errors
     /// `deadlock-stayed` if the two transactions were still deadlocked at the timeout.

@@ -1,4 +1,5 @@
-//! A fenced resource: it refuses a write whose fencing token is lower than the highest that it has seen.
+//! A fenced resource: it refuses a write whose fencing token is lower than the highest that it has
+//! seen.
 
 use super::Violation;
 
@@ -29,7 +30,8 @@ pub enum Belief {
     Held,
 }
 
-/// A checker that models one resource per lock, protected by that lock's fencing tokens. It is indexed by lock.
+/// A checker that models one resource per lock, protected by that lock's fencing tokens. It is
+/// indexed by lock.
 pub struct FenceCheck {
     /// For each lock, the highest fencing token seen and the first writer that used it.
     highest: Vec<(u64, Writer)>,
@@ -44,8 +46,8 @@ impl FenceCheck {
         FenceCheck { highest: vec![Default::default(); names], grants: 0, writes: 0, late: 0 }
     }
 
-    /// Checks a write to the resource that lock `name` protects. Returns `Written::Late` if an earlier write had a
-    /// higher fencing token than `fence`, and otherwise accepts the write.
+    /// Checks a write to the resource that lock `name` protects. Returns `Written::Late` if an
+    /// earlier write had a higher fencing token than `fence`, and otherwise accepts the write.
     ///
     /// # Errors
     /// `fence-twice` if another grant has written with the same fencing token.
@@ -65,12 +67,12 @@ impl FenceCheck {
         Ok(Written::Taken)
     }
 
-    /// Checks that a client knows that it has lost its lock, after `write` refused its fencing token as outdated.
-    /// `belief` is the client's own view.
+    /// Checks that a client knows that it has lost its lock, after `write` refused its fencing
+    /// token as outdated. `belief` is the client's own view.
     ///
     /// # Errors
-    /// `late-holder` if the writer claims to hold the lock, although another holder has since written with a higher
-    /// fencing token.
+    /// `late-holder` if the writer claims to hold the lock, although another holder has since
+    /// written with a higher fencing token.
     pub fn check_late_writer(
         &self,
         name: u32,

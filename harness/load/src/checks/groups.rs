@@ -1,8 +1,9 @@
-//! Checks that the messages of a queue's message group are delivered in order, and to one consumer at a time. A message
-//! may be redelivered only after its previous delivery could have ended, for example by a nack or a timeout.
+//! Checks that the messages of a queue's message group are delivered in order, and to one consumer
+//! at a time. A message may be redelivered only after its previous delivery could have ended, for
+//! example by a nack or a timeout.
 //!
-//! A consumer may report a delivery to this checker long after it ended. So the deliveries of a message are ordered by
-//! the server's delivery number, not by the time of the report.
+//! A consumer may report a delivery to this checker long after it ended. So the deliveries of a
+//! message are ordered by the server's delivery number, not by the time of the report.
 
 use super::Violation;
 
@@ -15,7 +16,8 @@ pub struct Handed {
     pub id: (u32, u64),
     /// The number of times that the message has been delivered, including this delivery.
     pub delivery: u32,
-    /// The earliest time at which the delivery can end, in milliseconds. [`GroupCheck::may_end`] lowers it.
+    /// The earliest time at which the delivery can end, in milliseconds. [`GroupCheck::may_end`]
+    /// lowers it.
     pub safe_until_ms: u64,
 }
 
@@ -48,8 +50,8 @@ struct Message {
 }
 
 impl GroupCheck {
-    /// Returns the next message's position in the group. Calls return the same position until that send is
-    /// acknowledged.
+    /// Returns the next message's position in the group. Calls return the same position until that
+    /// send is acknowledged.
     pub fn sending(&mut self) -> usize {
         self.messages.resize(self.sent + 1, Message::default());
         self.sent
@@ -68,10 +70,10 @@ impl GroupCheck {
     /// Checks the delivery of a known message.
     ///
     /// # Errors
-    /// `group-out-of-order` or `group-in-two-hands` if the group's previous message has not been acked.
-    /// `message-doubled` if the message was queued twice. `message-twice`, `message-after-ack` or `message-again-early`
-    /// for a redelivery that repeats a delivery number, follows a successful ack, or comes before the previous delivery
-    /// could have ended.
+    /// `group-out-of-order` or `group-in-two-hands` if the group's previous message has not been
+    /// acked. `message-doubled` if the message was queued twice. `message-twice`,
+    /// `message-after-ack` or `message-again-early` for a redelivery that repeats a delivery
+    /// number, follows a successful ack, or comes before the previous delivery could have ended.
     pub fn delivered(&mut self, now_ms: u64, it: Handed) -> Result<(), Violation> {
         let Message { last, is_gone, .. } = self.messages[it.place];
         if last.is_none_or(|last| last.delivery < it.delivery) {
@@ -90,8 +92,8 @@ impl GroupCheck {
         Violation::new(rule, format!("{it:?} at {now_ms} ms, after {last:?}"))
     }
 
-    /// Records that the delivery `it` may end as early as `at_ms`, so a redelivery from then on is legitimate. Called
-    /// before a nack is sent, or when the consumer's session may expire.
+    /// Records that the delivery `it` may end as early as `at_ms`, so a redelivery from then on is
+    /// legitimate. Called before a nack is sent, or when the consumer's session may expire.
     pub fn may_end(&mut self, it: Handed, at_ms: u64) {
         let last = self.messages[it.place].last.as_mut();
         if let Some(last) = last.filter(|last| last.delivery == it.delivery) {
@@ -107,8 +109,9 @@ impl GroupCheck {
     /// Checks the reply to an ack.
     ///
     /// # Errors
-    /// `message-after-ack` if the ack succeeded despite a later delivery. `group-in-two-hands` if the next message was
-    /// delivered although no ack succeeded. `message-lost` if the message is gone without any ack.
+    /// `message-after-ack` if the ack succeeded despite a later delivery. `group-in-two-hands` if
+    /// the next message was delivered although no ack succeeded. `message-lost` if the message is
+    /// gone without any ack.
     pub fn acked(&mut self, it: Handed, outcome: Outcome) -> Result<(), Violation> {
         let went_on = self.messages.get(it.place + 1).is_some_and(|next| next.last.is_some());
         let message = &mut self.messages[it.place];
@@ -124,7 +127,8 @@ impl GroupCheck {
         Violation::new(rule, format!("{it:?}, whose acknowledgement was {outcome:?}"))
     }
 
-    /// Returns the number of messages that were sent successfully but not acked. If the topic is empty, they are lost.
+    /// Returns the number of messages that were sent successfully but not acked. If the topic is
+    /// empty, they are lost.
     pub fn outstanding(&self) -> usize {
         self.messages[..self.sent].iter().filter(|message| message.acks == 0).count()
     }
@@ -138,8 +142,9 @@ mod tests {
     const AGAIN: Handed = Handed { delivery: 2, ..FIRST };
     const NEXT: Handed = Handed { place: 1, id: (0, 8), ..FIRST };
 
-    /// Sends three messages, delivers the first, and then applies the space-separated steps in `story`. Returns the
-    /// name of the violated rule, or else the number of messages that have not been acked.
+    /// Sends three messages, delivers the first, and then applies the space-separated steps in
+    /// `story`. Returns the name of the violated rule, or else the number of messages that have not
+    /// been acked.
     fn judge(story: &str) -> Result<usize, &'static str> {
         let mut check = GroupCheck::default();
         for _ in 0..3 {

@@ -1,14 +1,16 @@
 //! Checks mutual exclusion for a lock that has a TTL and no fencing token, as Redis clients use it.
 //!
-//! A *lease* is the period in which a holder can rely on the lock. It starts when the grant arrives. It ends when the
-//! holder sends the release, or at the latest one TTL after the holder sent its last successful acquire or extension.
-//! Leases must not overlap. All holders must read the same clock.
+//! A *lease* is the period in which a holder can rely on the lock. It starts when the grant
+//! arrives. It ends when the holder sends the release, or at the latest one TTL after the holder
+//! sent its last successful acquire or extension. Leases must not overlap. All holders must read
+//! the same clock.
 
 use super::Violation;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The safety margin for clock drift. A holder stops relying on its lock this long before the TTL ends.
+/// The safety margin for clock drift. A holder stops relying on its lock this long before the TTL
+/// ends.
 const MARGIN: Duration = Duration::from_millis(150);
 
 /// The period in which one holder can rely on its lock.
@@ -21,14 +23,15 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Starts a lease. `sent` is the time at which the acquire was sent, and `granted` the time at which its reply
-    /// arrived.
+    /// Starts a lease. `sent` is the time at which the acquire was sent, and `granted` the time at
+    /// which its reply arrived.
     pub fn new(token: &str, ttl: Duration, sent: Instant, granted: Instant) -> Lease {
         Lease { token: token.into(), ttl, from: granted, until: sent + ttl - MARGIN }
     }
 
-    /// Records a successful extension that was sent at `sent`. Success proves that the lock still had this holder's
-    /// token, so the lease counts as uninterrupted even if the extension was sent late.
+    /// Records a successful extension that was sent at `sent`. Success proves that the lock still
+    /// had this holder's token, so the lease counts as uninterrupted even if the extension was sent
+    /// late.
     pub fn extended(&mut self, sent: Instant) {
         self.until = sent + self.ttl - MARGIN;
     }

@@ -19,8 +19,8 @@ pub struct Grant {
     pub fence: u64,
     /// The time at which the grant arrived, in nanoseconds.
     pub at_ns: u64,
-    /// The time until which the grant is valid without another heartbeat, in nanoseconds: the send time of the acquire
-    /// plus the session's TTL.
+    /// The time until which the grant is valid without another heartbeat, in nanoseconds: the send
+    /// time of the acquire plus the session's TTL.
     pub until_ns: u64,
 }
 
@@ -29,8 +29,8 @@ pub struct Grant {
 struct Claim {
     /// The exclusive holder, or 0 if none is known.
     holder: u32,
-    /// The number of shared holders. It can be too high, because a holder can lose the lock without the checker
-    /// noticing.
+    /// The number of shared holders. It can be too high, because a holder can lose the lock without
+    /// the checker noticing.
     sharers: u32,
     fence_last: u64,
     /// The fencing token of the last exclusive grant.
@@ -48,8 +48,8 @@ struct Share {
 
 /// Checks that the grants of each lock do not conflict. Locks are identified by index.
 ///
-/// A holder's claim is the time from the arrival of its grant until it sends the release. The lock is certainly held
-/// during that time, so a conflicting grant within it is a violation.
+/// A holder's claim is the time from the arrival of its grant until it sends the release. The lock
+/// is certainly held during that time, so a conflicting grant within it is a violation.
 pub struct LockCheck {
     claims: Vec<Claim>,
     /// The shared grants, indexed by holder id. A holder has at most one.
@@ -57,8 +57,8 @@ pub struct LockCheck {
 }
 
 impl LockCheck {
-    /// Creates a checker for `names` locks, all initially free. Holders with ids up to `sharers` may hold them in
-    /// shared mode.
+    /// Creates a checker for `names` locks, all initially free. Holders with ids up to `sharers`
+    /// may hold them in shared mode.
     pub fn new(names: usize, sharers: usize) -> LockCheck {
         let (claims, shares) = (vec![Claim::default(); names], vec![Share::default(); sharers + 1]);
         LockCheck { claims, shares }
@@ -67,8 +67,9 @@ impl LockCheck {
     /// Checks a grant.
     ///
     /// # Errors
-    /// `lock-overlap` if it conflicts with a grant that is still held, and `fence-not-rising` if its fencing token is
-    /// not above the lock's previous one. The tokens of concurrent shared grants may arrive in any order.
+    /// `lock-overlap` if it conflicts with a grant that is still held, and `fence-not-rising` if
+    /// its fencing token is not above the lock's previous one. The tokens of concurrent shared
+    /// grants may arrive in any order.
     pub fn granted(&mut self, grant: Grant) -> Result<(), Violation> {
         assert!(grant.holder != 0, "holder 0 means nobody");
         let claim = &mut self.claims[grant.name as usize];
@@ -122,7 +123,8 @@ impl LockCheck {
         Ok(())
     }
 
-    /// Records that `holder` no longer holds the lock: it has sent its release, or considers the lock lost.
+    /// Records that `holder` no longer holds the lock: it has sent its release, or considers the
+    /// lock lost.
     pub fn given_up(&mut self, name: u32, holder: u32) {
         let claim = &mut self.claims[name as usize];
         if claim.holder == holder {

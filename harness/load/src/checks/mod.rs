@@ -1,33 +1,37 @@
-//! Checkers. Each verifies one guarantee from the client's side, and is simpler than the code that provides it.
+//! Checkers. Each verifies one guarantee from the client's side, and is simpler than the code that
+//! provides it.
 //!
 //! # How it works
 //!
-//! One thread sees every request leave and every reply arrive, so it observes a true history: a request takes effect
-//! after the checker records its send, and before the checker records its reply. The checkers compare replies with that
-//! history, and keep a few bytes per lock, key or message.
+//! One thread sees every request leave and every reply arrive, so it observes a true history: a
+//! request takes effect after the checker records its send, and before the checker records its
+//! reply. The checkers compare replies with that history, and keep a few bytes per lock, key or
+//! message.
 //!
-//! - [`LockCheck`]: no conflicting grant arrives between a grant and its release, and fencing tokens increase.
-//! - [`FenceCheck`]: no two grants have the same fencing token, and a holder whose write is refused knows that it lost
-//!   the lock.
+//! - [`LockCheck`]: no conflicting grant arrives between a grant and its release, and fencing
+//!   tokens increase.
+//! - [`FenceCheck`]: no two grants have the same fencing token, and a holder whose write is refused
+//!   knows that it lost the lock.
 //! - [`CycleCheck`]: the youngest transaction of a deadlock cycle is its only victim.
-//! - [`QueueCheck`]: each acknowledged push is delivered, never twice under one delivery number, and never after its
-//!   ack.
-//! - [`GroupCheck`]: like `QueueCheck`, for many threads. It also checks that a message group is delivered in order, to
-//!   one consumer at a time.
+//! - [`QueueCheck`]: each acknowledged push is delivered, never twice under one delivery number,
+//!   and never after its ack.
+//! - [`GroupCheck`]: like `QueueCheck`, for many threads. It also checks that a message group is
+//!   delivered in order, to one consumer at a time.
 //! - [`CacheCheck`]: no read is stale, a version has one value, and a write is applied once.
 //! - [`SeenCheck`]: no read is stale, across many threads.
-//! - [`RisingCheck`]: no read is stale, across processes. Each process checks its own reads, because they are too
-//!   frequent to send to one checker.
+//! - [`RisingCheck`]: no read is stale, across processes. Each process checks its own reads,
+//!   because they are too frequent to send to one checker.
 //! - [`ChangeCheck`]: a watcher receives every change once, in order.
-//! - [`CounterCheck`], [`PushCheck`]: a write that is retried with an idempotency key is applied once.
+//! - [`CounterCheck`], [`PushCheck`]: a write that is retried with an idempotency key is applied
+//!   once.
 //! - [`lists_its_grant`]: a session's list of grants includes each lock that it holds.
 //! - [`LeaseCheck`]: a lock with a TTL and no fencing token never has two holders.
 //! - [`RegisterCheck`]: an acknowledged write is never lost, and a refused one is never applied.
 //!
 //! # Left out
 //!
-//! A full linearizability check (Wing and Gong) is too slow for a benchmark. These checkers cover the consequences that
-//! a client would notice, and the simulator checks more.
+//! A full linearizability check (Wing and Gong) is too slow for a benchmark. These checkers cover
+//! the consequences that a client would notice, and the simulator checks more.
 
 mod cache;
 mod changes;
@@ -86,7 +90,8 @@ pub struct Violations {
 }
 
 impl Violations {
-    /// Records the violation in `verdict`, if any. All violations are counted, but only the first few are stored.
+    /// Records the violation in `verdict`, if any. All violations are counted, but only the first
+    /// few are stored.
     pub fn take(&mut self, verdict: Result<(), Violation>) {
         let Err(violation) = verdict else { return };
         self.total += 1;

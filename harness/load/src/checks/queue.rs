@@ -1,16 +1,18 @@
-//! Checks that every acknowledged push is delivered, and that no message is delivered after its ack.
+//! Checks that every acknowledged push is delivered, and that no message is delivered after its
+//! ack.
 
 use super::Violation;
 
 /// The bit of a message's state byte that is set once its push is acknowledged.
 const PUSHED: u8 = 0x80;
-/// The bit of a message's state byte that is set once its ack is confirmed, which means that the message is gone.
+/// The bit of a message's state byte that is set once its ack is confirmed, which means that the
+/// message is gone.
 const GONE: u8 = 0x40;
 /// The mask for the last observed delivery number in a message's state byte. The number saturates.
 const DELIVERY: u8 = 0x3f;
 
-/// Tracks each message's state in one byte. The checker numbers the messages, and each payload carries its message's
-/// number.
+/// Tracks each message's state in one byte. The checker numbers the messages, and each payload
+/// carries its message's number.
 pub struct QueueCheck {
     messages: Vec<u8>,
     redelivered: u64,
@@ -36,8 +38,9 @@ impl QueueCheck {
     /// Checks the delivery of a message.
     ///
     /// # Errors
-    /// `message-invented` if the message was never pushed, `message-after-ack` if its ack was already confirmed, and
-    /// `message-twice` if this or a later delivery of the message was seen before.
+    /// `message-invented` if the message was never pushed, `message-after-ack` if its ack was
+    /// already confirmed, and `message-twice` if this or a later delivery of the message was seen
+    /// before.
     pub fn delivered(&mut self, number: u64, delivery: u32) -> Result<(), Violation> {
         let known = usize::try_from(number).ok().and_then(|n| self.messages.get_mut(n));
         let Some(message) = known else {
@@ -83,7 +86,8 @@ impl QueueCheck {
         self.messages.len() as u64
     }
 
-    /// Returns the number of redeliveries, which follow a visibility timeout or the end of a session.
+    /// Returns the number of redeliveries, which follow a visibility timeout or the end of a
+    /// session.
     pub fn redelivered(&self) -> u64 {
         self.redelivered
     }

@@ -1,10 +1,11 @@
-//! Checks linearizability of a register that has a single client. A write may have an unknown outcome.
+//! Checks linearizability of a register that has a single client. A write may have an unknown
+//! outcome.
 
 use super::Violation;
 use std::collections::BTreeSet;
 
-/// Checks the reads of a register (one stored number). No two writes have the same value, so a value identifies its
-/// write. The value 0 means that the register does not exist.
+/// Checks the reads of a register (one stored number). No two writes have the same value, so a
+/// value identifies its write. The value 0 means that the register does not exist.
 ///
 /// A write with an unknown outcome may be applied once, at any later time, even after newer writes.
 #[derive(Default)]
@@ -35,7 +36,8 @@ impl RegisterCheck {
     /// Checks a read.
     ///
     /// # Errors
-    /// `refused-write-applied` for the value of a refused write, and `write-lost` for any other impossible value.
+    /// `refused-write-applied` for the value of a refused write, and `write-lost` for any other
+    /// impossible value.
     pub fn read(&mut self, value: u64) -> Result<(), Violation> {
         let expected = std::mem::replace(&mut self.value, value);
         if value == expected || self.unknown.remove(&value) {

@@ -3,7 +3,8 @@
 use super::{QueueCheck, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A counter with one writer, which adds 1 at a time. An increment with an unknown outcome may be applied once, at any later time.
+/// A counter with one writer, which adds 1 at a time. An increment with an unknown outcome may be
+/// applied once, at any later time.
 #[derive(Default)]
 pub struct CounterCheck {
     /// The last value that the writer saw.
@@ -54,8 +55,9 @@ impl CounterCheck {
     }
 }
 
-/// Extends [`QueueCheck`] for a queue with one consumer, whose pushes are retried with idempotency keys. It also checks
-/// that a message always has the same id despite the retries, and is redelivered until the consumer acks it.
+/// Extends [`QueueCheck`] for a queue with one consumer, whose pushes are retried with idempotency
+/// keys. It also checks that a message always has the same id despite the retries, and is
+/// redelivered until the consumer acks it.
 pub struct PushCheck {
     queue: QueueCheck,
     ids: BTreeMap<u64, String>,
@@ -99,8 +101,8 @@ impl PushCheck {
         self.queue.delivered(number, delivery)
     }
 
-    /// Records that an ack was sent for a delivered message. If the server confirmed the ack, a later delivery is a
-    /// violation. Otherwise a redelivery is allowed but not required.
+    /// Records that an ack was sent for a delivered message. If the server confirmed the ack, a
+    /// later delivery is a violation. Otherwise a redelivery is allowed but not required.
     pub fn acked(&mut self, number: u64, is_confirmed: bool) {
         self.outstanding.remove(&number);
         if is_confirmed && number < self.queue.messages() {
@@ -120,11 +122,12 @@ impl PushCheck {
     }
 }
 
-/// Checks that a session's list of grants includes a lock that the session holds. A client that missed the reply to its
-/// acquire needs this list to get the token that releases the lock.
+/// Checks that a session's list of grants includes a lock that the session holds. A client that
+/// missed the reply to its acquire needs this list to get the token that releases the lock.
 ///
-/// `listed` has the fencing tokens in the list. `before` and `after` are the fencing token of the session's grant, read
-/// before and after the list was fetched. If they are equal, the lock was held throughout.
+/// `listed` has the fencing tokens in the list. `before` and `after` are the fencing token of the
+/// session's grant, read before and after the list was fetched. If they are equal, the lock was
+/// held throughout.
 ///
 /// # Errors
 /// `lock-without-token` if the listing omits a grant that was held throughout.

@@ -4,22 +4,25 @@
 //!
 //! All processes share two bounds for each key:
 //!
-//! - The lower bound is the highest number that is known to be written, because its write was acknowledged or some
-//!   process has read it.
+//! - The lower bound is the highest number that is known to be written, because its write was
+//!   acknowledged or some process has read it.
 //! - The upper bound is the highest number whose write was attempted.
 //!
-//! A read must return a number within the bounds. The reader loads the lower bound before the read and the upper bound
-//! after it, so pausing a reader can only widen the range and never causes a false alarm.
+//! A read must return a number within the bounds. The reader loads the lower bound before the read
+//! and the upper bound after it, so pausing a reader can only widen the range and never causes a
+//! false alarm.
 
 use super::Violation;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The name of the violation in which a read returns an older value than was already known when the read began.
+/// The name of the violation in which a read returns an older value than was already known when the
+/// read began.
 pub const STALE: &str = "stale-read";
 /// The name of the violation in which a read returns a value that no client attempted to write.
 pub const UNASKED: &str = "read-unasked";
 
-/// Checks reads of keys whose values only increase. Keys are identified by index, and each has one writer at a time.
+/// Checks reads of keys whose values only increase. Keys are identified by index, and each has one
+/// writer at a time.
 #[derive(Clone, Copy)]
 pub struct RisingCheck<'a> {
     known: &'a [AtomicU64],
@@ -27,8 +30,9 @@ pub struct RisingCheck<'a> {
 }
 
 impl<'a> RisingCheck<'a> {
-    /// Creates a checker that stores its state in `numbers`. The first half has each key's highest number known to be
-    /// written, and the second half its highest attempted number. Both are 0 for a key that was never written.
+    /// Creates a checker that stores its state in `numbers`. The first half has each key's highest
+    /// number known to be written, and the second half its highest attempted number. Both are 0 for
+    /// a key that was never written.
     pub fn new(numbers: &'a [AtomicU64]) -> RisingCheck<'a> {
         let (known, attempted) = numbers.split_at(numbers.len() / 2);
         assert_eq!(known.len(), attempted.len(), "each key has two numbers");
@@ -40,7 +44,8 @@ impl<'a> RisingCheck<'a> {
         self.attempted[key].fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// Records that `number` is known to be written: its write was acknowledged, or its writer has read it back.
+    /// Records that `number` is known to be written: its write was acknowledged, or its writer has
+    /// read it back.
     pub fn confirm(&self, key: usize, number: u64) {
         self.known[key].fetch_max(number, Ordering::SeqCst);
     }
@@ -51,11 +56,12 @@ impl<'a> RisingCheck<'a> {
         self.known[key].load(Ordering::SeqCst)
     }
 
-    /// Checks the result of a read. `floor` is the key's highest known number when the read began. The number 0 means
-    /// that the key was absent.
+    /// Checks the result of a read. `floor` is the key's highest known number when the read began.
+    /// The number 0 means that the key was absent.
     ///
     /// # Errors
-    /// [`STALE`] if `number` is below `floor`. [`UNASKED`] if it exceeds the highest number that any write attempted.
+    /// [`STALE`] if `number` is below `floor`. [`UNASKED`] if it exceeds the highest number that
+    /// any write attempted.
     #[inline]
     pub fn read(&self, key: usize, floor: u64, number: u64) -> Result<(), Violation> {
         if number == floor {

@@ -1,5 +1,5 @@
-//! Checks for stale reads: each read must return a version at least as new as any that a thread saw before the read
-//! began.
+//! Checks for stale reads: each read must return a version at least as new as any that a thread saw
+//! before the read began.
 
 use super::Violation;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,7 +22,8 @@ impl SeenCheck {
         self.versions[key as usize].load(Ordering::SeqCst)
     }
 
-    /// Checks the version that a read returned. `floor` is the key's highest known version when the read began.
+    /// Checks the version that a read returned. `floor` is the key's highest known version when the
+    /// read began.
     ///
     /// # Errors
     /// `stale-read` when the version is below the floor.
@@ -35,7 +36,8 @@ impl SeenCheck {
         Ok(())
     }
 
-    /// Checks the version that a write created. `floor` is the key's highest known version when the write began.
+    /// Checks the version that a write created. `floor` is the key's highest known version when the
+    /// write began.
     ///
     /// # Errors
     /// `version-not-rising` when its version is not above the floor.
@@ -48,10 +50,12 @@ impl SeenCheck {
         Ok(())
     }
 
-    /// Checks a read that found no entry. `floor` is the key's highest known version when the read began.
+    /// Checks a read that found no entry. `floor` is the key's highest known version when the read
+    /// began.
     ///
     /// # Errors
-    /// `line-lost` if the key existed before the read began, because the workloads never delete keys.
+    /// `line-lost` if the key existed before the read began, because the workloads never delete
+    /// keys.
     pub fn missing(&self, key: u32, floor: u64) -> Result<(), Violation> {
         if floor == 0 {
             return Ok(());
@@ -61,8 +65,8 @@ impl SeenCheck {
 
     fn learn(&self, key: u32, version: u64) {
         let known = &self.versions[key as usize];
-        // Update the atomic only if the version is new. Most reads see no new version, and an unconditional write would
-        // make the threads contend for its CPU cache line.
+        // Update the atomic only if the version is new. Most reads see no new version, and an
+        // unconditional write would make the threads contend for its CPU cache line.
         if known.load(Ordering::SeqCst) < version {
             known.fetch_max(version, Ordering::SeqCst);
         }

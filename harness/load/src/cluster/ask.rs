@@ -45,8 +45,8 @@ pub enum AskError {
 pub struct Topology {
     /// The placement epoch.
     pub epoch: u64,
-    /// The base number of shards. While the shard count is being doubled, this is still the old count.
-    /// [`Topology::layout`] also includes the shards that have been split off so far.
+    /// The base number of shards. While the shard count is being doubled, this is still the old
+    /// count. [`Topology::layout`] also includes the shards that have been split off so far.
     pub shards: u32,
     /// The nodes.
     pub nodes: Vec<Node>,
@@ -84,13 +84,14 @@ pub struct Ask {
     stream: Socket,
     buffer: Vec<u8>,
     request: u64,
-    /// The latest shard layout that the node has sent. It is `None` until `follow` subscribes to layout changes.
+    /// The latest shard layout that the node has sent. It is `None` until `follow` subscribes to
+    /// layout changes.
     layout: Option<Layout>,
 }
 
 impl Ask {
-    /// Connects to a node and sends `Hello` to its engine with index `engine`. `wait_max` is the timeout of each socket
-    /// operation.
+    /// Connects to a node and sends `Hello` to its engine with index `engine`. `wait_max` is the
+    /// timeout of each socket operation.
     ///
     /// # Errors
     /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
@@ -119,8 +120,8 @@ impl Ask {
         Ok((ask, welcome))
     }
 
-    /// Sends `Hello`, offering at most the given protocol version. With version 1 the node sends only the error codes
-    /// of that version.
+    /// Sends `Hello`, offering at most the given protocol version. With version 1 the node sends
+    /// only the error codes of that version.
     ///
     /// # Errors
     /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
@@ -161,7 +162,8 @@ impl Ask {
     /// Sends one frame, and returns the kind and body of its reply.
     ///
     /// # Errors
-    /// [`AskError::Refused`] if the node sends an error frame, and another [`AskError`] if no valid frame arrives.
+    /// [`AskError::Refused`] if the node sends an error frame, and another [`AskError`] if no valid
+    /// frame arrives.
     pub fn call(
         &mut self,
         kind: Kind,
@@ -200,7 +202,8 @@ impl Ask {
         self.stream.write_all(&frame).map_err(|why| self.unreachable(why))
     }
 
-    /// Sends requests in one write, without waiting for replies. Returns the number of requests sent.
+    /// Sends requests in one write, without waiting for replies. Returns the number of requests
+    /// sent.
     ///
     /// # Errors
     /// [`AskError::Unreachable`] if an operation on the socket fails.
@@ -222,7 +225,8 @@ impl Ask {
     /// Waits for the next frame.
     ///
     /// # Errors
-    /// [`AskError::Refused`] if the node sends an error frame, and another [`AskError`] if no valid frame arrives.
+    /// [`AskError::Refused`] if the node sends an error frame, and another [`AskError`] if no valid
+    /// frame arrives.
     pub fn receive(&mut self) -> Result<(Kind, Vec<u8>), AskError> {
         self.receive_with_header().map(|(header, body)| (header.kind, body))
     }
@@ -297,8 +301,8 @@ impl Ask {
         })
     }
 
-    /// Subscribes to changes of the shard layout, and returns the current layout. Returns `None` if the node's version
-    /// does not support splits.
+    /// Subscribes to changes of the shard layout, and returns the current layout. Returns `None` if
+    /// the node's version does not support splits.
     ///
     /// # Errors
     /// [`AskError`] if the node is unreachable, refuses the request or sends an unexpected reply.
@@ -311,7 +315,8 @@ impl Ask {
         Ok(self.layout)
     }
 
-    /// Returns the shard layout as of the last received frame, or `None` before `follow` has succeeded.
+    /// Returns the shard layout as of the last received frame, or `None` before `follow` has
+    /// succeeded.
     pub fn layout(&self) -> Option<Layout> {
         self.layout
     }

@@ -17,11 +17,11 @@ pub struct ClusterConfig {
     pub shards: Option<u32>,
     /// The server binary. The default is the `tercetd` next to this program.
     pub tercetd: Option<PathBuf>,
-    /// Node 1's client port. Further nodes use consecutive ports. A node's HTTP port is its client port plus 80, and
-    /// its Redis port is its client port minus 21. `None` chooses free ports.
+    /// Node 1's client port. Further nodes use consecutive ports. A node's HTTP port is its client
+    /// port plus 80, and its Redis port is its client port minus 21. `None` chooses free ports.
     pub first_port: Option<u16>,
-    /// True if the nodes are started with `--resp`, to serve the Redis protocol. Server versions older than feature
-    /// level 18 reject `--resp`.
+    /// True if the nodes are started with `--resp`, to serve the Redis protocol. Server versions
+    /// older than feature level 18 reject `--resp`.
     pub resp: bool,
     /// The parent directory of all nodes' data directories and logs. It is created if necessary.
     pub data_dir: PathBuf,
@@ -29,18 +29,21 @@ pub struct ClusterConfig {
     pub keep: Keep,
     /// Further flags for every node, such as `--wal direct`.
     pub flags: Vec<String>,
-    /// The CPUs to which each node is pinned, in node order. A node with a missing or empty entry is not pinned.
+    /// The CPUs to which each node is pinned, in node order. A node with a missing or empty entry
+    /// is not pinned.
     pub cpus: Vec<Vec<usize>>,
     /// The network location of each node, in order. If empty, all nodes use the loopback interface.
     pub homes: Vec<Home>,
     /// Each node's limit on open files. `None` inherits this process's limit.
     pub files_max: Option<u64>,
-    /// The node secret, which makes the nodes require TLS and credentials. `None` starts a cluster without security.
+    /// The node secret, which makes the nodes require TLS and credentials. `None` starts a cluster
+    /// without security.
     pub secret: Option<Secret>,
 }
 
 impl ClusterConfig {
-    /// Generates a node secret, writes it into the data directory, and returns a configuration that uses the secret.
+    /// Generates a node secret, writes it into the data directory, and returns a configuration that
+    /// uses the secret.
     ///
     /// # Errors
     /// [`ClusterError::Io`] if the secret cannot be written.

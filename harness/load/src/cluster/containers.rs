@@ -1,16 +1,17 @@
-//! Runs a benchmark's nodes in Docker containers, from the release image and with the same security options as the
-//! compose files.
+//! Runs a benchmark's nodes in Docker containers, from the release image and with the same security
+//! options as the compose files.
 //!
 //! # How it works
 //!
-//! A node's [`Home`] can put a command in front of `tercetd`. Here that command is `docker run`, which stays in the
-//! foreground and forwards signals. So a [`Cluster`] starts and stops these nodes like local ones. They share an
-//! internal network, which the host can reach. Their data is in the same directory as that of local nodes, so both are
-//! measured on the same disk.
+//! A node's [`Home`] can put a command in front of `tercetd`. Here that command is `docker run`,
+//! which stays in the foreground and forwards signals. So a [`Cluster`] starts and stops these
+//! nodes like local ones. They share an internal network, which the host can reach. Their data is
+//! in the same directory as that of local nodes, so both are measured on the same disk.
 //!
 //! # Left out
 //!
-//! Fault injection: SIGKILL ends `docker run`, but not its container. Remote Docker daemons are not supported.
+//! Fault injection: SIGKILL ends `docker run`, but not its container. Remote Docker daemons are not
+//! supported.
 
 use super::{Cluster, ClusterConfig, ClusterError, Home};
 use std::io;
@@ -45,8 +46,9 @@ impl Containers {
             why: io::Error::other(why),
         })?;
         let name = format!("tercet-bench-{}", std::process::id());
-        // The nodes need fixed addresses, which Docker allows only in a network created with `--subnet`. So create the
-        // network once to let Docker choose a free subnet, then recreate it with that subnet.
+        // The nodes need fixed addresses, which Docker allows only in a network created with
+        // `--subnet`. So create the network once to let Docker choose a free subnet, then recreate
+        // it with that subnet.
         docker(&["network", "create", "--internal", &name])?;
         let subnet = docker(&["network", "inspect", "-f{{(index .IPAM.Config 0).Subnet}}", &name]);
         docker(&["network", "rm", &name])?;
@@ -107,8 +109,8 @@ impl Containers {
     fn remove(&self) -> Result<(), ClusterError> {
         let left = docker(&["ps", "-aq", &format!("--filter=network={}", self.name)])?;
         for container in left.lines() {
-            // Ignore errors, because `docker run --rm` may already be removing the container. If the container
-            // survives, removing the network below fails and reports it.
+            // Ignore errors, because `docker run --rm` may already be removing the container. If
+            // the container survives, removing the network below fails and reports it.
             let _ = docker(&["rm", "--force", "--volumes", container]);
         }
         docker(&["network", "rm", &self.name]).map(drop)

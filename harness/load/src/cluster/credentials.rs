@@ -1,5 +1,5 @@
-//! The credentials that the harness uses to connect to a cluster, whether through the client library, raw frames or
-//! HTTP.
+//! The credentials that the harness uses to connect to a cluster, whether through the client
+//! library, raw frames or HTTP.
 
 use super::Socket;
 use client::{Config, ConnectionString};
@@ -10,8 +10,8 @@ use std::time::Duration;
 use std::{fmt, io};
 use tls::Connector;
 
-/// The security settings of a connection string: the trusted CAs, and a token or a certificate. The default has none,
-/// and selects plain TCP.
+/// The security settings of a connection string: the trusted CAs, and a token or a certificate. The
+/// default has none, and selects plain TCP.
 #[derive(Clone, Default)]
 pub struct Credentials(Option<Arc<Secure>>);
 
@@ -19,8 +19,8 @@ struct Secure {
     string: ConnectionString,
     connector: Connector,
     token: String,
-    /// Maps each IP address to the host name from which it was resolved. If the connection string has `ca-file`, the
-    /// TLS handshake checks the node's certificate against this name.
+    /// Maps each IP address to the host name from which it was resolved. If the connection string
+    /// has `ca-file`, the TLS handshake checks the node's certificate against this name.
     hosts: Mutex<BTreeMap<IpAddr, String>>,
 }
 
@@ -53,8 +53,8 @@ impl Credentials {
         Ok(Credentials(Some(Arc::new(Secure { string, connector, token, hosts }))))
     }
 
-    /// Returns credentials that trust the same CAs but present `token`. With an empty token, the client does not
-    /// authenticate.
+    /// Returns credentials that trust the same CAs but present `token`. With an empty token, the
+    /// client does not authenticate.
     ///
     /// # Panics
     /// If these are the credentials of plain TCP.
@@ -119,8 +119,8 @@ impl Secure {
 }
 
 impl Servers {
-    /// The environment variable in which a child process gets the connection string. An argument would show the token in the
-    /// process list.
+    /// The environment variable in which a child process gets the connection string. An argument
+    /// would show the token in the process list.
     pub const VARIABLE: &str = "TERCET_SERVERS";
 
     /// Returns the connection string that the parent process has put into [`Servers::VARIABLE`].

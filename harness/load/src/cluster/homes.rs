@@ -19,8 +19,8 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Sets the IP address on which a stopped node will listen after its next start. The list of initial members that
-    /// is passed as `--peers` keeps the old address.
+    /// Sets the IP address on which a stopped node will listen after its next start. The list of
+    /// initial members that is passed as `--peers` keeps the old address.
     pub fn readdress(&mut self, node: u32, ip: IpAddr) {
         let process = self.process_mut(node);
         assert!(process.child.is_none(), "node {node} runs");

@@ -27,12 +27,14 @@ impl Http {
     /// Connects. `wait_max` is the timeout for each later read and write.
     ///
     /// # Errors
-    /// If the connection cannot be opened. The other methods fail on a timeout or a malformed response.
+    /// If the connection cannot be opened. The other methods fail on a timeout or a malformed
+    /// response.
     pub fn connect(address: SocketAddr, wait_max: Duration) -> io::Result<Http> {
         Http::connect_as(address, Credentials::none(), wait_max)
     }
 
-    /// Like [`Http::connect`], but with credentials. If they include a token, it is sent with every request.
+    /// Like [`Http::connect`], but with credentials. If they include a token, it is sent with every
+    /// request.
     ///
     /// # Errors
     /// If the connection cannot be opened.
@@ -45,8 +47,8 @@ impl Http {
         Ok(Http { socket, credentials: credentials.clone() })
     }
 
-    /// Sends a request and reads the whole response. `line` has the method and the target, optionally followed by
-    /// header lines.
+    /// Sends a request and reads the whole response. `line` has the method and the target,
+    /// optionally followed by header lines.
     pub fn ask(&mut self, line: &str, body: &[u8]) -> io::Result<Answer> {
         self.send(line, body)?;
         if line.starts_with("HEAD ") { self.head() } else { self.answer() }
@@ -128,7 +130,8 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// Returns the string at a JSON pointer in the response body, or an empty string if there is none.
+    /// Returns the string at a JSON pointer in the response body, or an empty string if there is
+    /// none.
     pub fn text(&self, pointer: &str) -> String {
         self.json().pointer(pointer).and_then(Value::as_str).unwrap_or_default().into()
     }

@@ -1,8 +1,8 @@
 //! Starts a `tercetd` that exits when this process does.
 //!
-//! Linux can signal a child when its parent dies, but the child must request that itself. Doing so between fork and
-//! exec would need `unsafe`. So the child starts as `tercet-bench`, with a hidden command that requests the signal,
-//! sets the CPU affinity, and then execs `tercetd`.
+//! Linux can signal a child when its parent dies, but the child must request that itself. Doing so
+//! between fork and exec would need `unsafe`. So the child starts as `tercet-bench`, with a hidden
+//! command that requests the signal, sets the CPU affinity, and then execs `tercetd`.
 
 use rustix::process::Signal;
 use std::fs::File;
@@ -28,8 +28,9 @@ pub struct Launch {
 }
 
 impl Launch {
-    /// Starts the program. `launcher` is the path of `tercet-bench`. If it is given, the program is started through the
-    /// hidden `__launch` command, which pins the program to `self.cpus` and makes it exit with this process.
+    /// Starts the program. `launcher` is the path of `tercet-bench`. If it is given, the program is
+    /// started through the hidden `__launch` command, which pins the program to `self.cpus` and
+    /// makes it exit with this process.
     ///
     /// # Errors
     /// When the program or the log can't be opened.
@@ -45,15 +46,15 @@ impl Launch {
             }
             None => Command::new(&self.program),
         };
-        // Put the child in its own process group, so that Ctrl-C does not reach it and this process can stop it
-        // gracefully.
+        // Put the child in its own process group, so that Ctrl-C does not reach it and this process
+        // can stop it gracefully.
         command.args(&self.arguments).process_group(0);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()
     }
 }
 
-/// Execs another program for [`Launch::start`]. The arguments are `PARENT CPUS PROGRAM ARGUMENTS...`. Returns only on
-/// failure.
+/// Execs another program for [`Launch::start`]. The arguments are
+/// `PARENT CPUS PROGRAM ARGUMENTS...`. Returns only on failure.
 pub fn exec_program(arguments: &[String]) -> io::Error {
     let [parent, cpus, program, rest @ ..] = arguments else {
         return io::Error::new(io::ErrorKind::InvalidInput, "too few arguments");
@@ -107,8 +108,8 @@ pub fn usable_cpus() -> Vec<usize> {
     }
 }
 
-/// Finds a program in this executable's directory or in its parent. The parent is searched because Cargo puts test
-/// binaries in the `deps` subdirectory.
+/// Finds a program in this executable's directory or in its parent. The parent is searched because
+/// Cargo puts test binaries in the `deps` subdirectory.
 pub fn sibling_program(name: &str) -> Option<PathBuf> {
     let me = std::env::current_exe().ok()?;
     let near = me.parent()?;

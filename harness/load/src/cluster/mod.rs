@@ -2,17 +2,18 @@
 //!
 //! # How it works
 //!
-//! Free ports are found by binding port 0, and stay reserved until the cluster is dropped. Each node has its own data
-//! directory and log under a common directory. A node is ready when `GET /readyz` returns 200. The cluster is ready
-//! when every shard has a leader.
+//! Free ports are found by binding port 0, and stay reserved until the cluster is dropped. Each
+//! node has its own data directory and log under a common directory. A node is ready when
+//! `GET /readyz` returns 200. The cluster is ready when every shard has a leader.
 //!
-//! A cluster with a [`Secret`] requires TLS and credentials. The methods of `Cluster` then authenticate as the
-//! administrator.
+//! A cluster with a [`Secret`] requires TLS and credentials. The methods of `Cluster` then
+//! authenticate as the administrator.
 //!
 //! # Invariants
 //!
-//! - No node outlives its [`Cluster`], because dropping the cluster stops the nodes. The kernel also stops a node when
-//!   the thread that started it exits, so start and restart nodes on a thread that lives as long as the cluster.
+//! - No node outlives its [`Cluster`], because dropping the cluster stops the nodes. The kernel
+//!   also stops a node when the thread that started it exits, so start and restart nodes on a
+//!   thread that lives as long as the cluster.
 //! - Every wait has a timeout, whose error includes the last lines of the node's log.
 
 pub mod ask;
@@ -83,8 +84,8 @@ pub struct Process {
     /// The time from the node's latest start until it was ready, in milliseconds.
     pub startup_ms: f64,
     child: Option<Child>,
-    /// The process id of `tercetd` if it runs in a container. In that case `child` is the `docker run` process, not the
-    /// server.
+    /// The process id of `tercetd` if it runs in a container. In that case `child` is the
+    /// `docker run` process, not the server.
     server: Option<u32>,
     started: Instant,
 }
@@ -132,13 +133,14 @@ impl Cluster {
     /// Starts all nodes and waits until every shard has a leader.
     ///
     /// # Errors
-    /// [`ClusterError`] if a node fails to start, or the leaders are not elected in time. No node is left running.
+    /// [`ClusterError`] if a node fails to start, or the leaders are not elected in time. No node
+    /// is left running.
     pub fn start(config: ClusterConfig) -> Result<Cluster, ClusterError> {
         Cluster::start_polling_every(POLL_INTERVAL, config)
     }
 
-    /// Like [`Cluster::start`], but with another pause between the checks of a node's readiness. A longer pause saves the
-    /// nodes CPU time, and makes the measured startup times coarser.
+    /// Like [`Cluster::start`], but with another pause between the checks of a node's readiness. A
+    /// longer pause saves the nodes CPU time, and makes the measured startup times coarser.
     ///
     /// # Errors
     /// As for [`Cluster::start`].
@@ -179,8 +181,8 @@ impl Cluster {
         }
         let since = Instant::now();
         for node in 1..=cluster.config.nodes {
-            // `node` may fail to become ready because another node has exited. So check all nodes for exits before
-            // returning the error in `ready`: the exited node's log has the cause.
+            // `node` may fail to become ready because another node has exited. So check all nodes
+            // for exits before returning the error in `ready`: the exited node's log has the cause.
             let ready = cluster.wait_ready(node);
             (1..=cluster.config.nodes).try_for_each(|other| cluster.check(other))?;
             ready?;
@@ -200,7 +202,8 @@ impl Cluster {
         self.nodes.iter().map(|node| node.address).collect()
     }
 
-    /// Returns the administrator's credentials, which are empty if the cluster runs without security.
+    /// Returns the administrator's credentials, which are empty if the cluster runs without
+    /// security.
     pub fn credentials(&self) -> &Credentials {
         self.config.secret.as_ref().map_or(Credentials::none(), |secret| &secret.admin)
     }
@@ -215,7 +218,8 @@ impl Cluster {
         self.config.secret.as_ref()
     }
 
-    /// Uses this node secret for all later node starts, and its administrator's credentials for all later requests.
+    /// Uses this node secret for all later node starts, and its administrator's credentials for all
+    /// later requests.
     pub fn secure_with(&mut self, secret: Secret) {
         self.config.secret = Some(secret);
     }
@@ -246,8 +250,8 @@ impl Cluster {
         self.tercetd = tercetd;
     }
 
-    /// Sends a signal to a node, if the node is running. For SIGSTOP, waits until all of the node's threads have
-    /// stopped.
+    /// Sends a signal to a node, if the node is running. For SIGSTOP, waits until all of the node's
+    /// threads have stopped.
     ///
     /// # Errors
     /// [`ClusterError::Io`] if the signal cannot be sent.
@@ -274,8 +278,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a node with SIGTERM and returns its exit status. If it still runs after [`STOP_MAX`], kills it with
-    /// SIGKILL and returns `None`.
+    /// Stops a node with SIGTERM and returns its exit status. If it still runs after [`STOP_MAX`],
+    /// kills it with SIGKILL and returns `None`.
     ///
     /// # Errors
     /// [`ClusterError::Io`] if signalling the node or waiting for its exit fails.
@@ -300,8 +304,8 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Starts a stopped node and waits until it is ready. `flags` override the configured ones. Returns the startup
-    /// time.
+    /// Starts a stopped node and waits until it is ready. `flags` override the configured ones.
+    /// Returns the startup time.
     ///
     /// # Errors
     /// [`ClusterError`] if the node cannot be started, exits, or is not ready in time.
@@ -311,8 +315,8 @@ impl Cluster {
         self.wait_ready(node)
     }
 
-    /// Starts an additional node on the loopback interface, and returns its id at once. The node waits to be added to
-    /// the cluster.
+    /// Starts an additional node on the loopback interface, and returns its id at once. The node
+    /// waits to be added to the cluster.
     ///
     /// # Errors
     /// [`ClusterError::Io`] if the node's process cannot be set up or started.
@@ -460,8 +464,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the log lines in which a node reports that replicas have different states or logs. A status would not do,
-    /// because a diverged replica is rebuilt.
+    /// Returns the log lines in which a node reports that replicas have different states or logs. A
+    /// status would not do, because a diverged replica is rebuilt.
     pub fn diverged(&self) -> BTreeSet<String> {
         const REPORTS: [&str; 3] =
             ["a replica's state differs", "that its leader lacks", "a second node claims to lead"];
@@ -491,7 +495,8 @@ impl Cluster {
         .topology()
     }
 
-    /// Asks the running nodes for the shard's leader, and returns the first answer that names a running node.
+    /// Asks the running nodes for the shard's leader, and returns the first answer that names a
+    /// running node.
     pub fn leader_of(&self, shard: u32) -> Option<u32> {
         let living = self.nodes.iter().filter(|node| node.child.is_some());
         let says = |node: &Process| self.topology_of(node.node).ok()?.leader_of(shard);
@@ -509,8 +514,8 @@ impl Cluster {
         self.nodes.iter().map(|node| disk_bytes(&node.data_dir, "wal")).collect()
     }
 
-    /// Preserves the data and logs after a failure, and saves each node's `/status` next to them. Returns the
-    /// directory.
+    /// Preserves the data and logs after a failure, and saves each node's `/status` next to them.
+    /// Returns the directory.
     pub fn save_evidence(&mut self) -> &Path {
         self.config.keep = Keep::Data;
         for node in &self.nodes {
@@ -524,8 +529,9 @@ impl Cluster {
         &self.config.data_dir
     }
 
-    /// Returns each node's longest stall due to a snapshot, in milliseconds of CPU time. A core encodes a snapshot in
-    /// small steps, and serves no requests during a step. The stall is the longest step on any core.
+    /// Returns each node's longest stall due to a snapshot, in milliseconds of CPU time. A core
+    /// encodes a snapshot in small steps, and serves no requests during a step. The stall is the
+    /// longest step on any core.
     pub fn snapshot_stalls_ms(&self) -> Vec<f64> {
         let of_node = |node: &Process| {
             let status = self.status(node.node)?;
@@ -598,8 +604,8 @@ impl Cluster {
         if let Some(secret) = &self.config.secret {
             set("--node-secret", secret.file.to_string_lossy().into_owned());
         }
-        // Always pass `--pin`. The nodes share this host, so each must use the CPUs that the harness assigned to it, or
-        // stay unpinned.
+        // Always pass `--pin`. The nodes share this host, so each must use the CPUs that the
+        // harness assigned to it, or stay unpinned.
         let cpus = self.config.cpus.get(process.node as usize - 1);
         set("--pin", cpus.filter(|c| !c.is_empty()).map_or("none".into(), |c| place::list(c)));
         let mut all = self.config.flags.iter().peekable();
@@ -616,7 +622,8 @@ impl Cluster {
     /// Checks that a started node is still running.
     ///
     /// # Errors
-    /// [`ClusterError::Ended`] if the node has exited. The error includes the last lines of its log.
+    /// [`ClusterError::Ended`] if the node has exited. The error includes the last lines of its
+    /// log.
     pub fn check(&mut self, node: u32) -> Result<(), ClusterError> {
         let Some(child) = &mut self.process_mut(node).child else { return Ok(()) };
         let Ok(Some(status)) = child.try_wait() else { return Ok(()) };

@@ -1,8 +1,8 @@
 //! Assigns CPUs to the nodes and the load generator.
 //!
-//! If every busy thread can have its own CPU, pinning keeps the threads from competing. With fewer CPUs, pinning costs
-//! up to a fifth of the throughput, because the scheduler cannot move a waiting thread to an idle CPU. `Pin::Auto`
-//! therefore pins nothing on a host with too few CPUs.
+//! If every busy thread can have its own CPU, pinning keeps the threads from competing. With fewer
+//! CPUs, pinning costs up to a fifth of the throughput, because the scheduler cannot move a waiting
+//! thread to an idle CPU. `Pin::Auto` therefore pins nothing on a host with too few CPUs.
 
 use std::str::FromStr;
 

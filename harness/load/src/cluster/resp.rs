@@ -25,8 +25,8 @@ pub enum Reply {
 }
 
 impl Resp {
-    /// Connects, with TLS if the credentials have a CA. Does not send `AUTH`. `wait_max` is the timeout for later I/O
-    /// on the connection.
+    /// Connects, with TLS if the credentials have a CA. Does not send `AUTH`. `wait_max` is the
+    /// timeout for later I/O on the connection.
     ///
     /// # Errors
     /// When the connection cannot be opened.
@@ -41,13 +41,14 @@ impl Resp {
     /// Sends a command and reads its reply.
     ///
     /// # Errors
-    /// When the connection fails or times out, or the reply is malformed. The connection is then unusable.
+    /// When the connection fails or times out, or the reply is malformed. The connection is then
+    /// unusable.
     pub fn call(&mut self, command: &[&str]) -> io::Result<Reply> {
         Ok(self.pipeline(&[command])?.remove(0))
     }
 
-    /// Sends all commands, and then reads their replies. Nothing is read while sending, so the replies must fit into
-    /// the socket's buffers.
+    /// Sends all commands, and then reads their replies. Nothing is read while sending, so the
+    /// replies must fit into the socket's buffers.
     ///
     /// # Errors
     /// As for [`Resp::call`].
@@ -82,7 +83,8 @@ fn read_reply(input: &mut impl BufRead) -> io::Result<Reply> {
     })
 }
 
-/// The nodes' flag that gives a new cluster a layout. The default needs none, so that older servers start too.
+/// The nodes' flag that gives a new cluster a layout. The default needs none, so that older servers
+/// start too.
 pub fn layout_flag(layout: KeyLayout) -> Option<String> {
     (layout != KeyLayout::default()).then(|| format!("--resp-layout={layout}"))
 }

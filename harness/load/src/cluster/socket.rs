@@ -4,7 +4,8 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-/// A connection to any port of a node. [`Credentials::connect`](super::Credentials::connect) opens one.
+/// A connection to any port of a node. [`Credentials::connect`](super::Credentials::connect) opens
+/// one.
 pub enum Socket {
     /// Plain TCP.
     Plain(TcpStream),

@@ -12,16 +12,17 @@ use std::process::Child;
 
 /// The offset from a node's client port up to its HTTP port, when ports are fixed.
 const HTTP_ABOVE: u32 = 80;
-/// The offset from a node's client port down to its Redis port, when ports are fixed. Client port 7400 gives 7379,
-/// which avoids a local Redis at 6379.
+/// The offset from a node's client port down to its Redis port, when ports are fixed. Client port
+/// 7400 gives 7379, which avoids a local Redis at 6379.
 const RESP_BELOW: u16 = 21;
 /// The client port of a node that has its own IP address.
 pub const CLIENTS_PORT: u16 = 7400;
 
 /// Sends a signal to a process. It is no error if the process has exited.
 ///
-/// After SIGSTOP, this waits until the process has stopped. Sending is not enough: the kernel delivers the signal to
-/// one thread, and the other threads keep running until that thread is scheduled.
+/// After SIGSTOP, this waits until the process has stopped. Sending is not enough: the kernel
+/// delivers the signal to one thread, and the other threads keep running until that thread is
+/// scheduled.
 pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
     let pid = Pid::from_child(child);
     let mut sent = kill_process(pid, signal);
@@ -35,17 +36,19 @@ pub(super) fn signal(child: &Child, signal: Signal) -> io::Result<()> {
     }
 }
 
-/// Returns all client addresses followed by all HTTP addresses, for a cluster in which each node has its own IP
-/// address.
+/// Returns all client addresses followed by all HTTP addresses, for a cluster in which each node
+/// has its own IP address.
 pub(super) fn addresses_at(homes: &[Home]) -> Vec<SocketAddr> {
     let at = |port: u16| homes.iter().map(move |home| SocketAddr::new(home.ip, port));
     at(CLIENTS_PORT).chain(at(CLIENTS_PORT + HTTP_ABOVE as u16)).collect()
 }
 
-/// Reserves two loopback ports for each node. Returns all client addresses, followed by all HTTP addresses.
+/// Reserves two loopback ports for each node. Returns all client addresses, followed by all HTTP
+/// addresses.
 ///
-/// Each port is reserved by adding a bound socket to `reserved`. While that socket is open, the kernel does not hand
-/// out the port as an ephemeral port. The socket does not listen, so the node can still bind the port and listen on it.
+/// Each port is reserved by adding a bound socket to `reserved`. While that socket is open, the
+/// kernel does not hand out the port as an ephemeral port. The socket does not listen, so the node
+/// can still bind the port and listen on it.
 pub(super) fn addresses(
     nodes: u32,
     first_port: Option<u16>,
@@ -62,8 +65,8 @@ pub(super) fn addresses(
     (0..2 * nodes).map(|at| reserve(port(at)?, reserved)).collect()
 }
 
-/// Returns the Redis address of the node whose client address is `clients`. A loopback port is also reserved, as in
-/// [`addresses`].
+/// Returns the Redis address of the node whose client address is `clients`. A loopback port is also
+/// reserved, as in [`addresses`].
 pub(super) fn resp_address(
     clients: SocketAddr,
     config: &ClusterConfig,
@@ -77,8 +80,8 @@ pub(super) fn resp_address(
     reserve(if config.first_port.is_some() { fixed? } else { 0 }, reserved)
 }
 
-/// Reserves a loopback port for a server by binding it without listening. Port 0 selects any free port. The socket is
-/// added to `reserved`, and the reservation lasts until the socket is dropped.
+/// Reserves a loopback port for a server by binding it without listening. Port 0 selects any free
+/// port. The socket is added to `reserved`, and the reservation lasts until the socket is dropped.
 ///
 /// # Errors
 /// When the port cannot be bound.

@@ -1,4 +1,5 @@
-//! Functions that change a secure cluster's policy. Each returns once every node enforces the change.
+//! Functions that change a secure cluster's policy. Each returns once every node enforces the
+//! change.
 
 use super::ask::Ask;
 use super::{
@@ -54,7 +55,8 @@ impl Cluster {
         };
         let replaced = loop {
             match client.auth().update(&mut update) {
-                // Retry, because a new cluster takes a moment to reach the feature level that supports access policies.
+                // Retry, because a new cluster takes a moment to reach the feature level that
+                // supports access policies.
                 Err(why) if why.code() == Some(Code::LevelTooLow) && Instant::now() < until => {
                     sleep(POLL_INTERVAL)
                 }
@@ -83,8 +85,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns true if the node's engines and its HTTP server all have at least this policy version. Each keeps its own
-    /// copy of the policy.
+    /// Returns true if the node's engines and its HTTP server all have at least this policy
+    /// version. Each keeps its own copy of the policy.
     fn has_policy(&self, process: &Process, version: u64) -> bool {
         let of_engine = |engine| {
             let connected = Ask::connect_as(

@@ -33,8 +33,8 @@ impl Usage {
         let io = fs::read_to_string(proc.join("io")).unwrap_or_default();
         usage.write_bytes = number_after(&io, "write_bytes:");
         let stat = fs::read_to_string(proc.join("stat")).unwrap_or_default();
-        // Skip past the program's name, which ends at the last ')' and can contain spaces. The 12th to 15th fields
-        // after it are utime, stime, cutime and cstime.
+        // Skip past the program's name, which ends at the last ')' and can contain spaces. The 12th
+        // to 15th fields after it are utime, stime, cutime and cstime.
         let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace();
         let mut ticks = fields.skip(11).filter_map(|field| field.parse::<u64>().ok());
         let mut seconds = || ticks.by_ref().take(2).sum::<u64>() as f64 / TICKS_PER_S;

@@ -1,9 +1,9 @@
-//! Measures a queue backlog far larger than memory: its fill and drain rates, its memory and disk use, and the restart
-//! time.
+//! Measures a queue backlog far larger than memory: its fill and drain rates, its memory and disk
+//! use, and the restart time.
 //!
-//! Every shard has the same number of queues, each driven by one thread. A queue's first message is delayed until the
-//! end, to check that an old message does not prevent disk space from being reclaimed. All other messages must arrive
-//! in order, with exactly the bytes that were sent.
+//! Every shard has the same number of queues, each driven by one thread. A queue's first message is
+//! delayed until the end, to check that an old message does not prevent disk space from being
+//! reclaimed. All other messages must arrive in order, with exactly the bytes that were sent.
 
 use super::{CrowdError, Figure, name_in};
 use crate::cluster::usage::disk_bytes;
@@ -18,7 +18,8 @@ use wire::message::QueueChange;
 use wire::queues::{Action, Draft, Fill, Row, SubQueue};
 
 const PAYLOAD_BYTES: usize = 1 << 10;
-/// The most messages that the benchmark puts into one queue. It is half of the server's limit for a queue.
+/// The most messages that the benchmark puts into one queue. It is half of the server's limit for a
+/// queue.
 const QUEUE_MESSAGES_MAX: u64 = 1 << 20;
 /// The number of messages per send.
 const BATCH_MESSAGES: u64 = RECEIVE_MESSAGES_MAX as u64;
@@ -42,8 +43,8 @@ pub struct Size {
     pub messages: u64,
     /// The value of each node's `--queue-memory` setting, in MiB.
     pub memory_mib: u32,
-    /// The duration of the steady phase, in which messages are produced and consumed while the backlog is at its full
-    /// size.
+    /// The duration of the steady phase, in which messages are produced and consumed while the
+    /// backlog is at its full size.
     pub steady: Duration,
 }
 
@@ -51,8 +52,8 @@ pub struct Size {
 struct Lane {
     bulk: Bulk,
     name: Vec<u8>,
-    /// The number in the payload of the queue's first message, which is delayed until the end of the benchmark. Each
-    /// queue numbers its messages from a separate range.
+    /// The number in the payload of the queue's first message, which is delayed until the end of
+    /// the benchmark. Each queue numbers its messages from a separate range.
     oldest: u64,
     /// The numbers of the messages that are in the queue, excluding `oldest`.
     queued: Range<u64>,
@@ -104,8 +105,8 @@ pub fn backlog(
         let rate = it.rate(|lane, _| if lane.len() > left { lane.consume() } else { Ok(0) })?;
         report(Figure::of(&format!("the {which} half is drained and compared: a second"), rate));
         report(Figure::of("  page files just then, MiB", it.disk_mib("/pages/")));
-        // The page files must shrink to the size of the remaining payloads, plus 10 % for metadata, plus
-        // `SLACK_MIB_MAX`.
+        // The page files must shrink to the size of the remaining payloads, plus 10 % for metadata,
+        // plus `SLACK_MIB_MAX`.
         let most = 1.1 * (left * queues * PAYLOAD_BYTES as u64) as f64 / MIB + SLACK_MIB_MAX;
         let took = it.wait(RECLAIM_MAX, |it| it.disk_mib("/pages/") <= most)?;
         report(Figure::at_most(
@@ -129,8 +130,9 @@ pub fn backlog(
 }
 
 impl Backlog<'_> {
-    /// Calls `step` repeatedly on each queue, with one thread per queue. `step` returns the number of messages that it
-    /// moved, or 0 when its queue is done. Returns the total throughput in messages per second.
+    /// Calls `step` repeatedly on each queue, with one thread per queue. `step` returns the number
+    /// of messages that it moved, or 0 when its queue is done. Returns the total throughput in
+    /// messages per second.
     fn rate(
         &mut self,
         step: impl Fn(&mut Lane, Duration) -> Result<u64, CrowdError> + Sync,
@@ -204,7 +206,8 @@ impl Backlog<'_> {
         groups.filter_map(|it| it["group"].as_u64().zip(it["applied"].as_u64())).collect()
     }
 
-    /// Samples the nodes' memory and disk use until the condition holds or `most` has passed. Returns the elapsed time.
+    /// Samples the nodes' memory and disk use until the condition holds or `most` has passed.
+    /// Returns the elapsed time.
     fn wait(
         &mut self,
         most: Duration,
@@ -230,7 +233,8 @@ impl Backlog<'_> {
         Ok(since.elapsed())
     }
 
-    /// Sums the sizes of the files whose path contains `part` on each node. Returns the largest sum, in MiB.
+    /// Sums the sizes of the files whose path contains `part` on each node. Returns the largest
+    /// sum, in MiB.
     fn disk_mib(&self, part: &str) -> f64 {
         let nodes = self.cluster.nodes().iter().map(|node| disk_bytes(&node.data_dir, part));
         nodes.max().unwrap_or(0) as f64 / MIB

@@ -1,8 +1,9 @@
-//! Measures the time from the acquire that completes a deadlock cycle until the server breaks the cycle by refusing one
-//! transaction's acquire.
+//! Measures the time from the acquire that completes a deadlock cycle until the server breaks the
+//! cycle by refusing one transaction's acquire.
 //!
-//! As a baseline, the same thread times a plain write before each single-shard deadlock. Both measurements follow a
-//! pause of the same length, so sleeping cores and stalls of the host affect them alike.
+//! As a baseline, the same thread times a plain write before each single-shard deadlock. Both
+//! measurements follow a pause of the same length, so sleeping cores and stalls of the host affect
+//! them alike.
 
 use super::wait_queue::await_waiters;
 use super::{CrowdError, Figure, ms_since, name_in, percentile};
@@ -13,15 +14,16 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::Code;
 
-/// The delay between the first transaction starting to wait and the second transaction completing the deadlock cycle.
+/// The delay between the first transaction starting to wait and the second transaction completing
+/// the deadlock cycle.
 const HEAD_START: Duration = Duration::from_millis(3);
 /// The time limit for the cluster to break a deadlock by refusing the victim's acquire.
 const REFUSED_MAX: Duration = Duration::from_secs(10);
 /// The timeout of the background waiters, which wait for a lock that is not part of any deadlock.
 const WAIT: Duration = Duration::from_secs(300);
 
-/// Measures `cycles` deadlocks that span two shards, and then `cycles` deadlocks within one shard. During the second
-/// series, `waiters` other calls wait for an unrelated lock in that shard.
+/// Measures `cycles` deadlocks that span two shards, and then `cycles` deadlocks within one shard.
+/// During the second series, `waiters` other calls wait for an unrelated lock in that shard.
 ///
 /// # Errors
 /// [`CrowdError`] if the cluster is unavailable, or a lock call has an unexpected result.
@@ -70,8 +72,8 @@ fn write(client: &Client, key: &str) -> Result<f64, CrowdError> {
     Ok(ms_since(since))
 }
 
-/// Creates a deadlock, and returns the milliseconds until its victim is refused. The other transaction must get its
-/// lock.
+/// Creates a deadlock, and returns the milliseconds until its victim is refused. The other
+/// transaction must get its lock.
 fn break_cycle(clients: &[Client; 2], locks: [&str; 2]) -> Result<f64, CrowdError> {
     let transactions = clients.each_ref().map(Client::transaction);
     let acquire =

@@ -1,4 +1,5 @@
-//! Measures ten million held locks: their memory, the time to list them, and a failover of their leader.
+//! Measures ten million held locks: their memory, the time to list them, and a failover of their
+//! leader.
 
 use super::{ANSWER_MAX, CrowdError, Figure, PIPELINE_DEPTH, ask_all, grants, name_in, to_leader};
 use crate::cluster::Cluster;
@@ -117,7 +118,8 @@ fn acquire_in(
     Ok(())
 }
 
-/// Kills a leader during writes to its shard. Returns the longest gap between writes, in milliseconds.
+/// Kills a leader during writes to its shard. Returns the longest gap between writes, in
+/// milliseconds.
 fn silence(
     cluster: &mut Cluster,
     client: &Client,

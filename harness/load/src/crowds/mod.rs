@@ -1,4 +1,5 @@
-//! Benchmarks of latency and memory when very many clients wait for, hold or release something at once.
+//! Benchmarks of latency and memory when very many clients wait for, hold or release something at
+//! once.
 //!
 //! | part | what it measures |
 //! |---|---|
@@ -12,8 +13,8 @@
 //! | [`mod@split`] | the split of a large shard during writes |
 //! | [`watchers`] | lock latency with a thousand event streams and a scrape each second |
 //!
-//! The last four parts each have their own `tercet-bench` subcommand. Each part gets a new cluster, so that the state
-//! of one does not slow the next.
+//! The last four parts each have their own `tercet-bench` subcommand. Each part gets a new cluster,
+//! so that the state of one does not slow the next.
 
 pub mod backlog;
 pub mod near_caches;

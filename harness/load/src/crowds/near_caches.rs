@@ -1,9 +1,10 @@
-//! Measures the latency of writing a key that a thousand near caches hold. The write waits until all of them have
-//! dropped the key.
+//! Measures the latency of writing a key that a thousand near caches hold. The write waits until
+//! all of them have dropped the key.
 //!
-//! Each near cache is the client's real [`CachedEntries`], with its own lease and requests. One thread drives them all
-//! over one connection, so the result excludes the time to wake a thousand threads. The load scenario `invalidation`
-//! includes that time, because it gives each near cache a thread.
+//! Each near cache is the client's real [`CachedEntries`], with its own lease and requests. One
+//! thread drives them all over one connection, so the result excludes the time to wake a thousand
+//! threads. The load scenario `invalidation` includes that time, because it gives each near cache a
+//! thread.
 
 use super::{ANSWER_MAX, CrowdError, Figure, ms_since, name_in, percentile, to_leader};
 use crate::cluster::Cluster;
@@ -35,8 +36,8 @@ pub fn run(cluster: &mut Cluster, count: usize) -> Result<Vec<Figure>, CrowdErro
         writer.cache().put(key, "written").wait().map(|_| ms_since(since))
     };
     write()?;
-    // Wait until the new cluster reaches the feature level that near caches need. This library call retries until then,
-    // whereas the raw requests below would fail.
+    // Wait until the new cluster reaches the feature level that near caches need. This library call
+    // retries until then, whereas the raw requests below would fail.
     writer.cache().show(key).wait()?;
     let mut holders = LeaseHolders::connect(cluster, count, key.as_bytes())?;
     let mut took = Vec::new();

@@ -1,7 +1,8 @@
-//! Measures how a rolling restart affects a client that writes at a fixed rate and holds a lock in each shard.
+//! Measures how a rolling restart affects a client that writes at a fixed rate and holds a lock in
+//! each shard.
 //!
-//! Each node is stopped with SIGTERM and started again. The next node is stopped as soon as the restarted node's
-//! `/readyz` returns 200.
+//! Each node is stopped with SIGTERM and started again. The next node is stopped as soon as the
+//! restarted node's `/readyz` returns 200.
 
 use super::{CrowdError, Figure, ms_since, name_in};
 use crate::cluster::Cluster;
@@ -32,7 +33,8 @@ pub(super) struct Writes {
     pub gap_ms: f64,
 }
 
-/// Restarts each node once while clients hold locks and write to every shard, and returns the measurements.
+/// Restarts each node once while clients hold locks and write to every shard, and returns the
+/// measurements.
 ///
 /// # Errors
 /// [`CrowdError`] if the clients cannot be set up or a node cannot be restarted.
@@ -42,8 +44,9 @@ pub fn restarts(cluster: &mut Cluster, limits: RestartLimits) -> Result<Vec<Figu
     let (patient, client) =
         (config.clone().connect()?, config.deadline(limits.deadline).connect()?);
     let names: Vec<_> = (0..shards).map(|shard| name_in(shard, shards, "restarts")).collect();
-    // Warm up each shard through the client `patient`, which has the default deadline. The first lock calls wait until
-    // the new cluster has raised its feature level, and that wait must not count against `limits.deadline`.
+    // Warm up each shard through the client `patient`, which has the default deadline. The first
+    // lock calls wait until the new cluster has raised its feature level, and that wait must not
+    // count against `limits.deadline`.
     names.iter().try_for_each(|it| patient.lock(it).acquire().wait()?.release().wait())?;
     let guards: Vec<_> =
         names.iter().map(|it| client.lock(it).acquire().wait()).collect::<Result<_, _>>()?;
@@ -95,8 +98,9 @@ fn restart_each(cluster: &mut Cluster) -> Result<f64, CrowdError> {
     Ok(ms_since(begun))
 }
 
-/// Writes `key` at a fixed rate until `over` is set, and records the longest gap between successful replies. Replies
-/// are awaited in send order, so one slow write causes a gap even if later writes complete before it.
+/// Writes `key` at a fixed rate until `over` is set, and records the longest gap between successful
+/// replies. Replies are awaited in send order, so one slow write causes a gap even if later writes
+/// complete before it.
 pub(super) fn write(client: &Client, key: &str, every: Duration, over: &AtomicBool) -> Writes {
     let ((begun, calls), mut last, mut writes) =
         (std::sync::mpsc::channel(), Instant::now(), Writes::default());

@@ -1,5 +1,5 @@
-//! Measures the expiry of very many sessions in one shard. All must end soon after their TTL, with little effect on
-//! other clients.
+//! Measures the expiry of very many sessions in one shard. All must end soon after their TTL, with
+//! little effect on other clients.
 
 use super::{CrowdError, Figure, ask_all, grants, name_in, percentile, to_leader};
 use crate::cluster::Cluster;
@@ -19,7 +19,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of connections that open the sessions.
 const OPENERS: usize = 4;
 
-/// Abandons `sessions` sessions, each holding a lock, and writes to their shard until all have expired.
+/// Abandons `sessions` sessions, each holding a lock, and writes to their shard until all have
+/// expired.
 ///
 /// # Errors
 /// [`CrowdError`] if a call to the cluster fails, or the sessions do not expire in time.

@@ -1,8 +1,10 @@
-//! Compares the pause in writes during a shard split with the pause during a failover of the same cluster.
+//! Compares the pause in writes during a shard split with the pause during a failover of the same
+//! cluster.
 //!
-//! The benchmark doubles the shard count from 4 to 8, and the shards split in order. All data is in shard 0, and the
-//! measurement ends when the cluster's layout shows that shard 0 has split. Shards 2 and 3 show the effect on shards
-//! that are not splitting. Shard 1 is excluded because it splits next.
+//! The benchmark doubles the shard count from 4 to 8, and the shards split in order. All data is in
+//! shard 0, and the measurement ends when the cluster's layout shows that shard 0 has split. Shards
+//! 2 and 3 show the effect on shards that are not splitting. Shard 1 is excluded because it splits
+//! next.
 
 use super::restarts::write;
 use super::{ANSWER_MAX, CrowdError, Figure, PIPELINE_DEPTH, ms_since, name_in, percentile};
@@ -17,14 +19,14 @@ use wire::layout::Layout;
 pub const SHARDS: u32 = 4;
 /// The interval between consecutive writes to the same key.
 const WRITE_EVERY: Duration = Duration::from_millis(2);
-/// The time for which writers run before a leader is killed, and again afterwards. The baseline run without a split
-/// lasts five times as long.
+/// The time for which writers run before a leader is killed, and again afterwards. The baseline run
+/// without a split lasts five times as long.
 const QUIET: Duration = Duration::from_secs(1);
 /// The time allowed after a restart for leadership to return to the preferred node.
 const REBALANCE_TIME: Duration = Duration::from_secs(7);
-/// A write pause of up to this many milliseconds is always accepted in the shards that are not being split. To allow
-/// for a noisy host, so is a pause of up to twice the longest one in a run without a split. The rolling restart
-/// benchmark uses the same value.
+/// A write pause of up to this many milliseconds is always accepted in the shards that are not
+/// being split. To allow for a noisy host, so is a pause of up to twice the longest one in a run
+/// without a split. The rolling restart benchmark uses the same value.
 const PAUSE_MS_MIN: f64 = 50.0;
 const FAILOVERS: usize = 5;
 const SPLIT_MAX: Duration = Duration::from_secs(600);
@@ -92,7 +94,8 @@ fn failover_ms(cluster: &mut Cluster, client: &Client, key: &String) -> Result<f
     Ok(gaps[0])
 }
 
-/// Fills shard 0 with the amount of cache data that `state` specifies. Returns the number of entries.
+/// Fills shard 0 with the amount of cache data that `state` specifies. Returns the number of
+/// entries.
 fn fill(client: &Client, state: State) -> Result<u64, CrowdError> {
     let (count, layout) = (state.bytes / u64::from(state.value_bytes), Layout::even(SHARDS));
     let keys = (0_u64..).map(|number| format!("split/{number}"));
@@ -107,7 +110,8 @@ fn fill(client: &Client, state: State) -> Result<u64, CrowdError> {
     Ok(count)
 }
 
-/// Asks the cluster to double its shard count. Returns the milliseconds until its layout shows the split of shard 0.
+/// Asks the cluster to double its shard count. Returns the milliseconds until its layout shows the
+/// split of shard 0.
 fn split_first_shard(cluster: &Cluster) -> Result<f64, CrowdError> {
     let (transport, addresses) = cluster.servers().admin()?;
     let begun = Instant::now();
@@ -121,7 +125,8 @@ fn split_first_shard(cluster: &Cluster) -> Result<f64, CrowdError> {
     Ok(ms_since(begun))
 }
 
-/// Writes to each key repeatedly while `event` runs. Returns, per key, the longest gap between two acknowledged writes.
+/// Writes to each key repeatedly while `event` runs. Returns, per key, the longest gap between two
+/// acknowledged writes.
 fn gaps_ms<T>(
     client: &Client,
     keys: &[String],

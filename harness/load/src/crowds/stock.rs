@@ -61,7 +61,8 @@ impl Stock {
         pipelined((0..self.locks).map(|it| client.lock(name(it)).acquire())).collect()
     }
 
-    /// Reads the keys, consumes the messages, and lists the locks. Returns how many of each are missing or wrong.
+    /// Reads the keys, consumes the messages, and lists the locks. Returns how many of each are
+    /// missing or wrong.
     ///
     /// # Errors
     /// [`CrowdError`].

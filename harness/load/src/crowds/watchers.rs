@@ -1,9 +1,9 @@
-//! Measures the effect of HTTP monitoring on lock latency: a thousand event streams, and a scrape of each node every
-//! second.
+//! Measures the effect of HTTP monitoring on lock latency: a thousand event streams, and a scrape
+//! of each node every second.
 //!
-//! The `locks` scenario runs with 64 connections and one request in flight on each. Rounds come in pairs, one with
-//! monitoring and one without, in alternating order. Each pair gives a ratio of p99 latencies, and the result is the
-//! median ratio.
+//! The `locks` scenario runs with 64 connections and one request in flight on each. Rounds come in
+//! pairs, one with monitoring and one without, in alternating order. Each pair gives a ratio of p99
+//! latencies, and the result is the median ratio.
 
 use super::{CrowdError, Figure};
 use crate::cluster::Cluster;

@@ -17,8 +17,8 @@ pub struct Appends {
     pub p99_us: f64,
 }
 
-/// Measures durable appends for the duration `length`, with `count` threads that each write their own WAL under `dir`.
-/// Each append writes `bytes` bytes after a `pause`.
+/// Measures durable appends for the duration `length`, with `count` threads that each write their
+/// own WAL under `dir`. Each append writes `bytes` bytes after a `pause`.
 ///
 /// # Errors
 /// When an I/O ring or the disk fails.

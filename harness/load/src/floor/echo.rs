@@ -190,8 +190,8 @@ mod tests {
             })
             .unwrap();
 
-            // Check that the latency is plausible. A round trip needs two wake-ups and two system calls, which take
-            // over 1 us on any machine.
+            // Check that the latency is plausible. A round trip needs two wake-ups and two system
+            // calls, which take over 1 us on any machine.
             assert!(echo.p50_us > 1.0, "{} us", echo.p50_us);
         }
     }

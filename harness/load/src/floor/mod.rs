@@ -1,26 +1,28 @@
-//! Measures the *floor*: the best latency and rate that the hardware allows, against which a benchmark's results are
-//! compared. It is derived from a loopback echo and a durable append, both measured in the benchmark's own run.
+//! Measures the *floor*: the best latency and rate that the hardware allows, against which a
+//! benchmark's results are compared. It is derived from a loopback echo and a durable append, both
+//! measured in the benchmark's own run.
 //!
 //! # How it works
 //!
-//! - **Echo** ([`echo`]): frames of the scenario's sizes go to a thread that only replies, through the same I/O code
-//!   that the server and the load generator use. The rate is measured with the scenario's connections and depth, and
-//!   the p50 with one request at a time.
-//! - **Append** ([`appends`]): one appender per node writes to the nodes' disk concurrently, with the real WAL writer.
-//!   The p50 is that of one record. The rate is that of the largest possible sync: one record for every request in
-//!   flight.
+//! - **Echo** ([`echo`]): frames of the scenario's sizes go to a thread that only replies, through
+//!   the same I/O code that the server and the load generator use. The rate is measured with the
+//!   scenario's connections and depth, and the p50 with one request at a time.
+//! - **Append** ([`appends`]): one appender per node writes to the nodes' disk concurrently, with
+//!   the real WAL writer. The p50 is that of one record. The rate is that of the largest possible
+//!   sync: one record for every request in flight.
 //!
-//! A write goes to the leader, then to a follower, then to a disk. So its floor p50 is echo + (echo + append), and its
-//! floor rate is the smaller of the two rates. A read's floor is the echo.
+//! A write goes to the leader, then to a follower, then to a disk. So its floor p50 is echo +
+//! (echo + append), and its floor rate is the smaller of the two rates. A read's floor is the echo.
 //!
-//! If a scenario pauses between requests, the CPUs and the disk enter sleep states, so its floor p50 is also measured
-//! with such pauses. That figure and the host's [`stalls`] only help to explain results. The reported ratios of result
-//! to floor use the floor without pauses.
+//! If a scenario pauses between requests, the CPUs and the disk enter sleep states, so its floor
+//! p50 is also measured with such pauses. That figure and the host's [`stalls`] only help to
+//! explain results. The reported ratios of result to floor use the floor without pauses.
 //!
 //! # Left out
 //!
-//! The floor ignores the nodes' CPU time. The echo needs two CPUs, but three nodes and the generator need four. On a
-//! host with fewer than four CPUs, the cluster therefore cannot reach the floor.
+//! The floor ignores the nodes' CPU time. The echo needs two CPUs, but three nodes and the
+//! generator need four. On a host with fewer than four CPUs, the cluster therefore cannot reach the
+//! floor.
 
 pub mod appends;
 pub mod echo;
@@ -45,8 +47,8 @@ use wire::queues::{Body, Receipt};
 
 /// The approximate length of a lock name, queue name or key, in bytes.
 const NAME_BYTES: usize = 20;
-/// Frame sizes are rounded up to a multiple of this many bytes, so that scenarios with similar sizes share a
-/// measurement.
+/// Frame sizes are rounded up to a multiple of this many bytes, so that scenarios with similar
+/// sizes share a measurement.
 const ROUND_BYTES: usize = 64;
 
 /// The best rate and latency that the hardware allows for a scenario.
@@ -56,16 +58,19 @@ pub struct Floor {
     pub ops_per_s: f64,
     /// The lowest possible median latency with one request at a time, in microseconds.
     pub p50_us: f64,
-    /// The loopback echo's replies per second, at the scenario's connection count and pipeline depth.
+    /// The loopback echo's replies per second, at the scenario's connection count and pipeline
+    /// depth.
     pub echo_ops_per_s: f64,
     /// The median latency of an echo with one request at a time, in microseconds.
     pub echo_p50_us: f64,
-    /// The number of records per second that each node can append durably. It is 0 for a read-only scenario.
+    /// The number of records per second that each node can append durably. It is 0 for a read-only
+    /// scenario.
     pub append_ops_per_s: f64,
-    /// The median latency of one append while all nodes append, in microseconds. It is 0 for a read-only scenario.
+    /// The median latency of one append while all nodes append, in microseconds. It is 0 for a
+    /// read-only scenario.
     pub append_p50_us: f64,
-    /// Like `p50_us`, but measured with a pause before each request. Set only for a scenario that pauses between
-    /// requests.
+    /// Like `p50_us`, but measured with a pause before each request. Set only for a scenario that
+    /// pauses between requests.
     pub rested_p50_us: Option<f64>,
 }
 
@@ -139,8 +144,8 @@ impl FloorMeter {
         Ok(floor)
     }
 
-    /// Detects periods in which the whole host stops running, under a load like a benchmark's: `processors` CPUs are
-    /// kept busy, and one thread per node appends to the disk.
+    /// Detects periods in which the whole host stops running, under a load like a benchmark's:
+    /// `processors` CPUs are kept busy, and one thread per node appends to the disk.
     ///
     /// # Errors
     /// When the I/O ring or the disk fails.
@@ -152,8 +157,8 @@ impl FloorMeter {
         appended.map(|_| stalls)
     }
 
-    /// Measures the lowest possible median latency of a write when a pause precedes each echo and each append, in
-    /// microseconds.
+    /// Measures the lowest possible median latency of a write when a pause precedes each echo and
+    /// each append, in microseconds.
     fn p50_after_pauses(&self, request_bytes: usize, reply_bytes: usize) -> io::Result<f64> {
         let (connections, depth, pause) = (1, 1, DELIVERY_PAUSE);
         let (warmup, length) = (Duration::ZERO, self.length);
@@ -165,7 +170,8 @@ impl FloorMeter {
         Ok(echo_us + (echo_us + append.p50_us))
     }
 
-    /// Measures a loopback echo server with the given connection count, pipeline depth and frame sizes.
+    /// Measures a loopback echo server with the given connection count, pipeline depth and frame
+    /// sizes.
     ///
     /// # Errors
     /// When the I/O ring fails.

@@ -1,11 +1,11 @@
 //! Detects stalls of the whole host under load.
 //!
-//! When a container or virtual machine exhausts its CPU quota, all its threads are suspended until the next quota
-//! period. Virtual disk I/O may count against the same quota. Such a stall adds to the latency of every request in
-//! flight.
+//! When a container or virtual machine exhausts its CPU quota, all its threads are suspended until
+//! the next quota period. Virtual disk I/O may count against the same quota. Such a stall adds to
+//! the latency of every request in flight.
 //!
-//! To detect stalls, one thread per CPU reads the clock in a loop. A stall is a long interval in which no thread read
-//! it. Other programs that occupy the CPUs can also cause one.
+//! To detect stalls, one thread per CPU reads the clock in a loop. A stall is a long interval in
+//! which no thread read it. Other programs that occupy the CPUs can also cause one.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,8 +23,8 @@ pub struct Stalls {
     pub each: Vec<Duration>,
 }
 
-/// Keeps `processors` CPUs busy while `work` runs. Returns the result of `work`, and the stalls in which none of those
-/// CPUs made progress. `clock` must start at zero.
+/// Keeps `processors` CPUs busy while `work` runs. Returns the result of `work`, and the stalls in
+/// which none of those CPUs made progress. `clock` must start at zero.
 pub fn measure_during<T: Send>(
     processors: usize,
     clock: impl Fn() -> Duration + Sync,

@@ -1,14 +1,15 @@
-//! The load generator's queue scenarios that send, receive and ack messages in batches. Each connection has one *slot*
-//! for each request that it can have in flight.
+//! The load generator's queue scenarios that send, receive and ack messages in batches. Each
+//! connection has one *slot* for each request that it can have in flight.
 //!
-//! A slot sends a batch, then receives and acks the same number of messages, so the queue neither grows nor runs dry.
-//! Paced scenarios (`Scenario::is_paced`) differ: even-numbered connections only send, with random pauses, and
-//! odd-numbered ones only consume.
+//! A slot sends a batch, then receives and acks the same number of messages, so the queue neither
+//! grows nor runs dry. Paced scenarios (`Scenario::is_paced`) differ: even-numbered connections
+//! only send, with random pauses, and odd-numbered ones only consume.
 //!
-//! Each payload carries its send time, from which the receiver computes the dwell time: the time from send to delivery.
+//! Each payload carries its send time, from which the receiver computes the dwell time: the time
+//! from send to delivery.
 //!
-//! The scenarios use plain queues, not topics. A plain queue delivers one message of a message group at a time, as does
-//! a topic with the default policy.
+//! The scenarios use plain queues, not topics. A plain queue delivers one message of a message
+//! group at a time, as does a topic with the default policy.
 
 use super::LoadConfig;
 use super::core::Core;
@@ -19,12 +20,13 @@ use wire::message::{QueueReceive, QueueRows, QueueSend, QueueSettle};
 use wire::queues::{Draft, Envelope, Fill, Receipt, Row, Settlement, SubQueue};
 use wire::{Call, Request, WireError};
 
-/// The maximum payload size of a message, chosen so that the largest batch fits in one send request.
+/// The maximum payload size of a message, chosen so that the largest batch fits in one send
+/// request.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 8 << 10;
 /// The time for which a receive waits for messages, in milliseconds.
 const RECEIVE_WAIT_MS: u32 = 250;
-/// The batch size of the one producer that floods the queue in the `QueueFair` scenario. The other producers send
-/// single messages.
+/// The batch size of the one producer that floods the queue in the `QueueFair` scenario. The other
+/// producers send single messages.
 const NOISY_MESSAGES: u32 = 100;
 /// The mean pause between a tenant's sends in the fairness scenarios, in nanoseconds.
 const TENANT_PAUSE_NS: u64 = 10_000_000;
@@ -42,12 +44,14 @@ pub(super) struct Batch {
     rows: Vec<u8>,
     /// The numbers by which the checker identifies the messages in `rows`.
     numbers: Vec<u64>,
-    /// The most recent delivery from the message group that this slot sends to, as (message number, delivery time).
+    /// The most recent delivery from the message group that this slot sends to, as (message number,
+    /// delivery time).
     delivered: Option<(u64, u64)>,
 }
 
 impl Batch {
-    /// Creates a batch for each pipeline slot of each connection, or none if the scenario sends no batches.
+    /// Creates a batch for each pipeline slot of each connection, or none if the scenario sends no
+    /// batches.
     pub fn all(config: &LoadConfig) -> Vec<Batch> {
         let Some(sends) = config.scenario.sends() else { return Vec::new() };
         let mut all = vec![Batch { sends, ..Batch::default() }; config.connections * config.depth];
@@ -91,8 +95,8 @@ pub(super) fn ack<'a>(call: Call, name: &'a [u8], receipts: &'a [u8]) -> Request
 }
 
 impl Core {
-    /// Resumes an idle slot in a scenario with separate producers and consumers (`Scenario::is_paced`). A consumer
-    /// continues at once, and a producer after a random pause.
+    /// Resumes an idle slot in a scenario with separate producers and consumers
+    /// (`Scenario::is_paced`). A consumer continues at once, and a producer after a random pause.
     pub(super) fn pace(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         if slot.conn % 2 == 1 {
@@ -108,7 +112,8 @@ impl Core {
         }
     }
 
-    /// Encodes the batch of messages that a slot sends next, and registers them with the queue checker.
+    /// Encodes the batch of messages that a slot sends next, and registers them with the queue
+    /// checker.
     pub(super) fn pack(&mut self, index: u32) {
         let (batch, own) = (&mut self.batches[index as usize], index.to_le_bytes());
         let group: &[u8] = if self.scenario.has_groups() { &own } else { &[] };
@@ -164,8 +169,8 @@ impl Core {
                     }
                     match sender.delivered.replace((number, self.now_ns)) {
                         Some((last, _)) if number < last => Some("group-out-of-order"),
-                        // Two messages of the group arrived in one loop iteration. The first cannot have been acked
-                        // yet, so both are in flight at once, which is a violation.
+                        // Two messages of the group arrived in one loop iteration. The first cannot
+                        // have been acked yet, so both are in flight at once, which is a violation.
                         Some((_, at_ns)) if at_ns == self.now_ns => Some("group-in-two-hands"),
                         _ => None,
                     }
@@ -188,7 +193,8 @@ impl Core {
     }
 }
 
-/// Derives a message's priority from its number. `queue-priority` uses eight pseudo-random priorities.
+/// Derives a message's priority from its number. `queue-priority` uses eight pseudo-random
+/// priorities.
 fn priority(scenario: Scenario, number: u64) -> u8 {
     match scenario {
         Scenario::QueuePriority => (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 61) as u8 * 32,

@@ -1,6 +1,8 @@
-//! A blocking session that fills or drains the queues of one shard, with a few large requests in flight.
+//! A blocking session that fills or drains the queues of one shard, with a few large requests in
+//! flight.
 //!
-//! If the leader is busy or unreachable, all requests in flight are resent with the same sequence numbers.
+//! If the leader is busy or unreachable, all requests in flight are resent with the same sequence
+//! numbers.
 
 use super::SessionId;
 use super::batches::{ack, receive};
@@ -54,8 +56,8 @@ impl Bulk {
         self.all_done(&answers)
     }
 
-    /// Makes `receives` concurrent receive calls, passes each message to `show`, and acks them all. Returns the number
-    /// of messages.
+    /// Makes `receives` concurrent receive calls, passes each message to `show`, and acks them all.
+    /// Returns the number of messages.
     ///
     /// # Errors
     /// [`AskError`] if a request fails, or an acknowledgement is refused.
@@ -84,11 +86,12 @@ impl Bulk {
         self.all_done(&answers).map(|()| (receipts.len() / Receipt::BYTES) as u64)
     }
 
-    /// Makes `count` pipelined calls, and returns their replies in any order. Replies that report an empty queue are
-    /// omitted.
+    /// Makes `count` pipelined calls, and returns their replies in any order. Replies that report
+    /// an empty queue are omitted.
     ///
     /// # Errors
-    /// [`AskError`] if a call is refused with a code that is not retryable, or the retries run out of time.
+    /// [`AskError`] if a call is refused with a code that is not retryable, or the retries run out
+    /// of time.
     pub fn calls<'a>(
         &mut self,
         count: usize,

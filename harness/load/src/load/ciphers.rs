@@ -31,8 +31,9 @@ impl Ciphers {
         bytes: &mut Vec<u8>,
     ) -> io::Result<()> {
         let Some(session) = &mut self.sessions[conn] else { return streams.send(conn, bytes) };
-        // Encrypt only when `streams` can take the ciphertext at once. All connections share `self.ciphertext`, so it
-        // must be left empty. Letting the plaintext accumulate meanwhile also makes TLS records as large as possible.
+        // Encrypt only when `streams` can take the ciphertext at once. All connections share
+        // `self.ciphertext`, so it must be left empty. Letting the plaintext accumulate meanwhile
+        // also makes TLS records as large as possible.
         if bytes.is_empty() || !streams.can_send(conn) {
             return Ok(());
         }
@@ -42,7 +43,8 @@ impl Ciphers {
         streams.send(conn, &mut self.ciphertext)
     }
 
-    /// Returns the plain text of bytes that a connection has received, or `None` if they are not valid TLS records.
+    /// Returns the plain text of bytes that a connection has received, or `None` if they are not
+    /// valid TLS records.
     #[inline]
     pub fn receive<'a>(&'a mut self, conn: usize, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let Some(session) = &mut self.sessions[conn] else { return Some(bytes) };

@@ -1,4 +1,5 @@
-//! The load generator's state: connections, sessions and slots. Each slot has one request in flight at a time.
+//! The load generator's state: connections, sessions and slots. Each slot has one request in flight
+//! at a time.
 
 use super::batches::Batch;
 use super::dataset::Dataset;
@@ -22,8 +23,9 @@ const MESSAGES_EXPECTED: usize = 4 << 20;
 const FILL_SLOTS: usize = 512;
 /// The maximum number of requests in flight per connection while keys are preloaded.
 const FILL_DEPTH_MAX: usize = 64;
-/// The sizes of a session's two *windows*. A window limits how far a new sequence number may be ahead of the oldest
-/// unanswered call. The first is for ordinary calls, and the second for calls that may wait for a lock.
+/// The sizes of a session's two *windows*. A window limits how far a new sequence number may be
+/// ahead of the oldest unanswered call. The first is for ordinary calls, and the second for calls
+/// that may wait for a lock.
 const WINDOW_SIZES: [u64; 2] = [WINDOW_REPLIES_MAX, WINDOW_WAITS_MAX];
 
 /// The phase of a load generator run.
@@ -42,21 +44,22 @@ pub(super) enum Phase {
 /// One client's session in its shard.
 pub(super) struct Session {
     pub id: SessionId,
-    /// The session's windows of unanswered calls: first for ordinary calls, then for calls that wait.
+    /// The session's windows of unanswered calls: first for ordinary calls, then for calls that
+    /// wait.
     windows: [Window; 2],
-    /// The send time of the last heartbeat or `SessionOpen` that the server confirmed. The session lives for at least
-    /// one TTL from then. If the generator reconnects later than that, it treats the session as expired and opens a new
-    /// one.
+    /// The send time of the last heartbeat or `SessionOpen` that the server confirmed. The session
+    /// lives for at least one TTL from then. If the generator reconnects later than that, it treats
+    /// the session as expired and opens a new one.
     pub alive_ns: u64,
-    /// The send time of the last heartbeat that the server confirmed, if any. It is a violation if the server ends the
-    /// session within one TTL of this time.
+    /// The send time of the last heartbeat that the server confirmed, if any. It is a violation if
+    /// the server ends the session within one TTL of this time.
     pub promised_ns: Option<u64>,
 }
 
 /// The generator's state for one connection to a shard leader.
 pub(super) struct Conn {
-    /// The subset of lock, queue and key names that this connection uses. Lane `n` consists of the names that shard `n`
-    /// will own after all planned splits.
+    /// The subset of lock, queue and key names that this connection uses. Lane `n` consists of the
+    /// names that shard `n` will own after all planned splits.
     pub lane: u32,
     /// The shard that currently owns the names in `lane`.
     pub shard: u32,
@@ -82,12 +85,13 @@ pub(super) struct Core {
     pub measure_ns: std::ops::Range<u64>,
     pub conns: Vec<Conn>,
     pub sessions: Vec<Session>,
-    /// The sessions that were replaced during the load, as (`Conn::lane`, session id). They are closed after the load,
-    /// to release their locks and messages.
+    /// The sessions that were replaced during the load, as (`Conn::lane`, session id). They are
+    /// closed after the load, to release their locks and messages.
     pub ended: Vec<(u32, SessionId)>,
     pub session_ttl_ms: u32,
     pub slots: Vec<Slot>,
-    /// The number of request slots per connection while keys are preloaded. After preloading, there are `depth` slots.
+    /// The number of request slots per connection while keys are preloaded. After preloading, there
+    /// are `depth` slots.
     pub fill_depth: usize,
     pub depth: usize,
     /// For each shard, the keys that have not been preloaded yet.
@@ -99,7 +103,8 @@ pub(super) struct Core {
     pub note: Vec<u8>,
     /// Each slot's lock set. Empty if slots hold at most one lock.
     pub lock_sets: Vec<LockSet>,
-    /// For each lock, the send time of its last release, in nanoseconds. Empty except in `locks-contended`.
+    /// For each lock, the send time of its last release, in nanoseconds. Empty except in
+    /// `locks-contended`.
     pub released_ns: Vec<u64>,
     /// The start time of the load, in milliseconds since the Unix epoch.
     pub epoch_ms: u64,
@@ -120,9 +125,11 @@ pub(super) struct Core {
     pub dirty: Vec<u32>,
     /// The indexes of the connections to close, because their node no longer leads their shard.
     pub to_close: Vec<u32>,
-    /// The slots whose requests were encoded since the last flush. The flush records their send time.
+    /// The slots whose requests were encoded since the last flush. The flush records their send
+    /// time.
     pub fresh: Vec<u32>,
-    /// The indexes of the slots that wait for room in their session's window, for a retry, or for the end of a pause.
+    /// The indexes of the slots that wait for room in their session's window, for a retry, or for
+    /// the end of a pause.
     pub waiting: Vec<u32>,
     /// The indexes of the idle slots in which an open loop can start a request.
     pub free: VecDeque<u32>,
@@ -190,10 +197,11 @@ impl Core {
         core
     }
 
-    /// Adds a connection and its request slots, and assigns the connection to one of the first `used` shards.
+    /// Adds a connection and its request slots, and assigns the connection to one of the first
+    /// `used` shards.
     fn add_connection(&mut self, prefix: &str, number: usize, used: u32, sessions_each: usize) {
-        // In the deadlock scenario, assign connections to shards in pairs. The two slots that deadlock are on adjacent
-        // connections, and need the same shard.
+        // In the deadlock scenario, assign connections to shards in pairs. The two slots that
+        // deadlock are on adjacent connections, and need the same shard.
         let beside = if self.scenario == Scenario::Deadlock { 2 } else { 1 };
         let shard = (number / beside) as u32 % used;
         let first = (number * sessions_each) as u32;
@@ -249,7 +257,8 @@ impl Core {
         self.random.draw()
     }
 
-    /// Picks a random key for a slot's next step, and prefetches the key's name and checker state into the CPU cache.
+    /// Picks a random key for a slot's next step, and prefetches the key's name and checker state
+    /// into the CPU cache.
     #[inline]
     fn draw_key(&mut self, index: u32, shard: u32) {
         let keys = self.dataset.keys.in_shard(shard);
@@ -296,8 +305,9 @@ impl Core {
         self.take_sequence(index);
     }
 
-    /// Sends the request of slot `index`. A write first takes a sequence number from its session. If that number would
-    /// be too far ahead of the oldest unanswered call (`WINDOW_SIZES`), the slot waits in `waiting` instead.
+    /// Sends the request of slot `index`. A write first takes a sequence number from its session.
+    /// If that number would be too far ahead of the oldest unanswered call (`WINDOW_SIZES`), the
+    /// slot waits in `waiting` instead.
     pub fn take_sequence(&mut self, index: u32) {
         let at = usize::from(self.uses_wait_window(self.slots[index as usize].step));
         let slot = &mut self.slots[index as usize];
@@ -313,15 +323,16 @@ impl Core {
         self.send(index);
     }
 
-    /// Encodes the slot's request into its connection's output buffer. If the connection is down, the request is sent
-    /// after the reconnect.
+    /// Encodes the slot's request into its connection's output buffer. If the connection is down,
+    /// the request is sent after the reconnect.
     pub fn send(&mut self, index: u32) {
         let slot = &mut self.slots[index as usize];
         slot.state = State::Asked;
         slot.generation = slot.generation.wrapping_add(1);
         let conn = &mut self.conns[slot.conn as usize];
         if !conn.up {
-            // Use the step's start as its send time, so that its latency includes the wait for the reconnect.
+            // Use the step's start as its send time, so that its latency includes the wait for the
+            // reconnect.
             if slot.sent_ns == 0 {
                 slot.sent_ns = slot.begun_ns.max(1);
             }
@@ -354,8 +365,9 @@ impl Core {
         for index in self.fresh.drain(..) {
             let slot = &mut self.slots[index as usize];
             if slot.step == Step::Release {
-                // Tell the lock checker that the slot no longer holds the lock. Do so only now that the release is
-                // sent, so that a conflicting grant before this point is still reported.
+                // Tell the lock checker that the slot no longer holds the lock. Do so only now that
+                // the release is sent, so that a conflicting grant before this point is still
+                // reported.
                 self.check_locks.given_up(slot.lock, index + 1);
             }
             if slot.sent_ns != 0 {
@@ -397,8 +409,8 @@ impl Core {
         }
     }
 
-    /// Resumes each slot in `waiting` that can now continue. Either its session can issue a sequence number again, or
-    /// its retry delay or pause has ended.
+    /// Resumes each slot in `waiting` that can now continue. Either its session can issue a
+    /// sequence number again, or its retry delay or pause has ended.
     pub fn retry_waiting(&mut self) {
         let mut at = 0;
         while at < self.waiting.len() {

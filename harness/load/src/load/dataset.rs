@@ -1,5 +1,5 @@
-//! The keys of a load, and the format of its cache values and message payloads. Each value says which key or message it
-//! belongs to, so that a reader can verify it.
+//! The keys of a load, and the format of its cache values and message payloads. Each value says
+//! which key or message it belongs to, so that a reader can verify it.
 //!
 //! ```text
 //!  at        size  field
@@ -12,23 +12,26 @@
 use super::keys::Keys;
 use super::slot::MARKS_BYTES;
 
-/// The minimum size of a value that has room for a second copy of its stamp (the write's unique id).
+/// The minimum size of a value that has room for a second copy of its stamp (the write's unique
+/// id).
 const TWICE_BYTES: usize = MARKS_BYTES + 8;
 
-/// The load's cache keys, and one reusable payload buffer. Each write puts a unique number, its stamp, in the buffer.
+/// The load's cache keys, and one reusable payload buffer. Each write puts a unique number, its
+/// stamp, in the buffer.
 #[derive(Clone, Debug)]
 pub struct Dataset {
     /// The cache keys that the load reads and writes.
     pub keys: Keys,
-    /// The run's random id. It is included in the payload of every queue message. It is also the initial value of
-    /// `stamps`, the counter that gives each cache write a unique id.
+    /// The run's random id. It is included in the payload of every queue message. It is also the
+    /// initial value of `stamps`, the counter that gives each cache write a unique id.
     pub run: u64,
     payload: Vec<u8>,
     stamps: u64,
 }
 
 impl Dataset {
-    /// Creates a dataset whose values have `payload_bytes` bytes, which must be at least [`MARKS_BYTES`].
+    /// Creates a dataset whose values have `payload_bytes` bytes, which must be at least
+    /// [`MARKS_BYTES`].
     pub fn new(keys: Keys, run: u64, payload_bytes: usize) -> Dataset {
         assert!(payload_bytes >= MARKS_BYTES, "a value has room for its marks");
         let payload = (0..payload_bytes).map(|at| (at % 251) as u8).collect();
@@ -46,7 +49,8 @@ impl Dataset {
         mark(&mut self.payload, what, stamp);
     }
 
-    /// Returns a copy of the payload, with `what` (a key index or message number) and `stamp` written into it.
+    /// Returns a copy of the payload, with `what` (a key index or message number) and `stamp`
+    /// written into it.
     pub fn value(&self, what: u64, stamp: u64) -> Vec<u8> {
         let mut value = self.payload.clone();
         mark(&mut value, what, stamp);
@@ -64,7 +68,8 @@ impl Dataset {
         &self.payload
     }
 
-    /// Returns a value's key index or message number, and its stamp. Returns `None` for a torn value.
+    /// Returns a value's key index or message number, and its stamp. Returns `None` for a torn
+    /// value.
     pub fn marks(&self, value: &[u8]) -> Option<(u64, u64)> {
         let what = u64::from_le_bytes(value.get(..8)?.try_into().ok()?);
         let stamp = u64::from_le_bytes(value.get(8..16)?.try_into().ok()?);
@@ -95,7 +100,8 @@ pub fn fill_pattern(number: u64, payload: &mut [u8]) {
     }
 }
 
-/// Returns the number that a payload of `BYTES` bytes was derived from, if its whole pattern is intact.
+/// Returns the number that a payload of `BYTES` bytes was derived from, if its whole pattern is
+/// intact.
 pub fn verify_pattern<const BYTES: usize>(payload: &[u8]) -> Option<u64> {
     let (number, mut whole) = (u64::from_le_bytes(*payload.first_chunk()?), [0; BYTES]);
     fill_pattern(number, &mut whole);

@@ -1,5 +1,5 @@
-//! The load generator's event loop. It performs I/O, changes phases, and starts an open-loop load's requests on
-//! schedule.
+//! The load generator's event loop. It performs I/O, changes phases, and starts an open-loop load's
+//! requests on schedule.
 
 use super::ciphers::Ciphers;
 use super::core::{Core, Phase};
@@ -24,7 +24,8 @@ const TURN_MAX: Duration = Duration::from_millis(50);
 const TURN_DOWN_MAX: Duration = Duration::from_millis(2);
 /// The interval between progress reports.
 const PROGRESS_EVERY_NS: u64 = 100_000_000;
-/// The time limit at the end of a run for the generator's request slots to release their locks and messages.
+/// The time limit at the end of a run for the generator's request slots to release their locks and
+/// messages.
 const WIND_DOWN_NS: u64 = 20_000_000_000;
 /// The time limit for preloading the keys.
 const FILL_NS: u64 = 120_000_000_000;
@@ -54,8 +55,8 @@ pub(super) fn run(
 ) -> Result<LoadReport, LoadError> {
     let servers = &access.servers();
     pin_to_cpus(&config.cpus)?;
-    // Reduce the timer slack, so that an open loop starts its requests on time. Ignore a failure, which only makes that
-    // timing a little less precise.
+    // Reduce the timer slack, so that an open loop starts its requests on time. Ignore a failure,
+    // which only makes that timing a little less precise.
     let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(TIMER_SLACK_NS));
     let shards = shards(servers)?.max(access.shards_planned);
     let run = RandomState::new().hash_one(config.seed);
@@ -145,9 +146,9 @@ impl Drive<'_> {
         self.router.ask(Job { conn, lane: it.lane, sessions: ids.collect() });
     }
 
-    /// Handles the result of a reconnect by the router thread. If one of the connection's sessions has ended or may
-    /// have expired, replaces that session and reconnects again, because new sessions are opened only while connecting.
-    /// Otherwise resumes the load on the new socket.
+    /// Handles the result of a reconnect by the router thread. If one of the connection's sessions
+    /// has ended or may have expired, replaces that session and reconnects again, because new
+    /// sessions are opened only while connecting. Otherwise resumes the load on the new socket.
     fn attach(&mut self, found: Found) -> Result<(), LoadError> {
         self.core.now_ns = self.clock();
         let ended = match found.stream {
@@ -155,8 +156,8 @@ impl Drive<'_> {
             Some(_) => self.core.replace_expired_sessions(found.conn),
         };
         if ended {
-            // Replacing a session queued this connection for closing. Cancel that, because the new socket was never
-            // attached to the ring.
+            // Replacing a session queued this connection for closing. Cancel that, because the new
+            // socket was never attached to the ring.
             self.core.to_close.retain(|conn| *conn as usize != found.conn);
             self.request_connection(found.conn);
             return Ok(());
@@ -208,8 +209,8 @@ impl Drive<'_> {
         self.phase_end_ns = from;
         self.arrivals_from_ns = core.now_ns;
         self.arrival_next = 0;
-        // Start slot 0 of every connection, then slot 1, and so on, so that an open-loop load spreads over all
-        // connections.
+        // Start slot 0 of every connection, then slot 1, and so on, so that an open-loop load
+        // spreads over all connections.
         for at in 0..core.depth {
             for conn in 0..core.conns.len() {
                 let index = core.slots_of(conn).start + at;
@@ -264,8 +265,8 @@ impl Drive<'_> {
         let before = self.core.phase;
         let over = self.next_phase();
         if self.core.phase != before {
-            // Make a progress report due at once, because the progress callback samples the nodes' resource usage when
-            // it sees a new phase.
+            // Make a progress report due at once, because the progress callback samples the nodes'
+            // resource usage when it sees a new phase.
             self.progress_at_ns = 0;
         }
         over
@@ -313,7 +314,8 @@ impl Drive<'_> {
         false
     }
 
-    /// In an open-loop run, starts the operations whose scheduled time has come, while request slots are free.
+    /// In an open-loop run, starts the operations whose scheduled time has come, while request
+    /// slots are free.
     fn arrive(&mut self) {
         let Some(rate) = self.config.rate else { return };
         if self.core.phase == Phase::Fill || self.core.phase == Phase::WindDown {
@@ -330,8 +332,8 @@ impl Drive<'_> {
         }
     }
 
-    /// Closes connections whose node does not even answer heartbeats. The node may be paused or partitioned, and TCP
-    /// would wait for minutes.
+    /// Closes connections whose node does not even answer heartbeats. The node may be paused or
+    /// partitioned, and TCP would wait for minutes.
     fn close_silent(&mut self) -> Result<(), LoadError> {
         let silence_max = nanos(self.config.timeouts.silence_max);
         for number in 0..self.core.conns.len() {

@@ -1,5 +1,5 @@
-//! Cleanup after a load: closes the sessions to release their locks, and drains the queues to check that no message was
-//! lost.
+//! Cleanup after a load: closes the sessions to release their locks, and drains the queues to check
+//! that no message was lost.
 
 use super::LoadError;
 use super::SessionId;
@@ -25,8 +25,8 @@ const FINISH_MAX: Duration = Duration::from_secs(20);
 /// The pause between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Closes the sessions of a load that was cut short, which releases what they hold. A session that cannot be closed now
-/// ends when its TTL expires.
+/// Closes the sessions of a load that was cut short, which releases what they hold. A session that
+/// cannot be closed now ends when its TTL expires.
 pub(super) fn abandon(core: &mut Core, servers: &Servers) {
     for (lane, sessions) in sessions_by_lane(core) {
         let ask = leader_of(servers, lane, drainer(core));
@@ -40,8 +40,8 @@ pub(super) fn finish(core: &mut Core, servers: &Servers) -> Result<u64, LoadErro
     let mut drained = 0;
     for (lane, mut sessions) in sessions_by_lane(core) {
         loop {
-            // A failed drain may leave calls open in its session, so each attempt uses a new session and closes the
-            // previous one.
+            // A failed drain may leave calls open in its session, so each attempt uses a new
+            // session and closes the previous one.
             let drainer = drainer(core);
             let tried = leader_of(servers, lane, drainer).and_then(|(mut ask, shard)| {
                 close(&mut ask, shard, &sessions)?;
@@ -94,7 +94,8 @@ fn drainer(core: &mut Core) -> SessionId {
     id
 }
 
-/// Connects to the leader of the shard that currently owns the names of `lane`. Returns the connection and the shard.
+/// Connects to the leader of the shard that currently owns the names of `lane`. Returns the
+/// connection and the shard.
 fn leader_of(servers: &Servers, lane: u32, id: SessionId) -> Result<(Ask, u32), AskError> {
     let nobody =
         AskError::Unexpected { address: servers.addresses[0], what: "no node answers".into() };

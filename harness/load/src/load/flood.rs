@@ -1,5 +1,5 @@
-//! Simulates a tenant that floods the cluster. It sends cache reads at a fixed rate on one connection, and ignores the
-//! retry delay in `busy` errors.
+//! Simulates a tenant that floods the cluster. It sends cache reads at a fixed rate on one
+//! connection, and ignores the retry delay in `busy` errors.
 
 use super::names::Names;
 use super::router::{leader, topology};
@@ -13,7 +13,8 @@ use wire::message::CacheGet;
 
 /// The pause between two bursts of requests.
 const BURST_EVERY: Duration = Duration::from_millis(1);
-/// The maximum number of requests in a burst. It limits how fast the sender catches up after a stall.
+/// The maximum number of requests in a burst. It limits how fast the sender catches up after a
+/// stall.
 const BURST_MAX: u64 = 256;
 /// The timeout for one reply.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -29,7 +30,8 @@ pub struct Flood {
     pub seconds: f64,
 }
 
-/// Reads a key under `prefix` from the leader of shard 0, `rate` times a second, until `stop` is set.
+/// Reads a key under `prefix` from the leader of shard 0, `rate` times a second, until `stop` is
+/// set.
 ///
 /// # Errors
 /// When the connection fails, or the node answers with an unexpected error.
@@ -59,7 +61,8 @@ pub fn run(
                         flood.served += 1
                     }
                     Err(AskError::Refused { code: Some(Code::Busy), .. }) => flood.refused += 1,
-                    // Reconnect to the new leader. Leadership moves during a cluster's first seconds.
+                    // Reconnect to the new leader. Leadership moves during a cluster's first
+                    // seconds.
                     Err(AskError::Refused {
                         code: Some(Code::NotLeader | Code::Unavailable),
                         ..

@@ -33,8 +33,9 @@ impl Keys {
         Keys { ends: ends.collect(), rows, row_bytes }
     }
 
-    /// Returns `count` keys under `prefix`, and one more for each shard that would have none. Every load on a cluster
-    /// uses the same keys, so that the cluster's memory does not grow from load to load.
+    /// Returns `count` keys under `prefix`, and one more for each shard that would have none. Every
+    /// load on a cluster uses the same keys, so that the cluster's memory does not grow from load
+    /// to load.
     pub fn numbered(prefix: &str, count: usize, shards: u32) -> Keys {
         let mut names = Names::new(shards);
         for key in 0..count {

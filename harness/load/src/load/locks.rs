@@ -1,5 +1,5 @@
-//! Chooses the locks that the load generator acquires, and runs its transactions that take several locks. A *slot* is
-//! one of a connection's concurrent callers, with at most one request in flight.
+//! Chooses the locks that the load generator acquires, and runs its transactions that take several
+//! locks. A *slot* is one of a connection's concurrent callers, with at most one request in flight.
 //!
 //! | scenario | names | a slot takes |
 //! |---|---|---|
@@ -8,11 +8,12 @@
 //! | `deadlock` | two for each pair of slots, with one `{tag}` | both, in the opposite order to its partner |
 //! | all others | one for each slot | its own |
 //!
-//! The locks that a slot holds at once belong to one transaction ([`LockSet`]). The slot acquires and releases them one
-//! by one. After any refusal, it releases what it holds and starts again.
+//! The locks that a slot holds at once belong to one transaction ([`LockSet`]). The slot acquires
+//! and releases them one by one. After any refusal, it releases what it holds and starts again.
 //!
-//! The slots of a deadlock pair are on adjacent connections. Each takes its first lock and waits for its partner to do
-//! the same. Then each requests the other's lock at the same moment, and one is refused.
+//! The slots of a deadlock pair are on adjacent connections. Each takes its first lock and waits
+//! for its partner to do the same. Then each requests the other's lock at the same moment, and one
+//! is refused.
 
 use super::core::{Core, Phase};
 use super::names::Names;
@@ -21,11 +22,12 @@ use super::{LoadConfig, Owners};
 use crate::scenario::{Scenario, Span, Step};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The number of lock names that each request slot adds to the shared pool in [`Scenario::Multilock`]. The pool grows
-/// with the slot count, so that contention is the same at every pipeline depth.
+/// The number of lock names that each request slot adds to the shared pool in
+/// [`Scenario::Multilock`]. The pool grows with the slot count, so that contention is the same at
+/// every pipeline depth.
 ///
-/// With fewer names, most slots would hold one lock while waiting for another, and a deeper pipeline would lower the
-/// throughput.
+/// With fewer names, most slots would hold one lock while waiting for another, and a deeper
+/// pipeline would lower the throughput.
 const MULTILOCK_NAMES: usize = 3;
 /// The maximum number of locks that a slot holds at once.
 const LOCK_SET_MAX: usize = 3;
@@ -50,8 +52,8 @@ pub(super) fn since_1970_ms() -> u64 {
     u64::try_from(since.as_millis()).expect("a clock shows no time so far away")
 }
 
-/// Generates the names of the contended locks, spread over the first `used` shards. Returns no names if each request
-/// slot has its own lock.
+/// Generates the names of the contended locks, spread over the first `used` shards. Returns no
+/// names if each request slot has its own lock.
 pub(super) fn names(config: &LoadConfig, prefix: &str, shards: u32, used: u32) -> Names {
     let mut names = Names::new(shards);
     match config.scenario {
@@ -88,9 +90,10 @@ pub(super) fn note() -> Vec<u8> {
 }
 
 impl Core {
-    /// Returns true if `step` takes its sequence number from the session's second window, which is for calls that may
-    /// wait. That applies to acquires on behalf of a transaction, as in the client library. A window advances only when
-    /// its oldest call is answered, so a long wait in the ordinary window would block the session's other calls.
+    /// Returns true if `step` takes its sequence number from the session's second window, which is
+    /// for calls that may wait. That applies to acquires on behalf of a transaction, as in the
+    /// client library. A window advances only when its oldest call is answered, so a long wait in
+    /// the ordinary window would block the session's other calls.
     #[inline]
     pub(super) fn uses_wait_window(&self, step: Step) -> bool {
         match step {
@@ -120,8 +123,8 @@ impl Core {
             lock_set.begun_ms = self.epoch_ms + self.now_ns / 1_000_000;
             if self.scenario == Scenario::Multilock {
                 let names = self.locks.in_shard(self.conns[slot.conn as usize].lane);
-                // Choose three distinct names in ascending order: sort three random indexes, then add 0, 1 and 2 to
-                // them.
+                // Choose three distinct names in ascending order: sort three random indexes, then
+                // add 0, 1 and 2 to them.
                 let mut drawn: [usize; LOCK_SET_MAX] = std::array::from_fn(|_| {
                     self.random.below((names.len() + 1 - LOCK_SET_MAX) as u64) as usize
                 });
@@ -143,7 +146,8 @@ impl Core {
         }
     }
 
-    /// Records a successful acquire or release in the slot's lock set, and returns the slot's next step.
+    /// Records a successful acquire or release in the slot's lock set, and returns the slot's next
+    /// step.
     pub(super) fn next_in_lock_set(&mut self, index: u32) -> Step {
         let slot = &self.slots[index as usize];
         let wanted = self.scenario.locks_together();
@@ -167,14 +171,16 @@ impl Core {
         Step::Release
     }
 
-    /// Records a failed acquire or release in the slot's lock set, and returns the slot's next step.
+    /// Records a failed acquire or release in the slot's lock set, and returns the slot's next
+    /// step.
     pub(super) fn after_lock_set_failure(&mut self, index: u32) -> Step {
         if self.slots[index as usize].step == Step::Release {
             self.lock_sets[index as usize].held -= 1;
         } else if self.scenario == Scenario::Deadlock {
             let pair = [index, self.partner(index)];
-            // A failed acquire may mean that the server never broke the deadlock. Report that only if both slots sent
-            // their requests exactly once, because a retried request may have arrived too late to complete the cycle.
+            // A failed acquire may mean that the server never broke the deadlock. Report that only
+            // if both slots sent their requests exactly once, because a retried request may have
+            // arrived too late to complete the cycle.
             match pair.iter().all(|slot| self.slots[*slot as usize].attempts == 1) {
                 true => self.violations.take(self.check_cycles.timed_out(self.pair(index))),
                 false => self.check_cycles.left(self.pair(index)),
@@ -194,8 +200,8 @@ impl Core {
         self.check_cycles.left(pair);
     }
 
-    /// Starts a slot's next step in the deadlock scenario. A slot that holds its first lock waits until its partner
-    /// does too. Then each requests the other's lock at the same moment.
+    /// Starts a slot's next step in the deadlock scenario. A slot that holds its first lock waits
+    /// until its partner does too. Then each requests the other's lock at the same moment.
     pub(super) fn meet(&mut self, index: u32) {
         if !self.is_at_meeting(index) {
             self.begin(index, self.now_ns);
@@ -229,8 +235,9 @@ impl Core {
         let [own, other] = [index, partner].map(|slot| &self.slots[slot as usize]);
         let closed_ns = own.sent_ns.max(other.sent_ns);
         if other.state == State::Asked && other.attempts == 0 {
-            // The partner's request was never sent, so the server reported a deadlock that did not exist. `timed_out`
-            // is called only to clear the recorded cycle, so that `refused` below reports a violation.
+            // The partner's request was never sent, so the server reported a deadlock that did not
+            // exist. `timed_out` is called only to clear the recorded cycle, so that `refused`
+            // below reports a violation.
             let _ = self.check_cycles.timed_out(pair);
         }
         let verdict = self.check_cycles.refused(pair, index + 1);
@@ -260,7 +267,8 @@ impl Core {
         ((index / depth) ^ 1) * depth + index % depth
     }
 
-    /// Returns the id by which the checker knows a slot and its partner slot: the lower of their two indexes.
+    /// Returns the id by which the checker knows a slot and its partner slot: the lower of their
+    /// two indexes.
     fn pair(&self, index: u32) -> u32 {
         index.min(self.partner(index))
     }

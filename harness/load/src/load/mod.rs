@@ -2,35 +2,38 @@
 //!
 //! # How it works
 //!
-//! Connection i goes to the leader of shard i modulo the shard count, and uses only names in that shard. The connection
-//! has one session and `depth` *slots* ([`slot`]). A slot repeats the scenario's *steps*, such as acquire and release,
-//! with one request in flight. If slots contend for locks, each slot has its own session, because locks are reentrant
-//! within a session. `locks.rs` chooses the locks, and `batches.rs` the messages.
+//! Connection i goes to the leader of shard i modulo the shard count, and uses only names in that
+//! shard. The connection has one session and `depth` *slots* ([`slot`]). A slot repeats the
+//! scenario's *steps*, such as acquire and release, with one request in flight. If slots contend
+//! for locks, each slot has its own session, because locks are reentrant within a session.
+//! `locks.rs` chooses the locks, and `batches.rs` the messages.
 //!
-//! Shards may split during a load. So names are grouped into *lanes*, one for each shard that will exist after the
-//! splits ([`Access::shards_planned`]). A connection uses one lane, so a split moves all of its names or none, and its
-//! sessions and sequence numbers move with them.
+//! Shards may split during a load. So names are grouped into *lanes*, one for each shard that will
+//! exist after the splits ([`Access::shards_planned`]). A connection uses one lane, so a split
+//! moves all of its names or none, and its sessions and sequence numbers move with them.
 //!
 //! - **Closed loop**: a reply starts the slot's next step. Latency counts from the send.
-//! - **Open loop**: steps start at a fixed rate in the next free slot, or late if none is free. Latency counts from the
-//!   scheduled time, which avoids coordinated omission.
+//! - **Open loop**: steps start at a fixed rate in the next free slot, or late if none is free.
+//!   Latency counts from the scheduled time, which avoids coordinated omission.
 //!
-//! The phases are: preloading the keys, warm-up, measurement, and winding down until no slot holds anything. Then
-//! sessions are closed and queues drained ([`finish`]). The checkers run in every phase.
+//! The phases are: preloading the keys, warm-up, measurement, and winding down until no slot holds
+//! anything. Then sessions are closed and queues drained ([`finish`]). The checkers run in every
+//! phase.
 //!
-//! With TLS, the router (a helper thread that makes connections) does the handshake, and the generator encrypts and
-//! decrypts the records (`ciphers.rs`).
+//! With TLS, the router (a helper thread that makes connections) does the handshake, and the
+//! generator encrypts and decrypts the records (`ciphers.rs`).
 //!
-//! The [`router`] reconnects a connection that breaks or whose node stops leading. All requests in flight are then
-//! resent with the same sequence numbers. Only a failure that no retry fixes counts as an error. A session whose TTL
-//! may have expired meanwhile is replaced by a new one, because the shard may have forgotten the stored replies that
-//! make resending safe ([`Timeouts`]).
+//! The [`router`] reconnects a connection that breaks or whose node stops leading. All requests in
+//! flight are then resent with the same sequence numbers. Only a failure that no retry fixes counts
+//! as an error. A session whose TTL may have expired meanwhile is replaced by a new one, because
+//! the shard may have forgotten the stored replies that make resending safe ([`Timeouts`]).
 //!
-//! A slot draws its next key one operation ahead, and prefetches that key's state. All data for a step is in dense
-//! tables: [`keys`], the slots, and the checkers' rows.
+//! A slot draws its next key one operation ahead, and prefetches that key's state. All data for a
+//! step is in dense tables: [`keys`], the slots, and the checkers' rows.
 //!
-//! Near caches and watches are part of the client library, so their scenarios have no slots. [`clients`] runs them on
-//! separate threads. It also runs the basic scenarios through the library and over HTTP ([`Via`]).
+//! Near caches and watches are part of the client library, so their scenarios have no slots.
+//! [`clients`] runs them on separate threads. It also runs the basic scenarios through the library
+//! and over HTTP ([`Via`]).
 //!
 //! # Invariants
 //!
@@ -40,7 +43,8 @@
 //!
 //! # Left out
 //!
-//! A second generator thread: one drives millions of requests a second, and the nodes need the CPUs.
+//! A second generator thread: one drives millions of requests a second, and the nodes need the
+//! CPUs.
 
 pub mod bulk;
 mod ciphers;
@@ -83,7 +87,8 @@ pub type SessionId = [u8; 16];
 pub const SLOTS_MAX: usize = 65_536;
 /// The maximum number of contended locks.
 pub const NAMES_MAX: usize = 1_024;
-/// The maximum number of requests in flight per connection. It equals the number of replies that a session retains.
+/// The maximum number of requests in flight per connection. It equals the number of replies that a
+/// session retains.
 pub const DEPTH_MAX: usize = wire::limits::WINDOW_REPLIES_MAX as usize;
 
 /// The parameters of a load generator run.
@@ -99,7 +104,8 @@ pub struct LoadConfig {
     pub measure: Duration,
     /// The duration of the warm-up.
     pub warmup: Duration,
-    /// The size of a message payload or cache value, in bytes. It is at least [`slot::MARKS_BYTES`].
+    /// The size of a message payload or cache value, in bytes. It is at least
+    /// [`slot::MARKS_BYTES`].
     pub payload_bytes: usize,
     /// The number of keys in the cache scenarios.
     pub keys: usize,
@@ -126,16 +132,20 @@ pub struct Access<'a> {
     pub credentials: &'a Credentials,
     /// The interface through which requests are sent.
     pub via: Via,
-    /// The prefix of all names that the load uses. The near-cache and watch scenarios ignore the prefix.
+    /// The prefix of all names that the load uses. The near-cache and watch scenarios ignore the
+    /// prefix.
     pub prefix: &'a str,
-    /// True if [`clients::library::write_keys`] has written the keys, so that the load need not write them first.
+    /// True if [`clients::library::write_keys`] has written the keys, so that the load need not
+    /// write them first.
     pub has_keys: bool,
-    /// The highest shard count that splits may reach during the load, or 0 if no split is planned. [`Via::Wire`] needs
-    /// this count in advance, to give each connection names that no split will separate.
+    /// The highest shard count that splits may reach during the load, or 0 if no split is planned.
+    /// [`Via::Wire`] needs this count in advance, to give each connection names that no split will
+    /// separate.
     pub shards_planned: u32,
     /// The number of I/O threads of the client that [`Via::Library`] uses.
     pub io_threads: u32,
-    /// The number of keys in each read of [`Via::Library`]. More than 1 are read with `get_many`, and must exist.
+    /// The number of keys in each read of [`Via::Library`]. More than 1 are read with `get_many`,
+    /// and must exist.
     pub keys_per_get: usize,
 }
 
@@ -156,25 +166,26 @@ pub enum Via {
     /// The binary protocol, from the load generator.
     #[default]
     Wire,
-    /// The Rust library. Each configured connection is a thread that runs `depth` futures. All threads share one
-    /// client.
+    /// The Rust library. Each configured connection is a thread that runs `depth` futures. All
+    /// threads share one client.
     Library,
     /// HTTP, with a thread and a session for each connection.
     Http,
 }
 
-/// The kind of owner on whose behalf the load acquires individual locks. It does not apply to lock sets.
+/// The kind of owner on whose behalf the load acquires individual locks. It does not apply to lock
+/// sets.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Owners {
-    /// The lock is owned by the request slot's session. The client library does this only on a cluster below feature
-    /// level 6.
+    /// The lock is owned by the request slot's session. The client library does this only on a
+    /// cluster below feature level 6.
     Sessions,
-    /// A transaction that declares that it takes no other lock. It cannot deadlock, so deadlock detection ignores it.
-    /// `Client::lock` sends such requests.
+    /// A transaction that declares that it takes no other lock. It cannot deadlock, so deadlock
+    /// detection ignores it. `Client::lock` sends such requests.
     #[default]
     SingleLock,
-    /// A transaction that may take other locks, so deadlock detection tracks it. `Transaction::lock` sends such
-    /// requests.
+    /// A transaction that may take other locks, so deadlock detection tracks it.
+    /// `Transaction::lock` sends such requests.
     Watched,
 }
 
@@ -190,7 +201,8 @@ pub struct Timeouts {
 }
 
 impl Default for Timeouts {
-    /// Returns timeouts so long that sessions outlive any election, and only a socket error causes a reconnect.
+    /// Returns timeouts so long that sessions outlive any election, and only a socket error causes
+    /// a reconnect.
     fn default() -> Timeouts {
         Timeouts {
             session_ttl_ms: 30_000,
@@ -232,7 +244,8 @@ pub struct Progress {
     pub phase: &'static str,
     /// The completed fraction of the measurement, from 0 to 1.
     pub done: f64,
-    /// The number of requests answered in this phase. Always 0 for loads through the library or HTTP.
+    /// The number of requests answered in this phase. Always 0 for loads through the library or
+    /// HTTP.
     pub ops: u64,
 }
 
@@ -241,7 +254,8 @@ pub struct Progress {
 pub enum Go {
     /// Continue the load.
     On,
-    /// End the measurement now, wind down, and report the results. It has no effect in other phases.
+    /// End the measurement now, wind down, and report the results. It has no effect in other
+    /// phases.
     Finish,
     /// Stop at once.
     Stop,
@@ -296,8 +310,8 @@ pub enum LoadError {
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 
 impl<'a> Access<'a> {
-    /// Returns the defaults for a dedicated benchmark cluster: the binary protocol, no credentials, and the prefix
-    /// `bench/`.
+    /// Returns the defaults for a dedicated benchmark cluster: the binary protocol, no credentials,
+    /// and the prefix `bench/`.
     pub fn new(addresses: &'a [SocketAddr]) -> Access<'a> {
         let credentials = Credentials::none();
         let (via, prefix) = (Via::Wire, "bench/");
@@ -324,7 +338,8 @@ impl<'a> Access<'a> {
 }
 
 impl Via {
-    /// Returns the interface that `scenario` actually uses: HTTP for the scenario `http`, and otherwise `self`.
+    /// Returns the interface that `scenario` actually uses: HTTP for the scenario `http`, and
+    /// otherwise `self`.
     pub fn of(self, scenario: Scenario) -> Via {
         if scenario == Scenario::Http { Via::Http } else { self }
     }
@@ -341,8 +356,8 @@ impl fmt::Display for Via {
 }
 
 impl LoadConfig {
-    /// Returns a configuration for a closed loop of 1 s without warm-up. It has 100,000 keys, and the default payload
-    /// size and number of contended locks.
+    /// Returns a configuration for a closed loop of 1 s without warm-up. It has 100,000 keys, and
+    /// the default payload size and number of contended locks.
     pub fn new(scenario: Scenario, (connections, depth): (usize, usize)) -> LoadConfig {
         LoadConfig {
             scenario,
@@ -421,10 +436,12 @@ impl LoadConfig {
     }
 }
 
-/// Runs the load generator against the cluster at `addresses`, with the defaults of [`Access::new`].
+/// Runs the load generator against the cluster at `addresses`, with the defaults of
+/// [`Access::new`].
 ///
 /// # Errors
-/// [`LoadError`] if the load cannot start or finish. Violated guarantees are not errors; the report lists them.
+/// [`LoadError`] if the load cannot start or finish. Violated guarantees are not errors; the report
+/// lists them.
 pub fn run(
     config: &LoadConfig,
     addresses: &[SocketAddr],
@@ -436,7 +453,8 @@ pub fn run(
 /// Runs the load generator against a cluster.
 ///
 /// # Errors
-/// [`LoadError`] if the load cannot start or finish. Violated guarantees are not errors; the report lists them.
+/// [`LoadError`] if the load cannot start or finish. Violated guarantees are not errors; the report
+/// lists them.
 pub fn run_with(
     config: &LoadConfig,
     access: &Access<'_>,

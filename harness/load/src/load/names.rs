@@ -41,9 +41,9 @@ impl Names {
         self.add(name.as_bytes())
     }
 
-    /// Adds two names that share a hash tag (`{tag}`), and so both belong to `shard`. `prefix` must contain the tag's
-    /// opening brace. For example, the prefix `{pair` and the ends `a` and `b` give `{pair-3}a` and `{pair-3}b`, where
-    /// 3 is chosen so that the tag hashes to `shard`.
+    /// Adds two names that share a hash tag (`{tag}`), and so both belong to `shard`. `prefix` must
+    /// contain the tag's opening brace. For example, the prefix `{pair` and the ends `a` and `b`
+    /// give `{pair-3}a` and `{pair-3}b`, where 3 is chosen so that the tag hashes to `shard`.
     pub fn add_tagged(&mut self, prefix: &str, shard: u32, ends: [&str; 2]) {
         let tagged = self.find_in(shard, |n| format!("{prefix}-{n}}}"));
         for end in ends {

@@ -1,5 +1,5 @@
-//! The measurements of a load run: latencies by step, errors by code, and the longest gap between successful
-//! operations.
+//! The measurements of a load run: latencies by step, errors by code, and the longest gap between
+//! successful operations.
 
 use crate::scenario::{Span, Step};
 use hdrhistogram::Histogram;
@@ -15,8 +15,8 @@ static EMPTY: LazyLock<Histogram<u64>> = LazyLock::new(histogram);
 
 /// The latency histograms and error counts of one load.
 ///
-/// Each histogram takes about 230 KB, and every thread of a load has its own record. To save memory, a histogram is
-/// allocated at its first use.
+/// Each histogram takes about 230 KB, and every thread of a load has its own record. To save
+/// memory, a histogram is allocated at its first use.
 #[derive(Clone, Debug)]
 pub struct Record {
     steps: Vec<Option<Histogram<u64>>>,
@@ -25,8 +25,8 @@ pub struct Record {
     pub errors: BTreeMap<String, u64>,
     /// The number of requests that succeeded after a retry.
     pub retries: u64,
-    /// The number of requests that an open loop scheduled but never started, because no slot became free before the
-    /// end.
+    /// The number of requests that an open loop scheduled but never started, because no slot became
+    /// free before the end.
     pub unserved: u64,
     /// The longest time without a single success while measuring, in nanoseconds.
     pub silence_ns_max: u64,
@@ -57,9 +57,9 @@ fn histogram() -> Histogram<u64> {
 impl Record {
     /// Merges the records of concurrent threads.
     ///
-    /// `silence_ns_max`, the longest gap between successful operations, becomes the minimum over the threads. That is
-    /// an upper bound for the true value, because a period in which no thread succeeds is a gap in every thread's
-    /// record.
+    /// `silence_ns_max`, the longest gap between successful operations, becomes the minimum over
+    /// the threads. That is an upper bound for the true value, because a period in which no thread
+    /// succeeds is a gap in every thread's record.
     pub fn merge(records: Vec<Record>) -> Record {
         let silence = records.iter().map(|record| record.silence_ns_max).min();
         let mut all = Record { silence_ns_max: silence.unwrap_or(0), ..Record::default() };
@@ -92,7 +92,8 @@ impl Record {
         self.success_last_ns = now_ns;
     }
 
-    /// Records a span that began with one request at `begun_ns`, and ended with the reply to another at `now_ns`.
+    /// Records a span that began with one request at `begun_ns`, and ended with the reply to
+    /// another at `now_ns`.
     pub fn span(&mut self, span: Span, begun_ns: u64, now_ns: u64) {
         let latency = now_ns.saturating_sub(begun_ns).max(1);
         self.spans[span as usize].get_or_insert_with(histogram).saturating_record(latency);

@@ -11,11 +11,14 @@ use wire::{Code, Header};
 const GIVE_UP_NS: u64 = 15_000_000_000;
 /// The retry delay after a refusal that does not suggest a delay, in nanoseconds.
 const RETRY_NS: u64 = 5_000_000;
-/// After this many attempts at an unavailable shard, the load generator looks up the shard's leader again.
+/// After this many attempts at an unavailable shard, the load generator looks up the shard's leader
+/// again.
 const TRIES_HERE: u32 = 20;
-/// The bit that marks the request id of a heartbeat. The other bits hold the session and the send time ([`heartbeat`]).
+/// The bit that marks the request id of a heartbeat. The other bits hold the session and the send
+/// time ([`heartbeat`]).
 const HEARTBEAT: u64 = 1 << 63;
-/// The number of low bits in a heartbeat's request id that hold the milliseconds since the load began.
+/// The number of low bits in a heartbeat's request id that hold the milliseconds since the load
+/// began.
 const HEARTBEAT_MS_BITS: u32 = 40;
 
 /// Returns the request id for a heartbeat of `session` that is sent at `now_ns`.
@@ -24,8 +27,8 @@ pub(super) fn heartbeat(session: u32, now_ns: u64) -> u64 {
 }
 
 impl Core {
-    /// Handles received bytes. An error means that they are not valid frames, and the caller must then close the
-    /// connection.
+    /// Handles received bytes. An error means that they are not valid frames, and the caller must
+    /// then close the connection.
     pub fn on_bytes(&mut self, conn: usize, bytes: &[u8]) -> Result<(), wire::WireError> {
         let mut partial = std::mem::take(&mut self.conns[conn].partial);
         if partial.is_empty() {
@@ -63,8 +66,8 @@ impl Core {
         }
         let index = header.request as u32;
         let Some(slot) = self.slots.get(index as usize) else {
-            // Ignore a frame that belongs to no slot. It concerns the whole connection, which the node is about to
-            // close.
+            // Ignore a frame that belongs to no slot. It concerns the whole connection, which the
+            // node is about to close.
             return Ok(());
         };
         let awaited = slot.conn as usize == conn
@@ -84,8 +87,8 @@ impl Core {
         self.on_answer(index, body)
     }
 
-    /// Handles a new shard layout after a split. If the connection's names have moved to a child shard, reconnects to
-    /// that shard.
+    /// Handles a new shard layout after a split. If the connection's names have moved to a child
+    /// shard, reconnects to that shard.
     #[cold]
     fn on_layout(&mut self, conn: usize, body: &[u8]) -> Result<(), wire::WireError> {
         let layout = ShardLayout::decode(body)?.layout().ok_or(wire::WireError::Malformed)?;
@@ -107,8 +110,8 @@ impl Core {
         u64::from(self.session_ttl_ms) * 1_000_000
     }
 
-    /// Handles the reply to a heartbeat. If the reply lists the session's shard, records that the session is alive for
-    /// one TTL from the heartbeat's send time.
+    /// Handles the reply to a heartbeat. If the reply lists the session's shard, records that the
+    /// session is alive for one TTL from the heartbeat's send time.
     fn on_alive(
         &mut self,
         conn: usize,
@@ -158,8 +161,8 @@ impl Core {
                 let delivery = Delivery::decode(body)?;
                 let marks = self.dataset.marks(delivery.payload);
                 let marks = marks.filter(|(_, run)| *run == self.dataset.run);
-                // A payload without this run's id was not pushed by this load. Use an invalid number, so that the
-                // checker reports it.
+                // A payload without this run's id was not pushed by this load. Use an invalid
+                // number, so that the checker reports it.
                 let number = marks.map_or(u64::MAX, |(number, _)| number);
                 slot.popped = (number, delivery.id, delivery.delivery);
                 self.check_queue.delivered(number, delivery.delivery)
@@ -237,7 +240,8 @@ impl Core {
         }
     }
 
-    /// Fails all steps of a session that has ended or is abandoned, and starts a new session on a new connection.
+    /// Fails all steps of a session that has ended or is abandoned, and starts a new session on a
+    /// new connection.
     fn session_ended(&mut self, index: u32, why: &str) {
         let session = self.slots[index as usize].session;
         let (first, second) = (self.draw(), self.draw());
@@ -263,8 +267,8 @@ impl Core {
                 self.lose_lock_set(other);
             }
         }
-        // Restart the session's request slots. Mark the connection as down first, so that their requests are held back
-        // until the reconnect has opened the new session.
+        // Restart the session's request slots. Mark the connection as down first, so that their
+        // requests are held back until the reconnect has opened the new session.
         let conn = self.slots[index as usize].conn as usize;
         self.conns[conn].up = false;
         let active = self.slots_of(conn);
@@ -284,15 +288,15 @@ impl Core {
         let slot = &self.slots[index as usize];
         self.ops += 1;
         if self.phase != Phase::Fill {
-            // A closed loop counts requests that ended in the measured interval. An open loop counts those that were
-            // scheduled in it.
+            // A closed loop counts requests that ended in the measured interval. An open loop
+            // counts those that were scheduled in it.
             let counts_at = if self.open_loop { slot.begun_ns } else { self.now_ns };
             if self.measure_ns.contains(&counts_at) {
                 self.record.success(slot.step, slot.begun_ns, self.now_ns);
                 self.record.retries += u64::from(slot.attempts > 1);
                 let released_ns = self.released_ns.get(slot.lock as usize).copied().unwrap_or(0);
-                // If this acquire was sent before the lock's last release, it waited for that release, so record the
-                // hand-over time.
+                // If this acquire was sent before the lock's last release, it waited for that
+                // release, so record the hand-over time.
                 if slot.step == Step::Acquire && slot.sent_ns < released_ns {
                     self.record.span(Span::HandOver, released_ns, self.now_ns);
                 }
@@ -309,7 +313,8 @@ impl Core {
         self.end(index, next);
     }
 
-    /// Records the latency from `begun_ns` until now under `span`. Does nothing outside the measured interval.
+    /// Records the latency from `begun_ns` until now under `span`. Does nothing outside the
+    /// measured interval.
     pub(super) fn note_span(&mut self, span: Span, begun_ns: u64) {
         if self.measure_ns.contains(&self.now_ns) {
             self.record.span(span, begun_ns, self.now_ns);
@@ -339,7 +344,8 @@ impl Core {
         self.proceed(index);
     }
 
-    /// Marks a connection as down, and returns its shard. Its requests in flight wait for the reconnect.
+    /// Marks a connection as down, and returns its shard. Its requests in flight wait for the
+    /// reconnect.
     pub fn on_down(&mut self, conn: usize) -> u32 {
         let it = &mut self.conns[conn];
         it.up = false;
@@ -349,24 +355,26 @@ impl Core {
         it.shard
     }
 
-    /// Replaces the connection's sessions whose TTL may have expired, and returns true if there were any. The caller
-    /// must then reconnect, because sessions are opened on the server only while connecting.
+    /// Replaces the connection's sessions whose TTL may have expired, and returns true if there
+    /// were any. The caller must then reconnect, because sessions are opened on the server only
+    /// while connecting.
     pub fn replace_expired_sessions(&mut self, conn: usize) -> bool {
         let ttl_ns = self.ttl_ns();
         let now_ns = self.now_ns;
         self.end_sessions(conn, "guard-ran-out", |it| now_ns >= it.alive_ns.saturating_add(ttl_ns))
     }
 
-    /// Replaces all sessions of a connection, after one of them could not be reopened because it had ended. Returns
-    /// true if any session was replaced.
+    /// Replaces all sessions of a connection, after one of them could not be reopened because it
+    /// had ended. Returns true if any session was replaced.
     pub fn sessions_refused(&mut self, conn: usize) -> bool {
         let sessions = self.conns[conn].sessions.clone();
         if sessions.clone().all(|session| self.is_guarded(session)) {
             self.ended_early(sessions.start);
         }
         let now_ns = self.now_ns;
-        // The condition on `alive_ns` keeps a session from being replaced twice. `end_sessions` visits a session once
-        // for each slot that uses it, and a session that it has just replaced has `alive_ns == now_ns`.
+        // The condition on `alive_ns` keeps a session from being replaced twice. `end_sessions`
+        // visits a session once for each slot that uses it, and a session that it has just replaced
+        // has `alive_ns == now_ns`.
         self.end_sessions(conn, Code::SessionUnknown.slug(), |it| it.alive_ns < now_ns)
     }
 

@@ -1,4 +1,5 @@
-//! Finds leaders and connects to them on a separate thread, so that a dead node stalls only its own connections.
+//! Finds leaders and connects to them on a separate thread, so that a dead node stalls only its own
+//! connections.
 
 use super::SessionId;
 use crate::cluster::ask::{Ask, AskError, Topology};
@@ -23,8 +24,9 @@ const OPENS_AT_ONCE: usize = 128;
 pub struct Job {
     /// The index of the connection to establish.
     pub conn: usize,
-    /// The subset of lock, queue and key names that the connection uses. Lane `n` consists of the names that shard `n`
-    /// will own after all planned splits. The router connects to the shard that owns these names now.
+    /// The subset of lock, queue and key names that the connection uses. Lane `n` consists of the
+    /// names that shard `n` will own after all planned splits. The router connects to the shard
+    /// that owns these names now.
     pub lane: u32,
     /// The sessions to open in the shard. Reopening a session that is already open is harmless.
     pub sessions: Vec<SessionId>,
@@ -34,12 +36,13 @@ pub struct Job {
 pub struct Found {
     /// The index of the connection that the job was for.
     pub conn: usize,
-    /// The socket after the handshake, and its shard. `None` if a session has ended and cannot be reopened.
+    /// The socket after the handshake, and its shard. `None` if a session has ended and cannot be
+    /// reopened.
     pub stream: Option<(Socket, u32)>,
 }
 
-/// The handle of the router thread, which finds shard leaders and connects to them for the load generator. Its job and
-/// result queues are both bounded by the number of connections.
+/// The handle of the router thread, which finds shard leaders and connects to them for the load
+/// generator. Its job and result queues are both bounded by the number of connections.
 pub struct Router {
     jobs: Option<SyncSender<Job>>,
     found: Receiver<Found>,
@@ -120,15 +123,17 @@ fn work(
             });
         }
         if pending.len() == before {
-            // No connection could be made in this round. The topology may have come from a partitioned node that lists
-            // stale leaders, so ask a different node first in the next round.
+            // No connection could be made in this round. The topology may have come from a
+            // partitioned node that lists stale leaders, so ask a different node first in the next
+            // round.
             servers.addresses.rotate_left(1);
             sleep(ROUND_EVERY);
         }
     }
 }
 
-/// Returns the topology from the first node that knows every leader, or else from any node that answers.
+/// Returns the topology from the first node that knows every leader, or else from any node that
+/// answers.
 pub fn topology(servers: &Servers) -> Option<Topology> {
     let ask = |address: &SocketAddr| {
         Ask::connect_as(*address, &servers.credentials, 0, [0; 16], REQUEST_TIMEOUT)?.0.topology()
@@ -162,8 +167,8 @@ fn connect(
         }
         for _ in some {
             let reply = ask.receive();
-            // If a split has just moved this connection's names to a child shard, the reply came from the wrong shard.
-            // Fail, so that the job is retried with the new layout.
+            // If a split has just moved this connection's names to a child shard, the reply came
+            // from the wrong shard. Fail, so that the job is retried with the new layout.
             if ask.layout().is_some_and(|layout| shard_in(layout) != shard) {
                 return Err(unknown("the shard has split"));
             }

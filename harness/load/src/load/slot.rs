@@ -1,5 +1,5 @@
-//! The load generator's request slots. A connection with pipeline depth N has N slots. Each slot has at most one
-//! request in flight, and keeps the state needed to resend that request.
+//! The load generator's request slots. A connection with pipeline depth N has N slots. Each slot
+//! has at most one request in flight, and keeps the state needed to resend that request.
 
 use super::Dataset;
 use super::batches::Batch;
@@ -48,7 +48,8 @@ pub struct Slot {
     pub state: State,
     /// The step that is under way, or the next one.
     pub step: Step,
-    /// A counter that is incremented at each send, so that replies to earlier attempts can be recognized.
+    /// A counter that is incremented at each send, so that replies to earlier attempts can be
+    /// recognized.
     pub generation: u32,
     /// The step's sequence number, or 0 if it has none.
     pub sequence: u64,
@@ -56,7 +57,8 @@ pub struct Slot {
     pub attempts: u32,
     /// The step's scheduled start, in nanoseconds. Latency counts from here.
     pub begun_ns: u64,
-    /// The time at which the slot took up the step. It is later than `begun_ns` if an open loop is behind its schedule.
+    /// The time at which the slot took up the step. It is later than `begun_ns` if an open loop is
+    /// behind its schedule.
     pub started_ns: u64,
     /// The time of the step's first send, in nanoseconds.
     pub sent_ns: u64,
@@ -70,7 +72,8 @@ pub struct Slot {
     pub popped: (u64, u64, u32),
     /// The key index of the current step.
     pub key: u32,
-    /// The key index of the next step. It is chosen early so that the key's state can be prefetched into the CPU cache.
+    /// The key index of the next step. It is chosen early so that the key's state can be prefetched
+    /// into the CPU cache.
     pub key_next: u32,
     /// The unique stamp in the value of the current put.
     pub stamp: u64,
@@ -138,8 +141,8 @@ pub(super) struct RequestInputs<'a> {
     pub shard: u32,
     /// The locks' names.
     pub locks: &'a Names,
-    /// The transaction's start time, in milliseconds since the Unix epoch. It is used only for acquires without a
-    /// `lock_set`. Zero declares that the transaction takes no other lock.
+    /// The transaction's start time, in milliseconds since the Unix epoch. It is used only for
+    /// acquires without a `lock_set`. Zero declares that the transaction takes no other lock.
     pub begun_ms: u64,
     /// The note attached to an acquire: the host name and process id.
     pub note: &'a [u8],

@@ -1,4 +1,5 @@
-//! HTTP load from `wrk`, which costs far less CPU than a thread per connection. `wrk.lua` builds the requests.
+//! HTTP load from `wrk`, which costs far less CPU than a thread per connection. `wrk.lua` builds
+//! the requests.
 
 use crate::scenario::PAYLOAD_BYTES;
 use serde::Deserialize;
@@ -58,8 +59,8 @@ pub struct Wrk {
     script: PathBuf,
     ports: Vec<SocketAddr>,
     keys: usize,
-    /// The number of runs so far. Each run includes its number in its lock names and idempotency keys, so that runs do
-    /// not collide.
+    /// The number of runs so far. Each run includes its number in its lock names and idempotency
+    /// keys, so that runs do not collide.
     runs: AtomicU64,
 }
 
@@ -83,7 +84,8 @@ impl Measured {
 }
 
 impl Wrk {
-    /// Writes the script into `dir`, where it stays until the runner is dropped. `ports` are the nodes' HTTP addresses.
+    /// Writes the script into `dir`, where it stays until the runner is dropped. `ports` are the
+    /// nodes' HTTP addresses.
     ///
     /// # Errors
     /// If the script cannot be written.
@@ -93,8 +95,8 @@ impl Wrk {
         Ok(Wrk { script, ports, keys, runs: AtomicU64::new(0) })
     }
 
-    /// Runs a workload with one thread per node. The connection count is rounded down so that each node gets the same
-    /// number.
+    /// Runs a workload with one thread per node. The connection count is rounded down so that each
+    /// node gets the same number.
     ///
     /// # Errors
     /// If `wrk` cannot run, or if any request fails.

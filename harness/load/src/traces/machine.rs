@@ -10,12 +10,14 @@ use wire::cache::namespaces::Policy;
 use wire::message::{CacheConfigure, CachePut, Eviction, Expect, SessionOpen};
 use wire::request::Call;
 
-/// The number of requests between two checks for eviction. It models one loop iteration of a shard leader.
+/// The number of requests between two checks for eviction. It models one loop iteration of a shard
+/// leader.
 const TURN: usize = 32;
 const SESSION: [u8; 16] = [1; 16];
 const VALUE: [u8; 100] = [7; 100];
 
-/// Replays the trace on Tercet's cache with a capacity of `room` entries, and returns the number of hits.
+/// Replays the trace on Tercet's cache with a capacity of `room` entries, and returns the number of
+/// hits.
 pub fn tercet(trace: &[u32], room: usize) -> usize {
     serve(trace, room, Eviction::S3Fifo).0
 }
@@ -25,8 +27,9 @@ pub fn tercet_lru(trace: &[u32], room: usize) -> usize {
     serve(trace, room, Eviction::Lru).0
 }
 
-/// Replays the trace with the given eviction policy (S3-FIFO or LRU) and a capacity of `room` entries. Returns the
-/// number of hits, and the state machine's estimate of how the other of the two policies would have done.
+/// Replays the trace with the given eviction policy (S3-FIFO or LRU) and a capacity of `room`
+/// entries. Returns the number of hits, and the state machine's estimate of how the other of the
+/// two policies would have done.
 pub(super) fn serve(trace: &[u32], room: usize, eviction: Eviction) -> (usize, ShadowStatus) {
     let bytes_max = room as u64 * new_entry_cost(6 + VALUE.len());
     let secret = Secret::new([7; 16]);

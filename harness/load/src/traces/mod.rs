@@ -1,8 +1,8 @@
 //! Measures the cache's hit rate on a trace, by capacity and eviction policy.
 //!
-//! A trace is a sequence of keys to read. Each miss is followed by a write of the key. The trace runs on the engine's
-//! real state machine, which is told to evict every few requests. Its hit rate is compared with those of reference
-//! [`policies`].
+//! A trace is a sequence of keys to read. Each miss is followed by a write of the key. The trace
+//! runs on the engine's real state machine, which is told to evict every few requests. Its hit rate
+//! is compared with those of reference [`policies`].
 //!
 //! A custom trace is a text file with one key per line.
 

@@ -1,4 +1,5 @@
-//! Simple reference implementations of eviction policies. Each returns its number of hits on a trace.
+//! Simple reference implementations of eviction policies. Each returns its number of hits on a
+//! trace.
 
 use std::collections::{BTreeMap, BinaryHeap, HashMap, HashSet, VecDeque};
 
@@ -13,8 +14,8 @@ pub fn belady(trace: &[u32], room: usize) -> usize {
         if there.contains_key(key) {
             hits += 1;
         } else if there.len() == room {
-            // Evict the key whose next read is furthest in the future. Each read pushes its key onto the heap again, so
-            // skip outdated heap entries, which no longer match `there`.
+            // Evict the key whose next read is furthest in the future. Each read pushes its key
+            // onto the heap again, so skip outdated heap entries, which no longer match `there`.
             while let Some((next, key)) = order.pop() {
                 if there.get(key) == Some(&next) {
                     there.remove(key);
@@ -63,8 +64,8 @@ pub fn fifo(trace: &[u32], room: usize) -> usize {
     hits
 }
 
-/// S3-FIFO as published (Yang et al., 2023): a small queue, a main queue, and a ghost queue of keys evicted from the
-/// small one.
+/// S3-FIFO as published (Yang et al., 2023): a small queue, a main queue, and a ghost queue of keys
+/// evicted from the small one.
 pub fn s3_fifo(trace: &[u32], room: usize) -> usize {
     let (mut reads, mut hits) = (HashMap::<u32, u8>::new(), 0);
     let (mut small, mut main) = (VecDeque::new(), VecDeque::new());

@@ -19,7 +19,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Simulates whole clusters deterministically, in virtual time.
 ///
-/// Each seed draws the features that run side by side. A feature's flag forces it on, and flags combine freely.
+/// Each seed draws the features that run side by side. A feature's flag forces it on, and flags
+/// combine freely.
 ///
 /// A seed and those flags determine the whole run, and its trace hash. Exit codes: 0 all seeds
 /// passed, 1 a liveness failure or a coverage gap, 2 a usage error, 3 a safety failure. A failed
@@ -39,15 +40,16 @@ struct Args {
     /// The number of seeds to run.
     #[arg(long, default_value_t = 200)]
     count: u64,
-    /// The number of seeds to run in parallel [default: 1 per core]. Results are printed in order of completion.
+    /// The number of seeds to run in parallel [default: 1 per core]. Results are printed in order
+    /// of completion.
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
-    /// Measure the simulation speed relative to real time: a fixed cluster of 3 nodes, about 100 calls per
-    /// second, and 60 s of faults per seed.
+    /// Measure the simulation speed relative to real time: a fixed cluster of 3 nodes, about 100
+    /// calls per second, and 60 s of faults per seed.
     #[arg(long)]
     speed: bool,
-    /// The maximum clock rate error, in parts per million [default: drawn from the seed, up to the 50,000
-    /// that leases tolerate].
+    /// The maximum clock rate error, in parts per million [default: drawn from the seed, up to the
+    /// 50,000 that leases tolerate].
     #[arg(long)]
     clocks_off: Option<i32>,
     /// Print the coverage table: the count of each combination of request, options and outcome.
@@ -61,8 +63,9 @@ struct Args {
     /// Give each node 16 engines, and the cluster 96 shards.
     #[arg(long, conflicts_with = "speed")]
     largest: bool,
-    /// Instead of running seeds, count messages, bytes and replica moves in clusters of these sizes, with 10 shards per
-    /// node. Fails if the cost of a write differs by more than 10 % from its cost in the first cluster.
+    /// Instead of running seeds, count messages, bytes and replica moves in clusters of these
+    /// sizes, with 10 shards per node. Fails if the cost of a write differs by more than 10 % from
+    /// its cost in the first cluster.
     #[arg(long, value_name = "NODES,...", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(3..=400), exclusive = true)]
     fleet: Vec<u32>,
 
@@ -93,7 +96,8 @@ struct Forced {
     /// Gateways and their callers.
     #[arg(long)]
     gateways: bool,
-    /// An administrator, and tenants with permissions and quotas. The other clients may be tenants too.
+    /// An administrator, and tenants with permissions and quotas. The other clients may be tenants
+    /// too.
     #[arg(long)]
     auth: bool,
     /// The Redis port's pipelines, transactions and conversions.
@@ -155,7 +159,8 @@ impl Args {
 
 /// In a run of at least this many seeds, each pair of features must act on the same shard.
 const PAIRS_AFTER: u64 = 500;
-/// A run of at least this many seeds must reach every cell of the coverage table. The rarest occur once in about 2,000.
+/// A run of at least this many seeds must reach every cell of the coverage table. The rarest occur
+/// once in about 2,000.
 const CELLS_AFTER: u64 = 10_000;
 
 thread_local! {
@@ -294,7 +299,8 @@ fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Installs a panic hook that prints the seed as the last line, and aborts the process in every build profile.
+/// Installs a panic hook that prints the seed as the last line, and aborts the process in every
+/// build profile.
 fn name_seed_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

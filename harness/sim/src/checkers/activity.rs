@@ -1,6 +1,8 @@
-//! Attributes each committed entry to the feature whose client sent it, and records which features have acted on each shard.
+//! Attributes each committed entry to the feature whose client sent it, and records which features
+//! have acted on each shard.
 //!
-//! A log entry does not name its connection. So a session is attributed to the first client that names it in a request.
+//! A log entry does not name its connection. So a session is attributed to the first client that
+//! names it in a request.
 
 use crate::model::{Id, Model, Origin};
 use crate::workload::auth::{own_session, sessions_of};
@@ -46,14 +48,15 @@ impl Activity {
         }
     }
 
-    /// The sender of an entry's request. It is `None` for a leader's own entry, and for the requests of the fuzzer and the
-    /// flood, which belong to no feature.
+    /// The sender of an entry's request. It is `None` for a leader's own entry, and for the
+    /// requests of the fuzzer and the flood, which belong to no feature.
     pub fn sender(&self, entry: &Entry<'_>) -> Option<Sender> {
         let request = Request::read(entry.header.kind, entry.payload).ok()?;
         self.senders.get(&own_session(&request)?).copied()
     }
 
-    /// Records an entry that `model` has applied. Neither a refused call nor the upkeep of a session counts as acting.
+    /// Records an entry that `model` has applied. Neither a refused call nor the upkeep of a
+    /// session counts as acting.
     pub fn on_entry(&mut self, entry: &Entry<'_>, sender: Option<Sender>, model: &Model) {
         let shard = model.range.shard;
         match entry.header.kind {
@@ -83,7 +86,8 @@ impl Activity {
         self.shards.push(Features::from_iter([Feature::Splits]));
     }
 
-    /// Records that a feature has acted, if the run has it. Every run raises its level, and most have some near caches.
+    /// Records that a feature has acted, if the run has it. Every run raises its level, and most
+    /// have some near caches.
     fn add(&mut self, shard: u32, feature: Feature) {
         if self.features.has(feature) {
             self.shards[shard as usize].add(feature);

@@ -1,20 +1,21 @@
-//! Checks cross-shard deadlock detection. The checker finds every current deadlock cycle by combining the lock waits in
-//! the reference models of all shards. It checks that:
+//! Checks cross-shard deadlock detection. The checker finds every current deadlock cycle by
+//! combining the lock waits in the reference models of all shards. It checks that:
 //!
-//! - A wait is aborted as a deadlock only if its transaction was recently the youngest member of a cycle.
+//! - A wait is aborted as a deadlock only if its transaction was recently the youngest member of a
+//!   cycle.
 //! - Once the faults have stopped, every cycle is broken within `BROKEN_WITHIN`.
 //!
-//! The search for a cycle starts at its youngest member and follows only older ones. It therefore finds each cycle once, together
-//! with the only wait that may be aborted.
+//! The search for a cycle starts at its youngest member and follows only older ones. It therefore
+//! finds each cycle once, together with the only wait that may be aborted.
 
 use crate::model::{Blocked, Id, Model};
 use engine::limits::CYCLE_AGE_MS_MAX;
 use engine::time::{Duration, Time};
 use std::collections::BTreeMap;
 
-/// The time limit for breaking a deadlock cycle while there are no faults. It allows time for a newly elected leader to
-/// detect the cycle, and for messages to reach a transaction's home shard (the shard that tracks where the transaction
-/// waits).
+/// The time limit for breaking a deadlock cycle while there are no faults. It allows time for a
+/// newly elected leader to detect the cycle, and for messages to reach a transaction's home shard
+/// (the shard that tracks where the transaction waits).
 const BROKEN_WITHIN: Duration = Duration::from_secs(5);
 /// The time allowed for committing the entry that aborts a wait, while the shard is available.
 const GRACE: Duration = Duration::from_millis(1_000);
@@ -25,9 +26,10 @@ type Call = (u32, (Id, u64));
 /// A lock wait by the youngest transaction in a deadlock cycle.
 #[derive(Clone, Copy)]
 struct CycleWait {
-    /// `None` while the wait's deadlock cycle exists. Afterwards, the time at which the cycle ended, and the shard's
-    /// total unavailable time up to then. `check_abort` tolerates an abort shortly after the cycle has ended, and does
-    /// not count the time for which the shard was unavailable in between.
+    /// `None` while the wait's deadlock cycle exists. Afterwards, the time at which the cycle
+    /// ended, and the shard's total unavailable time up to then. `check_abort` tolerates an abort
+    /// shortly after the cycle has ended, and does not count the time for which the shard was
+    /// unavailable in between.
     until: Option<(Time, Duration)>,
     /// The time that the wait has spent in a cycle while there were no faults.
     calm: Duration,
@@ -44,7 +46,8 @@ pub(crate) struct Deadlocks {
 }
 
 impl Deadlocks {
-    /// Updates the cycles after the models have applied the entries that a loop iteration committed.
+    /// Updates the cycles after the models have applied the entries that a loop iteration
+    /// committed.
     ///
     /// # Errors
     /// An aborted wait was in no cycle, or did not belong to the cycle's youngest transaction.
@@ -73,8 +76,8 @@ impl Deadlocks {
         Ok(())
     }
 
-    /// Copies the cycle records of the parent shard's waits to the child shard. Called when the `SPLIT` entry is
-    /// applied, because the child inherits waits from its parent.
+    /// Copies the cycle records of the parent shard's waits to the child shard. Called when the
+    /// `SPLIT` entry is applied, because the child inherits waits from its parent.
     pub(crate) fn fork(&mut self, parent: u32, child: u32) {
         let waits = self.in_cycle.iter().filter(|((shard, _), _)| *shard == parent);
         let inherited = Vec::from_iter(waits.map(|((_, call), it)| ((child, *call), *it)));
@@ -97,8 +100,8 @@ impl Deadlocks {
         Ok(())
     }
 
-    /// Adds `passed` to the age of every unbroken cycle. Called only for time in which there were no faults and every
-    /// shard could commit.
+    /// Adds `passed` to the age of every unbroken cycle. Called only for time in which there were
+    /// no faults and every shard could commit.
     ///
     /// # Errors
     /// A cycle has lasted longer than [`BROKEN_WITHIN`].
@@ -149,8 +152,8 @@ mod tests {
 
     const YOUNGER: Id = [2; 16];
 
-    /// Builds a deadlock of two transactions across two shards. In each shard, one holds a lock (call 1) and the other
-    /// waits for it (call 2).
+    /// Builds a deadlock of two transactions across two shards. In each shard, one holds a lock
+    /// (call 1) and the other waits for it (call 2).
     fn cycle() -> [Model; 2] {
         [(SESSION, YOUNGER), (YOUNGER, SESSION)].map(|(holds, waits)| {
             let mut log = Log::new();

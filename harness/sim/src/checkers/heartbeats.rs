@@ -1,8 +1,8 @@
 //! Checks that a leader renews every session whose heartbeat it received, whatever the client load.
 //!
-//! The leader may delay the renewal, for example during a leadership transfer or while its WAL is full. But client
-//! requests must not starve it: once the leader has applied a request that arrived at least `RENEWAL_DELAY_MAX` after
-//! the heartbeat, the renewal must be in its log.
+//! The leader may delay the renewal, for example during a leadership transfer or while its WAL is
+//! full. But client requests must not starve it: once the leader has applied a request that arrived
+//! at least `RENEWAL_DELAY_MAX` after the heartbeat, the renewal must be in its log.
 //!
 //! Also checks that a leader confirms no session before it has committed an entry in its own term.
 
@@ -17,8 +17,8 @@ use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{Alive, Heartbeat};
 
-/// A session's renewal must be in the log by the time that the leader applies a client request which arrived at least
-/// this long after the heartbeat.
+/// A session's renewal must be in the log by the time that the leader applies a client request
+/// which arrived at least this long after the heartbeat.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(300);
 
 /// A session's oldest heartbeat for which the checker has not yet seen the session renewed.
@@ -49,7 +49,8 @@ impl Heartbeats {
         }
     }
 
-    /// Checks a node's replies: a leader confirms a session only after it has committed an entry in its own term.
+    /// Checks a node's replies: a leader confirms a session only after it has committed an entry in
+    /// its own term.
     pub(crate) fn on_answers(node: u32, engine: &Engine, mut bytes: &[u8]) -> Result<(), String> {
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
@@ -62,9 +63,9 @@ impl Heartbeats {
                 let mut kept = engine.shards().iter().filter(|shard| shard.group() == group);
                 let Some(shard) = kept.next() else { continue };
                 let raft = shard.raft();
-                // A leader must not confirm sessions while its shard is paused for a split. A valid reply from just
-                // before the pause cannot fail this check: a leader steps down in the loop iteration in which it
-                // applies `SPLIT`, so `is_leader` is then false.
+                // A leader must not confirm sessions while its shard is paused for a split. A valid
+                // reply from just before the pause cannot fail this check: a leader steps down in
+                // the loop iteration in which it applies `SPLIT`, so `is_leader` is then false.
                 if raft.is_leader() && !serves(shard) {
                     return Err(format!("group {group}: a paused shard confirms a session"));
                 }
@@ -90,10 +91,10 @@ impl Heartbeats {
             let session = SessionId(key.2);
             let leads = serves(shard) && raft.term() == term;
             let deadline = shard.state().session_deadline(session).filter(|_| leads);
-            // Stop tracking the heartbeat if the session has ended, this leader no longer serves, or the session was
-            // renewed. A renewal sets the deadline 5/4 of a TTL ahead, and also covers heartbeats that arrive in the
-            // next 1/8 of a TTL. So the session counts as renewed if its deadline is at least 5/4 - 1/8 = 9/8 of a TTL
-            // after the heartbeat.
+            // Stop tracking the heartbeat if the session has ended, this leader no longer serves,
+            // or the session was renewed. A renewal sets the deadline 5/4 of a TTL ahead, and also
+            // covers heartbeats that arrive in the next 1/8 of a TTL. So the session counts as
+            // renewed if its deadline is at least 5/4 - 1/8 = 9/8 of a TTL after the heartbeat.
             if deadline.is_none_or(|deadline| deadline >= heard + ttl * 9 / 8) {
                 self.0.remove(&key);
             } else if overtaken(shard, heard + RENEWAL_DELAY_MAX) && !is_under_way(shard, session) {
@@ -113,7 +114,8 @@ pub(crate) fn serves(shard: &Shard) -> bool {
     shard.raft().is_leader() && !is_paused && !inherits_cut(shard)
 }
 
-/// True if an earlier leader's `SPLIT` entry is not applied yet. Until then, the leader must assume that it pauses the shard.
+/// True if an earlier leader's `SPLIT` entry is not applied yet. Until then, the leader must assume
+/// that it pauses the shard.
 fn inherits_cut(shard: &Shard) -> bool {
     let mut inherited = unapplied(shard).take_while(|it| it.header.term < shard.raft().term());
     inherited.any(|entry| entry.header.kind == kind::SPLIT)

@@ -13,19 +13,22 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct History {
     pub records: Vec<Record>,
     pub holds: Vec<Hold>,
-    /// The number of calls that were refused because a node's build or a shard's feature level was too old.
+    /// The number of calls that were refused because a node's build or a shard's feature level was
+    /// too old.
     pub too_new: u64,
 
     /// Records which combinations of request and outcome the run has covered.
     pub cells: Coverage,
     /// Near-cache reads that have not been checked against the models yet.
     pub local_reads: Vec<Record>,
-    /// Local reads and writes by near caches of keys that they own, not yet checked against the models.
+    /// Local reads and writes by near caches of keys that they own, not yet checked against the
+    /// models.
     pub owned: Vec<OwnedUse>,
 }
 
 impl History {
-    /// Checks that each local read from a near cache returned a value that was current at that moment.
+    /// Checks that each local read from a near cache returned a value that was current at that
+    /// moment.
     pub fn check_local_reads(&mut self, models: &mut [Model]) -> Result<(), String> {
         self.owned
             .drain(..)
@@ -40,8 +43,8 @@ impl History {
     }
 }
 
-/// Checks a complete history. `off_millionths` is the maximum clock rate error, and `room` says whether keys can be
-/// evicted.
+/// Checks a complete history. `off_millionths` is the maximum clock rate error, and `room` says
+/// whether keys can be evicted.
 ///
 /// # Errors
 /// A description of the first violation.
@@ -53,8 +56,9 @@ pub fn check(history: &History, off_millionths: u32, room: Room<'_>) -> Result<(
     queue_order(&history.records)
 }
 
-/// Checks mutual exclusion: two clients or transactions never believe that they hold the same lock at once. The
-/// exceptions are two shared holders, and two holders of a semaphore that has enough permits for both.
+/// Checks mutual exclusion: two clients or transactions never believe that they hold the same lock
+/// at once. The exceptions are two shared holders, and two holders of a semaphore that has enough
+/// permits for both.
 pub fn holds(holds: &[Hold]) -> Result<(), String> {
     for (at, a) in holds.iter().enumerate() {
         for b in &holds[at + 1..] {
@@ -70,11 +74,12 @@ pub fn holds(holds: &[Hold]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that every confirmed push is delivered under a single id, and that no message is delivered after its ack.
+/// Checks that every confirmed push is delivered under a single id, and that no message is
+/// delivered after its ack.
 pub fn queues(records: &[Record]) -> Result<(), String> {
     let mut ids: BTreeMap<u64, u64> = BTreeMap::new();
-    // The successful acks, by (queue, message id). The id alone is not enough, because it is unique only within a
-    // shard.
+    // The successful acks, by (queue, message id). The id alone is not enough, because it is unique
+    // only within a shard.
     let mut acked: BTreeMap<(u8, u64), &Record> = BTreeMap::new();
     for record in records {
         if let (Action::Ack { queue, id, .. }, Seen::Done { .. }) = (&record.action, record.seen) {
@@ -122,9 +127,10 @@ pub fn queues(records: &[Record]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks FIFO order within each queue and priority, for first deliveries only. Suppose that message A has a lower id
-/// than B, and that A's push was confirmed before the pop of B began. Then A must be delivered first, so it is a
-/// violation if the pop of B finishes before the pop of A begins.
+/// Checks FIFO order within each queue and priority, for first deliveries only. Suppose that
+/// message A has a lower id than B, and that A's push was confirmed before the pop of B began. Then
+/// A must be delivered first, so it is a violation if the pop of B finishes before the pop of A
+/// begins.
 pub fn queue_order(records: &[Record]) -> Result<(), String> {
     let pushed: BTreeMap<(u8, u64), &Record> = records
         .iter()

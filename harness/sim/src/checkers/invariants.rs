@@ -1,13 +1,16 @@
-//! Checks Raft's invariants directly, by inspecting an engine and its messages after each loop iteration.
+//! Checks Raft's invariants directly, by inspecting an engine and its messages after each loop
+//! iteration.
 //!
 //! - A term has at most one leader, and a node votes once in it.
 //! - All nodes agree on a committed entry: the same index has the same bytes.
-//! - An entry that a leader commits by counting replicas is from its own term, and is durable on a majority at that moment.
+//! - An entry that a leader commits by counting replicas is from its own term, and is durable on a
+//!   majority at that moment.
 //! - No leader is elected while the leader of an earlier term still has a read lease.
 //! - An election never sets the shard's clock back.
 //! - Heartbeats are not starved by client requests ([`super::heartbeats`]).
 //! - No replica is removed while the committed membership has it as a voter.
-//! - At the same index, replicas have equal states, clocks and members, and agree with the shard's [`Model`].
+//! - At the same index, replicas have equal states, clocks and members, and agree with the shard's
+//!   [`Model`].
 //!
 //! The checks are cheap, because they inspect only what changed in the iteration.
 
@@ -38,12 +41,12 @@ use wire::crc;
 use wire::layout::Range;
 use wire::peer::{Vote, VoteReply};
 
-/// The base interval between comparisons of replica states, in log entries. A replica's state is compared if its
-/// applied index is a multiple of the interval at the end of a loop iteration. `is_compared` lengthens the interval for
-/// large states.
+/// The base interval between comparisons of replica states, in log entries. A replica's state is
+/// compared if its applied index is a multiple of the interval at the end of a loop iteration.
+/// `is_compared` lengthens the interval for large states.
 const STATES_EVERY: u64 = 8;
-/// The number of messages, keys and sessions at which a shard's state is compared half as often. The interval keeps doubling as the
-/// number grows.
+/// The number of messages, keys and sessions at which a shard's state is compared half as often.
+/// The interval keeps doubling as the number grows.
 const ROWS_HALVE: u64 = 32;
 /// The maximum time from an entry's timestamp to the end of the iteration that appended it.
 const TURN_MAX: Duration = Duration::from_millis(1);
@@ -80,7 +83,8 @@ pub(crate) struct Invariants {
     pub(crate) models: Vec<Model>,
     /// The last observed state of each replica, by node and group.
     seen: Vec<Vec<Option<ReplicaState>>>,
-    /// The last state of replicas whose disks were lost. Their earlier acknowledgements still count towards a commit.
+    /// The last state of replicas whose disks were lost. Their earlier acknowledgements still count
+    /// towards a commit.
     lost: Vec<((u32, GroupId), ReplicaState)>,
     /// The leader's node id for each group and term.
     leaders: BTreeMap<(GroupId, u64), u32>,
@@ -90,8 +94,8 @@ pub(crate) struct Invariants {
     committed: Vec<Vec<Option<u32>>>,
     /// The state machine's clock, by group and applied index. All replicas must agree on it.
     clocks: BTreeMap<(GroupId, Index), Elapsed>,
-    /// A hash that covers both the state machine's snapshot and the membership, by group and applied index. All
-    /// replicas of a group must have the same hash at the same index.
+    /// A hash that covers both the state machine's snapshot and the membership, by group and
+    /// applied index. All replicas of a group must have the same hash at the same index.
     states: BTreeMap<(GroupId, Index), u32>,
     /// Each group's committed configuration, with the highest commit index at which it was seen.
     members: Vec<Option<(Index, Configuration)>>,
@@ -163,8 +167,8 @@ impl Invariants {
         self.checkers.iter().try_for_each(|checker| call(&mut *checker.borrow_mut()))
     }
 
-    /// Records a frame that a client sends. `renews` is the session that the frame keeps alive. If the frame is a call,
-    /// `call` has its shard and sequence number.
+    /// Records a frame that a client sends. `renews` is the session that the frame keeps alive. If
+    /// the frame is a call, `call` has its shard and sequence number.
     pub(crate) fn on_send(
         &mut self,
         now: Time,
@@ -182,7 +186,8 @@ impl Invariants {
         }
     }
 
-    /// Records a client's request before the engine receives it. `local_now` is the time on the engine's node.
+    /// Records a client's request before the engine receives it. `local_now` is the time on the
+    /// engine's node.
     pub(crate) fn on_request(
         &mut self,
         seen: Observation<'_>,
@@ -199,8 +204,9 @@ impl Invariants {
             may_renew &= checker.borrow_mut().on_request(seen, conn, frame);
         }
 
-        // After a split, ignore the heartbeats of `FIXED_CLIENT`, which simulates an older client that does not support
-        // splits. Shards stop renewing the sessions that it opened before the split.
+        // After a split, ignore the heartbeats of `FIXED_CLIENT`, which simulates an older client
+        // that does not support splits. Shards stop renewing the sessions that it opened before the
+        // split.
         if may_renew && (conn.index != FIXED_CLIENT || self.splits.last().is_none()) {
             self.heartbeats.on_request(local_now, seen.at.node, seen.engine, frame);
         }
@@ -211,7 +217,8 @@ impl Invariants {
         self.layout = layout;
     }
 
-    /// Checks that a restarted engine has all entries that were durable, and resets the observations of its replicas.
+    /// Checks that a restarted engine has all entries that were durable, and resets the
+    /// observations of its replicas.
     pub(crate) fn on_start(
         &mut self,
         at: Time,
@@ -263,7 +270,8 @@ impl Invariants {
             if before.incarnation != raft.incarnation() {
                 self.check_removal(at, node, before.incarnation)?;
             }
-            // A recreated replica starts empty, so discard the state observed for its previous incarnation.
+            // A recreated replica starts empty, so discard the state observed for its previous
+            // incarnation.
             let before = if before.incarnation == raft.incarnation() {
                 before
             } else {
@@ -318,9 +326,9 @@ impl Invariants {
         Ok(triggers)
     }
 
-    /// Records a group's committed membership as a replica sees it. The log of a shard that was created by a split
-    /// begins with copies of its parent's entries. The memberships in those entries are the parent's, so they are
-    /// ignored.
+    /// Records a group's committed membership as a replica sees it. The log of a shard that was
+    /// created by a split begins with copies of its parent's entries. The memberships in those
+    /// entries are the parent's, so they are ignored.
     fn on_members(&mut self, shard: &Shard) {
         let (group, commit) = (shard.group(), shard.raft().commit());
         let known = &mut self.members[group.0 as usize];
@@ -387,14 +395,16 @@ impl Invariants {
         }
     }
 
-    /// Checks an engine's cross-shard messages and probes. Called after its committed entries were checked.
+    /// Checks an engine's cross-shard messages and probes. Called after its committed entries were
+    /// checked.
     pub(crate) fn check_shard_messages(
         &mut self,
         node: u32,
         engine: &mut Engine,
     ) -> Result<(), String> {
-        // In a split, skip a replica of the new (child) shard until it has applied the `SPLIT` entry. Before that, it
-        // only replays the parent shard's log, so the cross-shard messages that it sends and receives are the parent's.
+        // In a split, skip a replica of the new (child) shard until it has applied the `SPLIT`
+        // entry. Before that, it only replays the parent shard's log, so the cross-shard messages
+        // that it sends and receives are the parent's.
         let is_own = |it: &&Shard| self.splits.source(it.group(), it.applied()) == it.group();
         for shard in engine.shards().iter().filter(is_own) {
             self.outbox.on_outbox(shard)?;
@@ -476,8 +486,8 @@ impl Invariants {
 
     /// Checks, when `node` wins an election, that no leader of an earlier term still has a lease.
     ///
-    /// Leases of later terms are allowed. A candidate that was paused can resume, count old votes and win an outdated
-    /// term. That is harmless, because no node follows it.
+    /// Leases of later terms are allowed. A candidate that was paused can resume, count old votes
+    /// and win an outdated term. That is harmless, because no node follows it.
     fn on_elected(
         &self,
         time: Time,
@@ -540,9 +550,9 @@ impl Invariants {
             let seen = self.of_group(at).map(|(node, seen)| ((node, at), *seen));
             seen.chain(self.lost.iter().copied()).filter(holds).count()
         };
-        // The entry must be durable on a majority of either the newest membership or the membership at the commit
-        // index. The newest alone would be too strict, because the leader may have appended a membership change after
-        // the commit, in the same loop iteration.
+        // The entry must be durable on a majority of either the newest membership or the membership
+        // at the commit index. The newest alone would be too strict, because the leader may have
+        // appended a membership change after the commit, in the same loop iteration.
         let (newest, then) = (shard.raft().configuration(), log.configuration_at(now.commit));
         let held = held_by(newest);
         if held < newest.majority() && held_by(then) < then.majority() {
@@ -566,7 +576,8 @@ impl Invariants {
             return self.on_meta_entries(shard);
         }
 
-        // Skip a child shard whose `SPLIT` entry is not committed yet. Until then, its log has only its parent's entries.
+        // Skip a child shard whose `SPLIT` entry is not committed yet. Until then, its log has only
+        // its parent's entries.
         let Some(number) = at.shard().filter(|it| *it < self.splits.layout.count()) else {
             return Ok(());
         };
@@ -597,8 +608,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// Applies a shard's next committed entry to its model, and passes it to the features' checkers. A `SPLIT` entry
-    /// also copies the model for the new shard.
+    /// Applies a shard's next committed entry to its model, and passes it to the features'
+    /// checkers. A `SPLIT` entry also copies the model for the new shard.
     fn on_entry(
         &mut self,
         time: Time,
@@ -630,7 +641,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks that the state's clock depends only on the applied index, even after a restart or a snapshot.
+    /// Checks that the state's clock depends only on the applied index, even after a restart or a
+    /// snapshot.
     fn on_clock(&mut self, at: GroupId, shard: &Shard) -> Result<(), String> {
         let (index, clock) = (shard.applied(), shard.state().clock());
         let known = *self.clocks.entry((at, index)).or_insert(clock);
@@ -659,8 +671,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks that a node votes at most once per term. Votes are taken from the frames that it sends, so a vote counts
-    /// even if the node later forgets it.
+    /// Checks that a node votes at most once per term. Votes are taken from the frames that it
+    /// sends, so a vote counts even if the node later forgets it.
     pub(crate) fn on_frame(
         &mut self,
         from: u32,
@@ -690,15 +702,16 @@ impl Invariants {
     }
 }
 
-/// An entry's checksum. It excludes the group id, because the child of a split has copies of its parent's entries.
+/// An entry's checksum. It excludes the group id, because the child of a split has copies of its
+/// parent's entries.
 fn checksum(entry: &Entry<'_>) -> u32 {
     let EntryHeader { kind, term, time, principal, .. } = entry.header;
     let words = [kind.0.into(), term.0, time.0, principal.into()];
     crc::append(crc::sum(words.map(u64::to_le_bytes).as_flattened()), entry.payload)
 }
 
-/// Returns true if the replica's state should be compared at its current applied index. The choice depends only on the
-/// index and the state, so replicas with equal states choose the same indexes.
+/// Returns true if the replica's state should be compared at its current applied index. The choice
+/// depends only on the index and the state, so replicas with equal states choose the same indexes.
 fn is_compared(shard: &Shard) -> bool {
     let holds = shard.state().status();
     let rows = holds.messages_ready

@@ -1,10 +1,12 @@
 //! The checkers. Each is simpler than the code that it checks.
 //!
-//! [`invariants`] runs after each loop iteration of an engine, and feeds the reference model and the [`deadlocks`], [`heartbeats`]
-//! and [`outbox`] checkers. [`splits`], [`staging`] and [`timings`] also run during the simulation. [`history`] runs at its end, and uses
+//! [`invariants`] runs after each loop iteration of an engine, and feeds the reference model and
+//! the [`deadlocks`], [`heartbeats`] and [`outbox`] checkers. [`splits`], [`staging`] and
+//! [`timings`] also run during the simulation. [`history`] runs at its end, and uses
 //! [`linearizability`] with [`specs`].
 //!
-//! A feature that the reference model does not implement adds a [`Checker`] of its own, such as [`gateways`] or [`auth`].
+//! A feature that the reference model does not implement adds a [`Checker`] of its own, such as
+//! [`gateways`] or [`auth`].
 
 pub(crate) mod activity;
 pub(crate) mod auth;
@@ -42,8 +44,9 @@ pub(crate) struct Observation<'a> {
     pub engine: &'a Engine,
 }
 
-/// The checker of one feature. It observes every engine and every committed entry, and fails with a description of the first
-/// violation. The methods are listed in the order in which a loop iteration calls them.
+/// The checker of one feature. It observes every engine and every committed entry, and fails with a
+/// description of the first violation. The methods are listed in the order in which a loop
+/// iteration calls them.
 pub(crate) trait Checker {
     /// An engine has started.
     fn on_start(&mut self, _: Observation<'_>) -> Result<(), String> {
@@ -56,7 +59,8 @@ pub(crate) trait Checker {
     /// An engine is about to learn that a connection has closed.
     fn on_closed(&mut self, _: Observation<'_>, _: ConnId) {}
 
-    /// An engine is about to receive a request. Returns false if the sender may lack the right to renew its session.
+    /// An engine is about to receive a request. Returns false if the sender may lack the right to
+    /// renew its session.
     fn on_request(&mut self, _: Observation<'_>, _: ConnId, _: &Frame<'_>) -> bool {
         true
     }
@@ -82,7 +86,8 @@ pub(crate) trait Checker {
         Ok(())
     }
 
-    /// An engine has sent all of an iteration's replies, and asks to close the connections in `closes`.
+    /// An engine has sent all of an iteration's replies, and asks to close the connections in
+    /// `closes`.
     fn on_answered(&mut self, _: Observation<'_>, _closes: &[ConnId]) -> Result<(), String> {
         Ok(())
     }

@@ -1,13 +1,15 @@
-//! Checks that cross-shard messages are delivered exactly once and in order. Also checks that every probe that arrives
-//! was sent. A *probe* is a message between shard leaders that is neither logged nor retransmitted.
+//! Checks that cross-shard messages are delivered exactly once and in order. Also checks that every
+//! probe that arrives was sent. A *probe* is a message between shard leaders that is neither logged
+//! nor retransmitted.
 //!
-//! The checker learns the sent messages from the shards' outboxes. The committed logs show which messages were
-//! delivered, and which their senders discarded. Each replica reports the messages that its state machine accepted. The
-//! rules are:
+//! The checker learns the sent messages from the shards' outboxes. The committed logs show which
+//! messages were delivered, and which their senders discarded. Each replica reports the messages
+//! that its state machine accepted. The rules are:
 //!
-//! - Replicas agree on what was sent. Each message is a topic's control message, or comes from an `OUTBOX_SEND` entry.
-//! - A state machine accepts messages in the order of their numbers, each with the contents that were sent under that
-//!   number.
+//! - Replicas agree on what was sent. Each message is a topic's control message, or comes from an
+//!   `OUTBOX_SEND` entry.
+//! - A state machine accepts messages in the order of their numbers, each with the contents that
+//!   were sent under that number.
 //! - No message is discarded before it is received.
 //! - At the end of the run, every message has been received and discarded.
 
@@ -28,8 +30,8 @@ pub(crate) struct Outgoing {
 /// The messages from one shard to another.
 #[derive(Default)]
 struct Channel {
-    /// The messages of committed `OUTBOX_SEND` entries, until the checker sees each message in the sender's outbox. A
-    /// message that a full outbox refused stays in this set.
+    /// The messages of committed `OUTBOX_SEND` entries, until the checker sees each message in the
+    /// sender's outbox. A message that a full outbox refused stays in this set.
     asked: BTreeSet<Vec<u8>>,
     written: Vec<Vec<u8>>,
     taken: u64,
@@ -92,9 +94,9 @@ impl OutboxChecker {
         }
     }
 
-    /// Records the new messages in a replica's outbox, and checks that those recorded earlier are unchanged. Every
-    /// message is recorded before another shard can receive it, because it stays in the outbox for at least one loop
-    /// iteration.
+    /// Records the new messages in a replica's outbox, and checks that those recorded earlier are
+    /// unchanged. Every message is recorded before another shard can receive it, because it stays
+    /// in the outbox for at least one loop iteration.
     pub(crate) fn on_outbox(&mut self, shard: &Shard) -> Result<(), String> {
         let (from, state) = (shard.group(), shard.state());
         for (to, first) in state.outbox_heads() {
@@ -105,8 +107,8 @@ impl OutboxChecker {
                 {
                     channel.written.push(message.to_vec());
                 }
-                // Compare only the length and the first 256 bytes. That is enough, because distinct messages of equal
-                // length differ in their first bytes.
+                // Compare only the length and the first 256 bytes. That is enough, because distinct
+                // messages of equal length differ in their first bytes.
                 let brief = |message: &[u8]| message.len().min(256);
                 let known = channel.written.get(number - 1);
                 if known.is_none_or(|it| {
@@ -160,7 +162,8 @@ impl OutboxChecker {
         }
     }
 
-    /// True if every cross-shard message was received by its destination and then discarded by its sender.
+    /// True if every cross-shard message was received by its destination and then discarded by its
+    /// sender.
     pub(crate) fn is_delivered(&self) -> bool {
         let all = |channel: &Channel| channel.written.len() as u64;
         self.channels

@@ -1,10 +1,10 @@
-//! Splits a run of calls into one entry per call. The models apply only those, and the replicas must reach the same states and
-//! replies from the run.
+//! Splits a run of calls into one entry per call. The models apply only those, and the replicas
+//! must reach the same states and replies from the run.
 
 use engine::entry::{Entry, EntryHeader, kind, run};
 
-/// Passes each call of a run to `each`, with the run's index and time. Any other entry is passed as it is. Returns the number
-/// of calls after the first.
+/// Passes each call of a run to `each`, with the run's index and time. Any other entry is passed as
+/// it is. Returns the number of calls after the first.
 pub(super) fn each_entry(
     entry: &Entry<'_>,
     mut each: impl FnMut(&Entry<'_>) -> Result<(), String>,

@@ -6,7 +6,8 @@ use engine::machine::Machine;
 /// Once in this many entries, a shadow is snapshotted and restored.
 const ROUND_TRIP_EVERY: u64 = 64;
 
-/// Sometimes checks the invariants of all the shadow's rows, and that a snapshot of it restores to the same state.
+/// Sometimes checks the invariants of all the shadow's rows, and that a snapshot of it restores to
+/// the same state.
 pub(super) fn check_round_trip(model: &Model) -> Result<(), String> {
     if !model.index.0.is_multiple_of(ROUND_TRIP_EVERY) {
         return Ok(());

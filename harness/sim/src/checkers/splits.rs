@@ -1,13 +1,14 @@
-//! Follows the shard splits in the committed logs, and checks the order of their steps. The *cut* is the committed
-//! `SPLIT` entry, at which the new shard (the child) forks from its parent.
+//! Follows the shard splits in the committed logs, and checks the order of their steps. The *cut*
+//! is the committed `SPLIT` entry, at which the new shard (the child) forks from its parent.
 //!
 //! - Shards split one at a time and in order, so every name has exactly one owner.
-//! - The parent drops the child's half of the names only after the child has committed the entry that takes them over.
-//! - Up to the cut, a child's history is its parent's. So [`super::invariants`] compares a child's entries and states
-//!   with those of the group that [`Splits::source`] returns.
+//! - The parent drops the child's half of the names only after the child has committed the entry
+//!   that takes them over.
+//! - Up to the cut, a child's history is its parent's. So [`super::invariants`] compares a child's
+//!   entries and states with those of the group that [`Splits::source`] returns.
 //!
-//! The checker also reports each step to the fault injector. It counts rare cases in the coverage table, such as a
-//! replica that passes the cut by installing a snapshot.
+//! The checker also reports each step to the fault injector. It counts rare cases in the coverage
+//! table, such as a replica that passes the cut by installing a snapshot.
 
 use crate::workload::coverage::Coverage;
 use engine::entry::{Entry, is_internal, kind};
@@ -33,7 +34,8 @@ pub(crate) enum Step {
     /// The child shard has elected a leader.
     Elected,
     ChildTaken,
-    /// The child shard's leader reports to the parent's leader that the child has taken over its half of the range.
+    /// The child shard's leader reports to the parent's leader that the child has taken over its
+    /// half of the range.
     Live,
     ParentTaken,
     Resumed,
@@ -71,13 +73,15 @@ pub(crate) struct Splits {
     reached: BTreeSet<(Layout, Step, GroupId)>,
     /// The split steps that the fault injector has not seen yet.
     pub(crate) new_steps: Vec<Progress>,
-    /// The incarnation of each child replica, by (node, child group), as last seen before its split was committed. A
-    /// change shows that the replica was created again, which the coverage table counts.
+    /// The incarnation of each child replica, by (node, child group), as last seen before its split
+    /// was committed. A change shows that the replica was created again, which the coverage table
+    /// counts.
     forming: BTreeMap<(u32, GroupId), Incarnation>,
-    /// The replicas of child shards that had a durable copy of the parent's state before the split took effect.
+    /// The replicas of child shards that had a durable copy of the parent's state before the split
+    /// took effect.
     seeded: BTreeSet<Incarnation>,
-    /// The child replicas, as (node, group), that may have applied entries of their parent's log since
-    /// `takes_own_messages` was last called for them.
+    /// The child replicas, as (node, group), that may have applied entries of their parent's log
+    /// since `takes_own_messages` was last called for them.
     were_inheriting: BTreeSet<(u32, GroupId)>,
     pub(crate) cells: Coverage,
 }
@@ -115,8 +119,8 @@ impl Splits {
         self.phases.iter().copied().enumerate().find(|(_, phase)| *phase != Phase::Serving)
     }
 
-    /// Returns the group that originally committed the entry at `index` in `group`'s log: `group` itself, or an
-    /// ancestor from which it was split.
+    /// Returns the group that originally committed the entry at `index` in `group`'s log: `group`
+    /// itself, or an ancestor from which it was split.
     pub(crate) fn source(&self, group: GroupId, index: Index) -> GroupId {
         let Some(shard) = group.shard().filter(|shard| *shard >= self.bootstrap_shards) else {
             return group;
@@ -130,8 +134,8 @@ impl Splits {
         }
     }
 
-    /// Checks a committed entry. `after` is the shard's shadow state machine with the entry applied. Returns the new
-    /// `Fork` if it was a `SPLIT` entry.
+    /// Checks a committed entry. `after` is the shard's shadow state machine with the entry
+    /// applied. Returns the new `Fork` if it was a `SPLIT` entry.
     pub(crate) fn on_entry(
         &mut self,
         node: u32,
@@ -200,8 +204,8 @@ impl Splits {
         Ok(if shard == child { Step::ChildTaken } else { Step::ParentTaken })
     }
 
-    /// Records the split steps and coverage cases that a replica shows after a loop iteration. `applied` is the
-    /// replica's applied index before that iteration.
+    /// Records the split steps and coverage cases that a replica shows after a loop iteration.
+    /// `applied` is the replica's applied index before that iteration.
     pub(crate) fn on_replica(&mut self, node: u32, shard: &Shard, applied: Index) {
         let (group, raft) = (shard.group(), shard.raft());
         let Some(number) = group.shard() else { return };
@@ -228,8 +232,8 @@ impl Splits {
             (applied.next()..=shard.applied()).contains(&fork.index)
                 && raft.log().entry(fork.index).is_none()
         };
-        // Count the splits that this replica passed by installing a snapshot, instead of applying the `SPLIT` entry.
-        // Ignore a newly started replica (`applied` is zero).
+        // Count the splits that this replica passed by installing a snapshot, instead of applying
+        // the `SPLIT` entry. Ignore a newly started replica (`applied` is zero).
         for fork in self.forks.iter().filter(is_skipped).filter(|_| applied > Index::ZERO) {
             match number {
                 _ if number == fork.parent => self.cells.add("cut", "skipped by a snapshot"),
@@ -239,8 +243,9 @@ impl Splits {
         }
     }
 
-    /// Returns false if this child replica may have applied entries of its parent's log since the last call. The
-    /// cross-shard messages in those entries were for the parent, so the caller must not count them for the child.
+    /// Returns false if this child replica may have applied entries of its parent's log since the
+    /// last call. The cross-shard messages in those entries were for the parent, so the caller must
+    /// not count them for the child.
     pub(crate) fn takes_own_messages(&mut self, node: u32, group: GroupId) -> bool {
         !self.were_inheriting.remove(&(node, group))
     }

@@ -1,11 +1,11 @@
-//! Checks that a leader loses no staged request. A request is *staged* while the leader holds it back before proposing
-//! it.
+//! Checks that a leader loses no staged request. A request is *staged* while the leader holds it
+//! back before proposing it.
 //!
-//! - A request that is no longer staged must have been answered or proposed. If the leader has changed, it must have
-//!   been answered.
-//! - Requests that were staged for the same reason are proposed in the order of staging. A write of several keys may be
-//!   overtaken, because it can be staged again for its next key. After a loan, a write of keys may be staged again for
-//!   room in the cache, so messages may overtake it.
+//! - A request that is no longer staged must have been answered or proposed. If the leader has
+//!   changed, it must have been answered.
+//! - Requests that were staged for the same reason are proposed in the order of staging. A write of
+//!   several keys may be overtaken, because it can be staged again for its next key. After a loan,
+//!   a write of keys may be staged again for room in the cache, so messages may overtake it.
 //! - A leader that is deposed also answers every watch.
 
 use engine::engine::Engine;
@@ -31,11 +31,11 @@ struct Staged {
 
 /// The requests of one shard that stopped being staged in this loop iteration.
 struct Unstaged {
-    /// The requests that are no longer staged and have had no reply. Each must have been proposed, so its call id must
-    /// be in `logged`.
+    /// The requests that are no longer staged and have had no reply. Each must have been proposed,
+    /// so its call id must be in `logged`.
     ///
-    /// `on_answers` removes the requests that get a reply. Otherwise a refused request could be matched with the log
-    /// entry of another request that has the same call id.
+    /// `on_answers` removes the requests that get a reply. Otherwise a refused request could be
+    /// matched with the log entry of another request that has the same call id.
     calls: Vec<(Awaited, Caller, CallId)>,
     /// The calls that were appended to the log in this iteration. Empty if the leader has changed.
     logged: Vec<CallId>,
@@ -46,7 +46,8 @@ struct Unstaged {
 enum Written {
     Keys,
     Messages,
-    /// The request encloses other writes. The field is its id, so that it is compared with no other.
+    /// The request encloses other writes. The field is its id, so that it is compared with no
+    /// other.
     Unknown(u64),
 }
 
@@ -94,8 +95,8 @@ impl Staging {
             if let Some(before) = before {
                 let stayed = raft.is_leader() && raft.term() == before.term;
                 let logged = if stayed { calls_after(shard, before.last) } else { Vec::new() };
-                // Collect the requests that are no longer staged. Skip those on closed connections, which need no
-                // answer.
+                // Collect the requests that are no longer staged. Skip those on closed connections,
+                // which need no answer.
                 let left = before.calls.into_iter().filter(|(_, caller, _)| {
                     engine.is_connected(caller.conn) && calls.iter().all(|it| it.1 != *caller)
                 });
@@ -137,8 +138,8 @@ impl Staging {
 }
 
 impl Unstaged {
-    /// Returns the caller of the first request that is missing from the log or out of order in it. Requests that were
-    /// staged for the same reason must be logged in the order of staging.
+    /// Returns the caller of the first request that is missing from the log or out of order in it.
+    /// Requests that were staged for the same reason must be logged in the order of staging.
     fn first_missing(&self) -> Option<Caller> {
         let mut sequences = BTreeMap::<_, Vec<_>>::new();
         for (awaited, caller, call) in &self.calls {

@@ -1,7 +1,7 @@
 //! Checks the latency breakdowns (`Timing`) that engines report for slow or traced requests.
 //!
-//! Engines report them only in runs with an even seed. The choice is computed from the seed, so it does not disturb the
-//! run's sequence of random numbers.
+//! Engines report them only in runs with an even seed. The choice is computed from the seed, so it
+//! does not disturb the run's sequence of random numbers.
 
 use engine::time::{Duration, Time};
 use engine::timing::{Observed, TimePart, Timing, Trace, Traced};

@@ -1,12 +1,13 @@
 //! Cancels and abandons calls, and checks that they leak no lock or delivery.
 //!
-//! - A waiting call may be *cancelled*. The session's later calls tell the shard that the cancelled call was answered,
-//!   so the shard ends its wait. The client still learns the cancelled call's outcome.
-//! - A call may be *abandoned*, whether or not it waits. The client never learns the outcome, and the client core
-//!   releases whatever the call acquired.
+//! - A waiting call may be *cancelled*. The session's later calls tell the shard that the cancelled
+//!   call was answered, so the shard ends its wait. The client still learns the cancelled call's
+//!   outcome.
+//! - A call may be *abandoned*, whether or not it waits. The client never learns the outcome, and
+//!   the client core releases whatever the call acquired.
 //!
-//! Neither may leave the client with a lock or delivery that it does not know of. So if a client has no open call and
-//! believes that it holds nothing, the reference model must agree.
+//! Neither may leave the client with a lock or delivery that it does not know of. So if a client
+//! has no open call and believes that it holds nothing, the reference model must agree.
 
 use super::driver::{Client, SESSION, moment};
 use crate::checkers::history::History;
@@ -29,8 +30,8 @@ pub(crate) struct Cancellations {
     abandoned: BTreeSet<CallId>,
     /// The deliveries that abandoned pops received: shard, message id and delivery number.
     deliveries: Vec<(u32, u64, u32)>,
-    /// The id of a session that may hold a lock without the client's knowledge, because one of the session's calls has
-    /// an unknown outcome.
+    /// The id of a session that may hold a lock without the client's knowledge, because one of the
+    /// session's calls has an unknown outcome.
     uncertain: Option<Id>,
 }
 
@@ -50,7 +51,8 @@ impl Client {
             // Never abandon these calls, because the client must act on their replies:
             // - A conversion returns the new fencing token.
             // - A handoff may fail.
-            // - A release that stores a value is repeated without the value if the feature level is too low.
+            // - A release that stores a value is repeated without the value if the feature level is
+            //   too low.
             let asks = matches!(
                 self.open[at].action,
                 Action::Convert { .. }
@@ -88,7 +90,8 @@ impl Client {
         }
     }
 
-    /// Marks the session's grants as uncertain if a call with an unknown outcome could have granted a lock.
+    /// Marks the session's grants as uncertain if a call with an unknown outcome could have granted
+    /// a lock.
     pub(crate) fn note_unknown(&mut self, action: &Action) {
         if let Action::Acquire { .. }
         | Action::Resume { .. }

@@ -32,8 +32,8 @@ pub(crate) struct Attempt {
     pub session: [u8; 16],
     pub sequence: u64,
     pub invoked: Time,
-    /// True if the shard had confirmed the session when the attempt was sent. Otherwise the attempt may overtake the
-    /// `SessionOpen`.
+    /// True if the shard had confirmed the session when the attempt was sent. Otherwise the attempt
+    /// may overtake the `SessionOpen`.
     pub opened: bool,
     /// True if the request has a lock name, queue name or key, which determines its shard.
     pub is_named: bool,
@@ -42,8 +42,9 @@ pub(crate) struct Attempt {
 /// The connections of one client.
 pub(crate) struct Connections {
     client: u32,
-    /// True if the client imitates an old release that is unaware of shard splits. The client core would announce with
-    /// `LayoutFollow` that it follows splits, so the simulator replaces that request with one of an unknown kind.
+    /// True if the client imitates an old release that is unaware of shard splits. The client core
+    /// would announce with `LayoutFollow` that it follows splits, so the simulator replaces that
+    /// request with one of an unknown kind.
     pub is_fixed: bool,
     conns: BTreeMap<EngineId, Connection>,
     generation: u32,
@@ -89,7 +90,8 @@ impl Connections {
         Some(conns.find(|connection| connection.generation == generation)?.link)
     }
 
-    /// Marks the sessions that `parent` has confirmed as open in `child` too. Called when the client learns of a split.
+    /// Marks the sessions that `parent` has confirmed as open in `child` too. Called when the
+    /// client learns of a split.
     pub fn inherit(&mut self, parent: u32, child: u32) {
         let sessions = self.opened.iter().filter(|(_, shard)| *shard == parent);
         let inherited = Vec::from_iter(sessions.map(|(session, _)| (*session, child)));
@@ -154,7 +156,8 @@ impl Connections {
         Some(*to)
     }
 
-    /// Drops a connection that its engine has closed or lost, and reports that to the client's core.
+    /// Drops a connection that its engine has closed or lost, and reports that to the client's
+    /// core.
     pub fn on_closed(
         &mut self,
         now: Moment,
@@ -171,8 +174,8 @@ impl Connections {
         core.on_closed(now, link, ConnectionError::io("the node closed the connection"));
     }
 
-    /// Takes the pending output for the engines that the client can reach. The other output stays queued, except that every
-    /// engine learns of broken connections.
+    /// Takes the pending output for the engines that the client can reach. The other output stays
+    /// queued, except that every engine learns of broken connections.
     pub fn take_sends(&mut self, can_reach: impl Fn(EngineId) -> bool) -> Vec<Send> {
         let mut sends = std::mem::take(&mut self.broken);
         sends.extend(self.sends.extract_if(.., |send| can_reach(send.to)));
@@ -200,7 +203,8 @@ impl Connections {
         }
     }
 
-    /// Queues the client core's output without recording attempts. The caller must track them itself.
+    /// Queues the client core's output without recording attempts. The caller must track them
+    /// itself.
     pub fn send_untracked(&mut self, core: &mut Core<impl ShardRequest>) {
         while let Some(link) = core.next_to_send() {
             let bytes = std::mem::take(core.bytes_of(link).expect("it has bytes to be sent"));
@@ -243,8 +247,9 @@ impl Connections {
                 open.tries += 1;
                 let numbered = exact.map(|it| (header.shard, it.session, it.sequence));
                 let before = std::mem::replace(&mut open.numbered, numbered);
-                // Check that a call keeps its sequence number when it moves to another shard. Calls that can wait are
-                // exempt, because an interrupted wait continues under a new number.
+                // Check that a call keeps its sequence number when it moves to another shard. Calls
+                // that can wait are exempt, because an interrupted wait continues under a new
+                // number.
                 let may_wait = open.action.waits()
                     || matches!(open.action, Action::Pop { .. } | Action::Convert { .. });
                 if let Some((old, new)) = before.zip(numbered).filter(|_| !may_wait) {

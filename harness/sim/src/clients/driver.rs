@@ -1,7 +1,9 @@
-//! One simulated client. It drives the real client core (`client::core`), and records its calls and their results.
+//! One simulated client. It drives the real client core (`client::core`), and records its calls and
+//! their results.
 //!
-//! The core handles the session, windows, retries, routing and heartbeats. The driver issues calls ([`super::generator`]), injects
-//! faults (broken connections, pauses, wrong routes, duplicated calls), and inspects every frame ([`super::connections`]).
+//! The core handles the session, windows, retries, routing and heartbeats. The driver issues calls
+//! ([`super::generator`]), injects faults (broken connections, pauses, wrong routes, duplicated
+//! calls), and inspects every frame ([`super::connections`]).
 
 use super::cancellation::Cancellations;
 use super::connections::Connections;
@@ -37,8 +39,8 @@ pub(crate) const WELCOME_MAX: Duration = Duration::from_millis(300);
 const MISROUTES_ONE_IN: u32 = 4;
 /// Of the calls that cannot acquire a lock or a message, 1 in this many has a deadline.
 const DEADLINES_ONE_IN: u32 = 8;
-/// The longest pause between a client's calls while it probes a shard that has both a deposed and a new leader, in
-/// milliseconds.
+/// The longest pause between a client's calls while it probes a shard that has both a deposed and a
+/// new leader, in milliseconds.
 const TWO_LEADERS_PAUSE_MILLIS_MAX: u64 = 4;
 
 /// A call that has not finished.
@@ -52,8 +54,8 @@ pub(crate) struct Open {
     pub tries: u32,
     /// The shard, session and sequence number of the call's last attempt.
     pub numbered: Option<(u32, [u8; 16], u64)>,
-    /// True if this call was cancelled. The session's later calls then tell the shard that this call was answered, so
-    /// the shard removes it from any wait queue.
+    /// True if this call was cancelled. The session's later calls then tell the shard that this
+    /// call was answered, so the shard removes it from any wait queue.
     pub given_up: bool,
 }
 
@@ -67,20 +69,21 @@ pub(crate) struct Held {
     /// True during a conversion or a handoff, when the fencing token may be about to change.
     pub(crate) converts: bool,
     pub(crate) exclusive: bool,
-    /// True if the holder has put this grant in `Offers`, so that another client may take it over with
-    /// `Action::Resume`. The holder does not upgrade or downgrade an offered grant.
+    /// True if the holder has put this grant in `Offers`, so that another client may take it over
+    /// with `Action::Resume`. The holder does not upgrade or downgrade an offered grant.
     pub(crate) is_offered: bool,
     /// The number of permits, if the lock is a semaphore.
     pub(crate) weight: u32,
     /// The time at which the client requested a downgrade. From then on others may share the lock.
     shared_from: Time,
-    /// The time at which the client requested a handoff. From then on the recipient may hold the lock.
+    /// The time at which the client requested a handoff. From then on the recipient may hold the
+    /// lock.
     handed_at: Time,
     pub(crate) fence: u64,
     from: Time,
-    /// The latest time until which the acquires already removed from `guards` certainly held the lock. Each held it
-    /// until its release or the end of its lease, whichever came first. `end_hold` combines this time with the
-    /// remaining `guards` to find the end of the hold.
+    /// The latest time until which the acquires already removed from `guards` certainly held the
+    /// lock. Each held it until its release or the end of its lease, whichever came first.
+    /// `end_hold` combines this time with the remaining `guards` to find the end of the hold.
     until: Time,
     /// The reentrant acquires under this fencing token. Each is released once.
     guards: Vec<Guard>,
@@ -145,12 +148,14 @@ pub(crate) struct Client {
     pub(crate) load: Load,
     pub(crate) window: usize,
     pub(crate) asleep_until: Time,
-    /// The end of a network partition. Until then the client keeps running, but its frames are held back.
+    /// The end of a network partition. Until then the client keeps running, but its frames are held
+    /// back.
     pub(crate) isolated_until: Time,
-    /// The key of the last acknowledged put. While a shard has two leaders, the client reads it from the deposed one.
+    /// The key of the last acknowledged put. While a shard has two leaders, the client reads it
+    /// from the deposed one.
     pub(crate) wrote: Option<u8>,
-    /// A key to read right after its TTL ends, and the time of that read. The log entry that expires the key may still
-    /// be uncommitted then.
+    /// A key to read right after its TTL ends, and the time of that read. The log entry that
+    /// expires the key may still be uncommitted then.
     expires: Option<(Time, u8)>,
     pub(crate) rng: Random,
 }
@@ -220,7 +225,8 @@ impl Client {
         }
     }
 
-    /// Creates the client that replaces this one after a restart, with new ids for its session and its near cache.
+    /// Creates the client that replaces this one after a restart, with new ids for its session and
+    /// its near cache.
     pub(super) fn successor(&mut self) -> Client {
         let (nodes, layout, rng) = (self.nodes, self.layout, self.rng.fork());
         let mut next = Client::new(self.id, self.value_bytes_max, nodes, layout, self.load, rng);
@@ -306,8 +312,9 @@ impl Client {
         self.conns.on_closed(moment(now), at, conn, &mut self.core);
     }
 
-    /// Probes a shard with two leaders for stale reads: sends a get to the deposed leader, or a put to the new one. A
-    /// client with an even id writes a key and then reads it. The other clients choose at random.
+    /// Probes a shard with two leaders for stale reads: sends a get to the deposed leader, or a put
+    /// to the new one. A client with an even id writes a key and then reads it. The other clients
+    /// choose at random.
     pub(crate) fn ask_two_leaders(&mut self, now: Time, two_leaders: TwoLeaders, values: &mut u64) {
         self.next_at = now + self.up_to(TWO_LEADERS_PAUSE_MILLIS_MAX);
         let layout = self.core.layout();
@@ -337,9 +344,9 @@ impl Client {
         history: &mut History,
     ) -> Option<ClientRequest> {
         let is_due = |guard: &Guard| now >= guard.release_at || !works;
-        // Under a lock-heavy load, a transaction that waits for a lock keeps the locks that it holds, so deadlocks
-        // persist. Under other loads it releases them when they are due, so a deadlock may dissolve just as it is
-        // detected.
+        // Under a lock-heavy load, a transaction that waits for a lock keeps the locks that it
+        // holds, so deadlocks persist. Under other loads it releases them when they are due, so a
+        // deadlock may dissolve just as it is detected.
         let keeps = |held: &Held| self.load.lock_heavy && self.waits_in(held.by);
         let is_cut_off = works && self.following.keeps_locks(now);
         let free = |held: &Held| !held.converts && !keeps(held) && !is_cut_off;
@@ -437,7 +444,8 @@ impl Client {
         call
     }
 
-    /// Handles the core's events and finished calls, continues background work, and queues the outgoing frames.
+    /// Handles the core's events and finished calls, continues background work, and queues the
+    /// outgoing frames.
     pub(crate) fn drain_core(
         &mut self,
         now: Time,
@@ -504,12 +512,13 @@ impl Client {
                 }
                 seen
             }
-            // A node refuses a request that is too new for it, as happens during a rolling upgrade. The call had no
-            // effect, so the history omits it.
+            // A node refuses a request that is too new for it, as happens during a rolling upgrade.
+            // The call had no effect, so the history omits it.
             Outcome::Refused { code: Code::UnknownKind | Code::LevelTooLow, .. } => {
                 history.too_new += 1;
                 self.mark_converted(&open.action, None);
-                // The cluster's feature level is too low to store a value in the lock, so release without a value.
+                // The cluster's feature level is too low to store a value in the lock, so release
+                // without a value.
                 if let Action::Release { lock, fence, leaves: true } = open.action {
                     let release = self.request(Action::Release { lock, fence, leaves: false });
                     self.submit(now, release);
@@ -518,7 +527,8 @@ impl Client {
             }
             Outcome::Refused { .. } => seen,
             Outcome::Failed(Failure::Unknown(_)) => Seen::Unknown,
-            // The call certainly had no effect. The history omits it, so any visible effect fails a check.
+            // The call certainly had no effect. The history omits it, so any visible effect fails a
+            // check.
             Outcome::Failed(Failure::SessionLost(_) | Failure::Deadline { .. }) => {
                 return Ok(None);
             }
@@ -550,7 +560,8 @@ impl Client {
         }
     }
 
-    /// Returns the time until which the client believes its session to be alive in the shard that granted `held`.
+    /// Returns the time until which the client believes its session to be alive in the shard that
+    /// granted `held`.
     pub(super) fn guard_of(&self, held: &Held) -> Option<Time> {
         self.guards[held.shard as usize]
     }
@@ -569,8 +580,8 @@ impl Client {
         history.holds.push(Hold { to: to.min(shared_from), ..hold });
     }
 
-    /// True if the client holds the lock, or has a call for it in flight. That includes calls that the client core
-    /// issued by itself.
+    /// True if the client holds the lock, or has a call for it in flight. That includes calls that
+    /// the client core issued by itself.
     pub(crate) fn may_hold(&self, lock: u8) -> bool {
         let concerns = |ask: &ClientRequest| match ask.action {
             Action::Acquire { lock: of, .. }
@@ -614,11 +625,12 @@ impl Client {
                     self.holding[at].handed_at = open.invoked;
                     self.end_hold(now, at, history);
                 }
-                // After an unknown outcome the lock may still be held, so close the session to free it.
+                // After an unknown outcome the lock may still be held, so close the session to free
+                // it.
                 self.memory.must_close |= seen == Seen::Unknown;
             }
-            // The conversion may have replaced the fencing token. The client cannot release the lock without the new
-            // token, so it closes the session to free the lock.
+            // The conversion may have replaced the fencing token. The client cannot release the
+            // lock without the new token, so it closes the session to free the lock.
             (Action::Convert { .. }, Seen::Unknown) => self.memory.must_close = true,
             (Action::Acquire { .. } | Action::Resume { .. }, Seen::Done { token, .. }) => {
                 self.on_granted(now, open, token, offers);
@@ -626,8 +638,8 @@ impl Client {
             (Action::Release { lock, fence, .. }, _) if !self.may_hold(*lock) => {
                 self.memory.on_released(*lock, *fence);
             }
-            // An earlier attempt of this cancelled acquire may have been granted without the client's knowledge. Close
-            // the session to free the lock.
+            // An earlier attempt of this cancelled acquire may have been granted without the
+            // client's knowledge. Close the session to free the lock.
             (Action::Acquire { .. }, Seen::Unknown) if open.given_up && open.tries > 1 => {
                 self.memory.must_close = true;
             }
@@ -651,13 +663,13 @@ impl Client {
         else {
             unreachable!("only an acquire or a resume is granted")
         };
-        // The client that imitates a release without shard splits holds locks longer, so that it often holds one during
-        // a split.
+        // The client that imitates a release without shard splits holds locks longer, so that it
+        // often holds one during a split.
         let factor = if self.conns.is_fixed { 5 } else { 1 };
         let keeps = self.up_to(self.load.hold_millis_max * factor);
         let release_at = if open.given_up { now } else { now + keeps };
-        // Compute the lease's earliest expiry: count from the invocation, and allow for a leader's clock that is 5 %
-        // fast.
+        // Compute the lease's earliest expiry: count from the invocation, and allow for a leader's
+        // clock that is 5 % fast.
         let lease_ms = u64::from(claim.lease_ms);
         let lasts = Duration::from_micros(lease_ms * 1_000 * 19 / 20);
         let lease = if lease_ms == 0 { Time::MAX } else { open.invoked + lasts };
@@ -718,9 +730,9 @@ impl Client {
         let Some(at) = self.holding.iter().position(same) else { return };
         let Held { by, shard, .. } = self.holding[at];
         let guards = std::mem::take(&mut self.holding[at].guards);
-        // A conversion ends the hold under the old fencing token and starts a new hold. `end_hold` normally computes
-        // the end time from `guards`, but they have been taken out for the new hold. So compute that time here, in
-        // `until`.
+        // A conversion ends the hold under the old fencing token and starts a new hold. `end_hold`
+        // normally computes the end time from `guards`, but they have been taken out for the new
+        // hold. So compute that time here, in `until`.
         self.holding[at].until = guards.iter().map(|it| now.min(it.lease)).fold(Time(0), Time::max);
         self.end_hold(now, at, history);
         let (fence, from, until, converts) = (token, now, Time(0), false);

@@ -1,4 +1,5 @@
-//! A call of a topic client or a gateway, in the form that the client core stores: the encoded request.
+//! A call of a topic client or a gateway, in the form that the client core stores: the encoded
+//! request.
 
 use crate::workload::topics::{receipt, rows};
 use client::core::{Reply, SessionId, ShardRequest, gateway};

@@ -11,15 +11,16 @@ use engine::time::Time;
 use std::collections::VecDeque;
 use wire::message::HistoryReport;
 
-/// The number of old deliveries, fencing tokens and versions that a client remembers, to use them again.
+/// The number of old deliveries, fencing tokens and versions that a client remembers, to use them
+/// again.
 const REMEMBERED: usize = 4;
 /// The usual visibility timeout, in milliseconds. Some pops use a shorter one.
 const VISIBILITY_MS: u32 = 1_200;
 /// A transaction that holds a lock requests another lock in 1 of this many calls.
 const ACQUIRES_MORE_ONE_IN: u32 = 8;
-/// The timeout, in milliseconds, with which a transaction that holds a lock in one shard waits for a lock in another
-/// shard. It is long, so that timeouts do not hide a deadlock that the cluster fails to detect: the deadlock still
-/// exists after fault injection has ended.
+/// The timeout, in milliseconds, with which a transaction that holds a lock in one shard waits for
+/// a lock in another shard. It is long, so that timeouts do not hide a deadlock that the cluster
+/// fails to detect: the deadlock still exists after fault injection has ended.
 const CROSS_SHARD_WAIT_MS: u32 = 12_000;
 /// 1 lock conversion in this many may target a semaphore. The server must refuse such a conversion.
 const CONVERTS_PERMITS_ONE_IN: u32 = 10;
@@ -27,7 +28,8 @@ const CONVERTS_PERMITS_ONE_IN: u32 = 10;
 const GUARDED_PUTS_ONE_IN: u32 = 20;
 /// On average, one call in this many writes or deletes a key that another client may be filling.
 const OVERTAKES_ONE_IN: u32 = 25;
-/// On average, one call in this many watches a held lock. A client opens at most one such watch at a time.
+/// On average, one call in this many watches a held lock. A client opens at most one such watch at
+/// a time.
 const WATCHES_ONE_IN: u32 = 8;
 /// On average, one call in this many force-releases a lock.
 const FORCE_RELEASES_ONE_IN: u32 = 60;
@@ -185,8 +187,8 @@ impl Client {
         }
     }
 
-    /// May choose one of the optional cache calls that this run's workload enables: for policies, near caches or
-    /// watches.
+    /// May choose one of the optional cache calls that this run's workload enables: for policies,
+    /// near caches or watches.
     fn choose_cache_call(&mut self, now: Time, key: u8, value: u64) -> Option<Action> {
         let wanted = self
             .choose_policy_call(now, value)
@@ -222,8 +224,8 @@ impl Client {
         }
     }
 
-    /// Builds a further request for a transaction that already holds a lock. The request acquires another lock (in any
-    /// shard), reacquires the same lock, or converts a lock's mode.
+    /// Builds a further request for a transaction that already holds a lock. The request acquires
+    /// another lock (in any shard), reacquires the same lock, or converts a lock's mode.
     fn acquire_more(&mut self) -> Option<Action> {
         if self.rng.u32(..3) == 0 {
             return self.convert();
@@ -234,7 +236,8 @@ impl Client {
         let (held, elsewhere) = (held.lock, self.rng.u32(..3) > 0);
         let (lock, wait_ms) = match again {
             true => (held, 1_500),
-            // Pick either of the other shard's two locks, so that the transaction may end up waiting for both.
+            // Pick either of the other shard's two locks, so that the transaction may end up
+            // waiting for both.
             false if elsewhere => (held ^ self.rng.u8(2..4), CROSS_SHARD_WAIT_MS),
             false => (held ^ 1, 1_500),
         };
@@ -242,8 +245,9 @@ impl Client {
         Some(Action::Acquire { lock, by, wait_ms, claim })
     }
 
-    /// Chooses a call that leads to an otherwise rare kind of wait: a second wait for the same lock, an upgrade of a
-    /// shared lock, or an acquire that limits the number of waiters ahead of it.
+    /// Chooses a call that leads to an otherwise rare kind of wait: a second wait for the same
+    /// lock, an upgrade of a shared lock, or an acquire that limits the number of waiters ahead of
+    /// it.
     fn rare_wait(&mut self, now: Time) -> Option<Action> {
         let (shared, lock) = (Claim::default(), self.rng.u8(..LOCKS));
         let long = self.open.iter().find_map(|open| match open.action {
@@ -269,8 +273,8 @@ impl Client {
         }
     }
 
-    /// Sometimes chooses one of the cache calls that are made only with `Load::watches`: a touch, an increment, an
-    /// append, a listing, a batch, or a read of a batch's key.
+    /// Sometimes chooses one of the cache calls that are made only with `Load::watches`: a touch,
+    /// an increment, an append, a listing, a batch, or a read of a batch's key.
     fn touch_or_count(&mut self, key: u8, value: u64) -> Option<Action> {
         let ttl_ms = self.zero_or(60..1_200);
         match self.rng.u32(..12) {
@@ -295,7 +299,8 @@ impl Client {
         }
     }
 
-    /// Builds an atomic batch on a pair of keys. It writes the first key, and writes, deletes or checks the second key.
+    /// Builds an atomic batch on a pair of keys. It writes the first key, and writes, deletes or
+    /// checks the second key.
     fn write_together(&mut self, value: u64) -> Action {
         let pair = self.rng.u8(..PAIRS);
         let second = [Second::Written, Second::Deleted, Second::Checked][self.rng.usize(..3)];
@@ -311,7 +316,8 @@ impl Client {
         self.rng.choice(all)
     }
 
-    /// Builds a request to watch a held lock. Some watches report waiters, and others only the loss of the lock.
+    /// Builds a request to watch a held lock. Some watches report waiters, and others only the loss
+    /// of the lock.
     fn watch(&mut self) -> Option<Action> {
         if self.open.iter().any(|open| matches!(open.action, Action::Watch { .. })) {
             return None;
@@ -325,8 +331,8 @@ impl Client {
         Some(Action::Watch { lock, fence, session, waiters_min, wait_ms })
     }
 
-    /// Builds a force-release request. It targets either a random lock's oldest grant, or a grant that this client has
-    /// received.
+    /// Builds a force-release request. It targets either a random lock's oldest grant, or a grant
+    /// that this client has received.
     fn force_release(&mut self, reason: u64) -> Action {
         match self.pick_grant().filter(|_| self.rng.u32(..4) == 0) {
             Some((lock, fence)) => Action::ForceRelease { lock, fence, reason },
@@ -337,8 +343,9 @@ impl Client {
     /// Builds an upgrade or a downgrade of a lock that a transaction holds.
     fn convert(&mut self) -> Option<Action> {
         let permits = self.rng.u32(..CONVERTS_PERMITS_ONE_IN) == 0;
-        // Skip transactions that acquired all their locks together, as a `LockSet`. `check_cycle` fails the run if such
-        // transactions deadlock with each other, and two of them would deadlock if both upgraded the same shared lock.
+        // Skip transactions that acquired all their locks together, as a `LockSet`. `check_cycle`
+        // fails the run if such transactions deadlock with each other, and two of them would
+        // deadlock if both upgraded the same shared lock.
         let owns = |held: &&Held| held.by > 0 && !acquires_set(held.by);
         let may =
             self.holding.iter().filter(owns).filter(|held| !held.converts && !held.is_offered);
@@ -364,7 +371,8 @@ impl Client {
         self.transactions[at]
     }
 
-    /// Chooses a transaction to own an acquire. Unlike `transaction`, it never chooses the session itself.
+    /// Chooses a transaction to own an acquire. Unlike `transaction`, it never chooses the session
+    /// itself.
     pub(crate) fn some_transaction(&mut self, now: Time) -> Transaction {
         loop {
             let by = self.transaction(now);
@@ -412,13 +420,15 @@ impl Client {
         }
     }
 
-    /// Builds a call with an old fencing token, delivery or session, or with another client's delivery.
+    /// Builds a call with an old fencing token, delivery or session, or with another client's
+    /// delivery.
     fn stale_call(&mut self, offers: &mut Offers) -> Action {
         let one = self.rng.u32(..8);
         if one < 2
             && let Some((lock, fence)) = self.rng.choice(self.memory.fences.iter().copied())
         {
-            // Try to release with a stale fencing token. The lock may be held under a newer token by now.
+            // Try to release with a stale fencing token. The lock may be held under a newer token
+            // by now.
             return Action::Release { lock, fence, leaves: self.rng.bool() };
         }
         let receipt = match one {
@@ -431,8 +441,9 @@ impl Client {
         };
         if let Some((queue, id, delivery)) = receipt {
             let delay_ms = self.zero_or(50..700);
-            // Sometimes name the wrong queue. Ids repeat across shards, so in another shard the receipt could match a
-            // delivery that no caller has seen. An impossible delivery number prevents that.
+            // Sometimes name the wrong queue. Ids repeat across shards, so in another shard the
+            // receipt could match a delivery that no caller has seen. An impossible delivery number
+            // prevents that.
             let shard_of = |queue| self.core.layout().shard(&queue_name(queue));
             let issuer = shard_of(queue);
             let queue = if id % 4 == 0 { (queue + 1) % QUEUES } else { queue };

@@ -1,8 +1,9 @@
 //! Clients that inspect a lock, or list a shard's locks or keys page by page.
 //!
-//! The model records each lock's holders, fencing tokens and ordered waiters after every entry (`model/inspection.rs`).
-//! A reply must match the state that was recorded at some moment during the call. If one grant held a lock from a
-//! listing's first page to its last, the listing must contain that lock exactly once.
+//! The model records each lock's holders, fencing tokens and ordered waiters after every entry
+//! (`model/inspection.rs`). A reply must match the state that was recorded at some moment during
+//! the call. If one grant held a lock from a listing's first page to its last, the listing must
+//! contain that lock exactly once.
 
 use super::driver::Client;
 use crate::model::Model;
@@ -25,7 +26,8 @@ pub(crate) struct Listing {
 }
 
 impl Client {
-    /// Requests the next page of the current listing. If no listing is in progress and `begins` is true, starts one.
+    /// Requests the next page of the current listing. If no listing is in progress and `begins` is
+    /// true, starts one.
     pub(crate) fn next_page(&mut self, begins: bool) -> Option<Action> {
         if self.open.iter().any(|open| matches!(open.action, Action::List { .. })) {
             return None;
@@ -39,7 +41,8 @@ impl Client {
         })
     }
 
-    /// Adds a page that the model has already checked. After the last page, checks the whole listing.
+    /// Adds a page that the model has already checked. After the last page, checks the whole
+    /// listing.
     ///
     /// # Errors
     /// A name is missing or listed twice.
@@ -87,8 +90,8 @@ impl Client {
     }
 }
 
-/// Decodes a page of locks or keys. Returns the next cursor, a flag that is set if the listing has restarted, and the
-/// names.
+/// Decodes a page of locks or keys. Returns the next cursor, a flag that is set if the listing has
+/// restarted, and the names.
 fn names_of(of_keys: bool, body: &[u8]) -> Result<(u64, u8, Vec<Vec<u8>>), WireError> {
     if of_keys {
         let CacheRows { cursor, anew: restarted, rows } = CacheRows::decode(body)?;

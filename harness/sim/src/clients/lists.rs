@@ -1,9 +1,10 @@
-//! Clients that send lists of cache operations (`Action::Apply`), as the Redis port does. They use the lists in three
-//! ways:
+//! Clients that send lists of cache operations (`Action::Apply`), as the Redis port does. They use
+//! the lists in three ways:
 //!
 //! - They apply atomic groups of operations without reading the keys first.
 //! - They use a key with a TTL as a lock.
-//! - They imitate a Redis *script*, which fetches some keys, and then writes only if none of those keys has changed.
+//! - They imitate a Redis *script*, which fetches some keys, and then writes only if none of those
+//!   keys has changed.
 
 use super::driver::{Client, Open};
 use crate::checkers::history::History;
@@ -28,17 +29,18 @@ const CONFLICTS_MAX: u8 = 3;
 /// The range of TTLs, in milliseconds. Every TTL must expire before the run ends.
 const TTL_MS: std::ops::Range<u32> = 60..1_200;
 
-/// A client's state for Redis-style calls: its unfinished scripts, and the keys that it holds as locks.
+/// A client's state for Redis-style calls: its unfinished scripts, and the keys that it holds as
+/// locks.
 #[derive(Default)]
 pub(crate) struct Lists {
     /// The next steps of the client's unfinished scripts.
     steps: VecDeque<Step>,
-    /// The keys that the client holds as locks, each with the unique value that it wrote to the key. A hold ends with
-    /// the key's TTL, unless it is released earlier.
+    /// The keys that the client holds as locks, each with the unique value that it wrote to the
+    /// key. A hold ends with the key's TTL, unless it is released earlier.
     held: VecDeque<(Hold, u64)>,
-    /// For each key, the `mark` in the reply to the client's latest read of the key. This watermark identifies how far
-    /// the shard had got at that read. A later `Op::AbsentSince` passes it back, to check that the key has been absent
-    /// ever since.
+    /// For each key, the `mark` in the reply to the client's latest read of the key. This watermark
+    /// identifies how far the shard had got at that read. A later `Op::AbsentSince` passes it back,
+    /// to check that the key has been absent ever since.
     marks: BTreeMap<Vec<u8>, u64>,
 }
 
@@ -49,8 +51,9 @@ enum Step {
 }
 
 impl Client {
-    /// Chooses a Redis-style call: the next step of an unfinished script, or sometimes a new call. Returns `None`
-    /// unless `Load::lists` is set. `values` is the counter that makes written values unique.
+    /// Chooses a Redis-style call: the next step of an unfinished script, or sometimes a new call.
+    /// Returns `None` unless `Load::lists` is set. `values` is the counter that makes written
+    /// values unique.
     pub(crate) fn choose_list(&mut self, values: &mut u64) -> Option<Action> {
         if !self.load.lists {
             return None;
@@ -70,8 +73,8 @@ impl Client {
         })
     }
 
-    /// Sometimes starts to release a cache key that the client uses as a lock. From then on, the client does not rely
-    /// on that lock.
+    /// Sometimes starts to release a cache key that the client uses as a lock. From then on, the
+    /// client does not rely on that lock.
     pub(crate) fn unlock_key(&mut self, now: Time, history: &mut History) {
         if self.lists.held.is_empty() || self.rng.u32(..4) > 0 {
             return;
@@ -115,9 +118,9 @@ impl Client {
         Action::Apply { purpose: Purpose::Lock { lock, token, ttl_ms }, ops }
     }
 
-    /// Builds the call that commits a simulated Redis script. `read` has the keys that the script fetched, each with
-    /// its version, or 0 if it was absent. The call is one atomic group of operations, which checks those versions and
-    /// then writes.
+    /// Builds the call that commits a simulated Redis script. `read` has the keys that the script
+    /// fetched, each with its version, or 0 if it was absent. The call is one atomic group of
+    /// operations, which checks those versions and then writes.
     fn commit(&mut self, purpose: Purpose, read: &[(Vec<u8>, u64)], values: &mut u64) -> Action {
         let mut ops = Vec::new();
         for (at, (key, version)) in read.iter().enumerate() {
@@ -133,21 +136,23 @@ impl Client {
         Action::Apply { purpose, ops }
     }
 
-    /// Builds an operation that checks that `key` is absent. `Op::Check(0)` requires that it is absent now.
-    /// `Op::AbsentSince`, like Redis's `WATCH`, requires that it has been absent since the client last read it.
+    /// Builds an operation that checks that `key` is absent. `Op::Check(0)` requires that it is
+    /// absent now. `Op::AbsentSince`, like Redis's `WATCH`, requires that it has been absent since
+    /// the client last read it.
     fn check_absence(&mut self, key: &[u8]) -> Op<&'static [u8]> {
         let mark = self.lists.marks.get(key).filter(|_| self.rng.u32(..3) > 0);
         mark.map_or(Op::Check(0), |mark| Op::AbsentSince(*mark))
     }
 
-    /// Appends a random operation on `key` to `ops`. Other clients must be able to decode the values of non-counter
-    /// keys, so those values are changed only by puts.
+    /// Appends a random operation on `key` to `ops`. Other clients must be able to decode the
+    /// values of non-counter keys, so those values are changed only by puts.
     fn draw_operation(&mut self, ops: &mut Vec<u8>, joins: bool, key: &[u8], values: &mut u64) {
         *values += 1;
         let is_counter = COUNTER_KEYS.contains(&key);
         let value = match is_counter {
             true => ["0", "-7", "07", "", "9223372036854775806"][self.rng.usize(..5)].into(),
-            // Only a request's first operation gets a large value, because WAL segments may be small.
+            // Only a request's first operation gets a large value, because WAL segments may be
+            // small.
             false => payload(*values, if ops.is_empty() { self.value_bytes_max } else { 0 }),
         };
         let ttl_ms = if self.rng.u32(..12) == 0 { 0 } else { self.rng.u32(TTL_MS).into() };
@@ -164,8 +169,8 @@ impl Client {
             10 => Op::Ttl,
             11 => Op::Length,
             12 => self.check_absence(key),
-            // Test the maximum TTL, then shorten it in the same atomic group, so that the key expires before the run
-            // ends.
+            // Test the maximum TTL, then shorten it in the same atomic group, so that the key
+            // expires before the run ends.
             13 => {
                 push(ops, joins, key, Op::Expire(APPLY_TTL_MS_MAX, TtlWhen::ALWAYS));
                 push(ops, true, key, Op::Ttl);
@@ -222,7 +227,8 @@ impl Client {
         match (purpose, first) {
             (Purpose::Lock { lock, token, ttl_ms }, Ok(1)) => {
                 cells.add("key as a lock", "acquired");
-                // Rely on only 95 % of the TTL, counted from the invocation, because the leader's clock may be fast.
+                // Rely on only 95 % of the TTL, counted from the invocation, because the leader's
+                // clock may be fast.
                 let to = invoked + Duration::from_micros(u64::from(ttl_ms) * 950);
                 let (client, lock) = (self.id, LOCKS + lock);
                 #[rustfmt::skip]

@@ -1,6 +1,8 @@
-//! Clients that acquire a set of locks, all or none, with the client core's algorithm (`client::core::MultiLock`).
+//! Clients that acquire a set of locks, all or none, with the client core's algorithm
+//! (`client::core::MultiLock`).
 //!
-//! - A client that does not get the whole set holds none of it. [`super::cancellation`] checks for leftovers.
+//! - A client that does not get the whole set holds none of it. [`super::cancellation`] checks for
+//!   leftovers.
 //! - Transactions that acquire only such sets never deadlock with each other.
 
 use super::driver::{Client, Held, moment};
@@ -28,7 +30,8 @@ pub(crate) struct LockSet {
     asked: Option<CallId>,
 }
 
-/// True if this transaction id belongs to a transaction that acquires all its locks together, as a `LockSet`.
+/// True if this transaction id belongs to a transaction that acquires all its locks together, as a
+/// `LockSet`.
 pub(crate) fn acquires_set(transaction: u64) -> bool {
     transaction >= NUMBERED_FROM
 }
@@ -89,7 +92,8 @@ impl Client {
         }
     }
 
-    /// Continues after the last acquire was answered: requests the next lock, completes the set, or releases it.
+    /// Continues after the last acquire was answered: requests the next lock, completes the set, or
+    /// releases it.
     pub(crate) fn advance_lock_set(
         &mut self,
         now: Time,

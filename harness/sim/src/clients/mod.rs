@@ -1,7 +1,9 @@
-//! The simulated clients. Each has a session and a few concurrent calls, and records what it observes.
+//! The simulated clients. Each has a session and a few concurrent calls, and records what it
+//! observes.
 //!
-//! This file runs the set of clients, [`driver`] is one client, and [`generator`] chooses its calls. Most other files add one
-//! feature to a client. [`topics`], [`gateways`], [`auth`], [`redis`] and [`tight`] have the clients of the other features.
+//! This file runs the set of clients, [`driver`] is one client, and [`generator`] chooses its
+//! calls. Most other files add one feature to a client. [`topics`], [`gateways`], [`auth`],
+//! [`redis`] and [`tight`] have the clients of the other features.
 
 pub(crate) mod auth;
 pub(crate) mod cancellation;
@@ -51,10 +53,11 @@ pub struct Load {
     pub pause_millis_max: u64,
     /// The longest time that a client holds a lock.
     pub hold_millis_max: u64,
-    /// The percentage of the calls from `Client::choose_common` that push a message. Pushes and pops together are 25 %
-    /// of those calls.
+    /// The percentage of the calls from `Client::choose_common` that push a message. Pushes and
+    /// pops together are 25 % of those calls.
     pub push_percent: u32,
-    /// A divisor for the length of waits, and for the probability per step that a client sleeps or disconnects.
+    /// A divisor for the length of waits, and for the probability per step that a client sleeps or
+    /// disconnects.
     pub speedup: u32,
     /// The maximum number of concurrent calls of a client.
     pub window_max: usize,
@@ -155,7 +158,8 @@ impl Clients {
         }
     }
 
-    /// Makes idle clients temporarily write to a shard's new leader and read from its deposed leader.
+    /// Makes idle clients temporarily write to a shard's new leader and read from its deposed
+    /// leader.
     pub fn use_two_leaders(&mut self, two_leaders: TwoLeaders) {
         self.two_leaders = Some(two_leaders);
         for client in &mut self.clients {
@@ -189,7 +193,8 @@ impl Clients {
         self.phase == Phase::Rest || now < client.asleep_until.max(client.isolated_until)
     }
 
-    /// Takes a client's outgoing data, except data for the engine `except`, which the client cannot reach.
+    /// Takes a client's outgoing data, except data for the engine `except`, which the client cannot
+    /// reach.
     pub fn take_sends(&mut self, client: u32, now: Time, except: Option<EngineId>) -> Vec<Send> {
         let is_silent = self.is_silent(client, now);
         self.clients[client as usize].conns.take_sends(|to| !is_silent && Some(to) != except)
@@ -371,7 +376,8 @@ impl Clients {
             false => body,
         };
         let finished = client.core.on_frame(moment(now), link, header, body);
-        // Handle session events first. They may replace the session, and the reply then belongs to the new one.
+        // Handle session events first. They may replace the session, and the reply then belongs to
+        // the new one.
         client.drain_core(now, &mut self.history, &mut self.offers)?;
         let Some(finished) = finished else { return client.check_no_leaks(models) };
         let result =
@@ -383,7 +389,8 @@ impl Clients {
         Ok(())
     }
 
-    /// Checks the reply to an attempt against the model, and against the guarantees that the client was given.
+    /// Checks the reply to an attempt against the model, and against the guarantees that the client
+    /// was given.
     fn check_reply(
         &mut self,
         now: Time,
@@ -404,9 +411,9 @@ impl Clients {
         if seen == Seen::Refused(Code::WrongShard) && was_unheard_of(&models[*shard as usize]) {
             return Ok(());
         }
-        // Check the reply against the model of the shard that now owns the call's key, lock or queue, even if another
-        // shard replied. After a split, only the new owner's model has the later writes, so only it detects a stale
-        // reply from the old owner.
+        // Check the reply against the model of the shard that now owns the call's key, lock or
+        // queue, even if another shard replied. After a split, only the new owner's model has the
+        // later writes, so only it detects a stale reply from the old owner.
         let at = if *is_named { owner(models, &action.name()) } else { *shard as usize };
         if at == *shard as usize && action.is_call() {
             models[at].count_answer((*session, *sequence));
@@ -414,8 +421,9 @@ impl Clients {
         let client = &self.clients[id as usize];
         let unknown = seen == Seen::Refused(Code::SessionUnknown) && action.is_call();
         if !opened && (unknown || matches!(action, Action::Close { .. })) {
-            // The call was sent before the shard confirmed the session, so it may have arrived before the `SessionOpen`
-            // and found no session. Count the reply, but do not check it against the model.
+            // The call was sent before the shard confirmed the session, so it may have arrived
+            // before the `SessionOpen` and found no session. Count the reply, but do not check it
+            // against the model.
             client.count(*call, action, seen, &mut self.history.cells);
             return Ok(());
         }
@@ -451,7 +459,8 @@ impl Clients {
     }
 }
 
-/// Tracks the highest index and token that a shard has acknowledged. Skips increments, whose `token` is the counter's value.
+/// Tracks the highest index and token that a shard has acknowledged. Skips increments, whose
+/// `token` is the counter's value.
 fn note_acknowledged(model: &mut Model, action: &Action, seen: Seen) {
     if let Seen::Done { token, index } = seen
         && !matches!(action, Action::Count { .. })

@@ -1,11 +1,11 @@
-//! Clients with a near cache (`client::core::CachedEntries`), which they read without a request, even while they are
-//! partitioned.
+//! Clients with a near cache (`client::core::CachedEntries`), which they read without a request,
+//! even while they are partitioned.
 //!
-//! A local read is recorded as if a node had answered it at that instant. So the checks on ordinary reads also catch a
-//! cached entry that is used after a newer version could have been observed.
+//! A local read is recorded as if a node had answered it at that instant. So the checks on ordinary
+//! reads also catch a cached entry that is used after a newer version could have been observed.
 //!
-//! A *fill* is a request that fetches an entry into the near cache. A read may join a fill that is already in flight,
-//! and share its reply. Such a read is recorded as beginning when it joined.
+//! A *fill* is a request that fetches an entry into the near cache. A read may join a fill that is
+//! already in flight, and share its reply. Such a read is recorded as beginning when it joined.
 
 use super::connections::Attempt;
 use super::driver::{Client, moment};
@@ -20,15 +20,17 @@ use wire::{Code, Kind};
 
 /// One in this many clients has a near cache.
 const NEAR_CACHES_ONE_IN: u32 = 3;
-/// On each call, a client with a near cache makes an extra read with a probability of 1 in this number.
+/// On each call, a client with a near cache makes an extra read with a probability of 1 in this
+/// number.
 const WANTS_ONE_IN: u32 = 6;
 /// In each step, a client reads a cached entry with a probability of 1 in this many.
 const USES_ONE_IN: u32 = 2;
 /// The pause before the next poll of a shard that granted no lease.
 const PAUSE: Duration = Duration::from_millis(15);
-/// After one in this many leases, the client stops polling for `STALL` but keeps reading its near cache. Without
-/// further polls, the client and the server both time the lease from the same poll. This tests that the client stops
-/// using its entries before the server considers the lease expired.
+/// After one in this many leases, the client stops polling for `STALL` but keeps reading its near
+/// cache. Without further polls, the client and the server both time the lease from the same poll.
+/// This tests that the client stops using its entries before the server considers the lease
+/// expired.
 const STALLS_ONE_IN: u32 = 16;
 const STALL: Duration = Duration::from_millis(600);
 /// The near cache's capacity in bytes. It is too small to hold all keys at once.
@@ -39,26 +41,31 @@ pub(crate) struct NearCache {
     pub entries: CachedEntries<Vec<u8>>,
     pub owned: OwnedEntries<[u8; 8]>,
     pub marks: Watermarks,
-    /// True while the client believes that the namespace is in write-back mode, in which a near cache may own keys.
+    /// True while the client believes that the namespace is in write-back mode, in which a near
+    /// cache may own keys.
     pub may_own: bool,
-    /// The last cached entry of each key, kept even after its invalidation. This imitates an application thread that
-    /// looked the entry up long ago and still has a reference to it.
+    /// The last cached entry of each key, kept even after its invalidation. This imitates an
+    /// application thread that looked the entry up long ago and still has a reference to it.
     found: BTreeMap<Vec<u8>, Arc<CachedEntry<Vec<u8>>>>,
     /// The id of a cache fill whose request is about to be submitted.
     next: Option<FillId>,
     fills: BTreeMap<CallId, FillId>,
-    /// Fill replies that are not processed yet: fill id, version, milliseconds to keep the entry, and value.
+    /// Fill replies that are not processed yet: fill id, version, milliseconds to keep the entry,
+    /// and value.
     late: Vec<(FillId, u64, u64, Vec<u8>)>,
-    /// Maps a fill to the one read that waits for its result: that read's key, cache miss and start time.
+    /// Maps a fill to the one read that waits for its result: that read's key, cache miss and start
+    /// time.
     joined: BTreeMap<FillId, (u8, Miss, Time)>,
-    /// The reads that joined a fill but were not allowed to use its reply, by key. Each joins the key's next fill.
+    /// The reads that joined a fill but were not allowed to use its reply, by key. Each joins the
+    /// key's next fill.
     waiting: BTreeMap<u8, (Miss, Time)>,
     /// The time at which each shard is next polled for invalidations, after a pause or a stall.
     poll_at: BTreeMap<u32, Time>,
 }
 
 impl NearCache {
-    /// Creates a near cache for one in `NEAR_CACHES_ONE_IN` clients, or for every client if `all` is true.
+    /// Creates a near cache for one in `NEAR_CACHES_ONE_IN` clients, or for every client if `all`
+    /// is true.
     pub fn of(client: u32, all: bool) -> Option<NearCache> {
         let cache_id = [0xa0 | u8::try_from(client % 16).expect("it is small"); 16];
         (all || client % NEAR_CACHES_ONE_IN == 1).then(|| NearCache::new(cache_id))
@@ -83,8 +90,9 @@ impl NearCache {
         }
     }
 
-    /// Passes the reply to a fill (a request that fetches an entry) to the near cache. If another read was waiting to
-    /// share this reply and may use it, returns that read's key, start time and result.
+    /// Passes the reply to a fill (a request that fetches an entry) to the near cache. If another
+    /// read was waiting to share this reply and may use it, returns that read's key, start time and
+    /// result.
     fn on_filled(
         &mut self,
         (fill, version, keep_ms, value): (FillId, u64, u64, Vec<u8>),
@@ -100,7 +108,8 @@ impl NearCache {
     }
 }
 
-/// Converts a near cache entry into the read result that the history records. Version 0 means a missing key.
+/// Converts a near cache entry into the read result that the history records. Version 0 means a
+/// missing key.
 fn read_result(version: u64, value: &[u8]) -> Seen {
     let value = value.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes));
     if version == 0 { Seen::Refused(Code::KeyUnknown) } else { Seen::Value { version, value } }
@@ -110,9 +119,9 @@ impl Client {
     /// Reads some cached entries locally, and records the results.
     pub(crate) fn read_near_cache(&mut self, now: Time, history: &mut History) {
         let Some(cache) = &mut self.near_cache else { return };
-        // Let a read share the reply of each fill (request for an entry) that is still in flight. Do this before
-        // processing the replies held back in `late`, to test reads that begin long after the shard answered their
-        // fill.
+        // Let a read share the reply of each fill (request for an entry) that is still in flight.
+        // Do this before processing the replies held back in `late`, to test reads that begin long
+        // after the shard answered their fill.
         for key in 0..POLICY_KEYS.end {
             if let Some(fill) = cache.entries.fill_in_flight(&key_name(key)) {
                 let (miss, begun) =
@@ -149,11 +158,12 @@ impl Client {
         history.cells.count_cached_read(how);
     }
 
-    /// Replaces the client's near cache with a new one. References to old entries are kept, as application threads
-    /// might keep them.
+    /// Replaces the client's near cache with a new one. References to old entries are kept, as
+    /// application threads might keep them.
     pub(crate) fn close_near_cache(&mut self, now: Time) {
-        // Keep the old near cache in runs where near caches may own keys and write them locally (`Load::owns`). Closing
-        // such a cache would first require writing those keys back to the shards.
+        // Keep the old near cache in runs where near caches may own keys and write them locally
+        // (`Load::owns`). Closing such a cache would first require writing those keys back to the
+        // shards.
         let Some(cache) = self.near_cache.as_mut().filter(|_| self.ready && !self.load.owns) else {
             return;
         };
@@ -170,7 +180,8 @@ impl Client {
         }
     }
 
-    /// Sometimes chooses a read that fills the near cache, or a write that invalidates other clients' entries.
+    /// Sometimes chooses a read that fills the near cache, or a write that invalidates other
+    /// clients' entries.
     pub(crate) fn choose_near_cache_call(
         &mut self,
         now: Time,
@@ -178,7 +189,8 @@ impl Client {
         value: u64,
     ) -> Option<Action> {
         if self.load.hot_keys && self.rng.u32(..4) > 0 {
-            // Use only two keys, so that the written key is likely to be in another client's near cache.
+            // Use only two keys, so that the written key is likely to be in another client's near
+            // cache.
             let key = key % 2;
             return Some(match self.rng.u32(..3) {
                 0 => Action::put(key, value),
@@ -190,7 +202,8 @@ impl Client {
         wants.then(|| self.read_key(now, key))
     }
 
-    /// Builds a read of a key. If the client has a near cache, the read usually also fills that cache.
+    /// Builds a read of a key. If the client has a near cache, the read usually also fills that
+    /// cache.
     pub(crate) fn read_key(&mut self, now: Time, key: u8) -> Action {
         let (name, layout) = (key_name(key), self.core.layout());
         let Some(cache) = self.near_cache.as_mut().filter(|_| self.rng.u32(..4) > 0) else {
@@ -240,7 +253,8 @@ impl Client {
     ) -> Result<(), String> {
         let Some(cache) = &mut self.near_cache else { return Ok(()) };
         match asked.action {
-            // Delay half of the fill replies until the client's next step, and process the rest now.
+            // Delay half of the fill replies until the client's next step, and process the rest
+            // now.
             Action::Fill { .. } if kind == CacheCopy::KIND => {
                 let Some(fill) = cache.fills.remove(&asked.call) else { return Ok(()) };
                 let CacheCopy { version, keep_ms, value } =

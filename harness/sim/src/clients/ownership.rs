@@ -1,8 +1,9 @@
-//! Clients that set a cache namespace's policy, take ownership of the namespace's entries, and read from any replica.
+//! Clients that set a cache namespace's policy, take ownership of the namespace's entries, and read
+//! from any replica.
 //!
-//! A client that *owns* an entry reads and writes it locally (`client::core::OwnedEntries`), and writes it back to the
-//! shard later. It does so even while it is partitioned. The model checks each local read and write
-//! (`model/ownership.rs`).
+//! A client that *owns* an entry reads and writes it locally (`client::core::OwnedEntries`), and
+//! writes it back to the shard later. It does so even while it is partitioned. The model checks
+//! each local read and write (`model/ownership.rs`).
 
 use super::driver::{Client, Open, moment};
 use crate::checkers::history::History;
@@ -15,14 +16,16 @@ use engine::time::{Duration, Time};
 use wire::cache::namespaces::Policy;
 use wire::message::{Eviction, NearCacheMode, OnFull};
 
-/// The length of a period of the ownership workload, in nanoseconds. In every third period, clients contend for all of
-/// `POLICY_KEYS`. In the other periods, each client uses only the key that matches its id.
+/// The length of a period of the ownership workload, in nanoseconds. In every third period, clients
+/// contend for all of `POLICY_KEYS`. In the other periods, each client uses only the key that
+/// matches its id.
 const PERIOD_NANOS: u64 = 1_500_000_000;
 /// One in this many writes by a client that owns keys sets a TTL.
 const TTL_ONE_IN: u32 = 64;
 
 impl Client {
-    /// Chooses a call on the cache namespace that has a policy. Applies only to runs that test key ownership.
+    /// Chooses a call on the cache namespace that has a policy. Applies only to runs that test key
+    /// ownership.
     pub(crate) fn choose_policy_call(&mut self, now: Time, value: u64) -> Option<Action> {
         if !self.load.owns {
             return None;
@@ -61,13 +64,13 @@ impl Client {
             *NearCacheMode::ALL.get(self.rng.usize(..8)).unwrap_or(&NearCacheMode::WriteBack);
         // Choose the namespace's budget: none, enough for two short entries, or enough for many.
         let bytes_max = [0, 0, 230, 50_000][self.rng.usize(..4)];
-        // In runs with eviction the cache is small. Give the namespace no budget of its own, so that room remains for
-        // keys outside the namespace.
+        // In runs with eviction the cache is small. Give the namespace no budget of its own, so
+        // that room remains for keys outside the namespace.
         let bytes_max = if self.load.evicts { 0 } else { bytes_max };
         let eviction = if self.rng.u32(..4) == 0 { Eviction::Lru } else { Eviction::S3Fifo };
         let (ttl_ms, jitter_ms) = (self.zero_or(100..1_200), self.zero_or(1..300));
-        // Make some TTLs much longer, because an update takes ownership of an entry only if its TTL outlasts two
-        // near-cache leases.
+        // Make some TTLs much longer, because an update takes ownership of an entry only if its TTL
+        // outlasts two near-cache leases.
         let ttl_ms = if ttl_ms > 1_000 { 5 * ttl_ms } else { ttl_ms };
         Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction }
     }

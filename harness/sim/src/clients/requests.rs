@@ -132,12 +132,14 @@ impl ShardRequest for ClientRequest {
     }
 
     fn cancel_call(sequence: u64) -> ClientRequest {
-        // The shard number `u32::MAX` is a placeholder, because the client core routes this request.
+        // The shard number `u32::MAX` is a placeholder, because the client core routes this
+        // request.
         ClientRequest::new(Action::Cancel { shard: u32::MAX, sequence }, 0)
     }
 
     fn close_session(session: SessionId) -> ClientRequest {
-        // The shard number `u32::MAX` below is a placeholder, because the client core routes this request.
+        // The shard number `u32::MAX` below is a placeholder, because the client core routes this
+        // request.
         let of = Some(session);
         let action = Action::Close { shard: u32::MAX };
         ClientRequest { action, name: Vec::new(), value_bytes_max: 0, of }

@@ -12,13 +12,15 @@ pub struct Send {
 }
 
 pub enum Sent {
-    /// Opens the connection. The world adds a credential if the client's feature is a tenant in this run.
+    /// Opens the connection. The world adds a credential if the client's feature is a tenant in
+    /// this run.
     Opens,
     /// Opens the connection with the client's own credential, in a hello with the id `request`.
     OpensAs { request: u64, credential: Credential },
     Frame {
         frame: Vec<u8>,
-        /// The session that the frame keeps alive. If the frame is a call, `call` has its shard and sequence number.
+        /// The session that the frame keeps alive. If the frame is a call, `call` has its shard and
+        /// sequence number.
         renews: Option<[u8; 16]>,
         call: Option<(u32, u64)>,
     },

@@ -1,14 +1,15 @@
 //! The behaviour of clients during shard splits.
 //!
-//! Most clients follow each new shard layout, as the client core does. One client has a *fixed* layout, to imitate a
-//! release that does not follow splits:
+//! Most clients follow each new shard layout, as the client core does. One client has a *fixed*
+//! layout, to imitate a release that does not follow splits:
 //!
 //! - Its `LayoutFollow` request never reaches a node.
-//! - If a node reports a different shard count, the client concludes that the node belongs to another cluster.
+//! - If a node reports a different shard count, the client concludes that the node belongs to
+//!   another cluster.
 //! - It is restarted some time after the shard count has doubled.
 //!
-//! This module also checks sessions. Until the time that a client was promised, its session must be alive in every
-//! shard that has one of its locks.
+//! This module also checks sessions. Until the time that a client was promised, its session must be
+//! alive in every shard that has one of its locks.
 
 use super::Clients;
 use super::driver::{Client, SESSION, moment};
@@ -27,8 +28,8 @@ pub(crate) struct Following {
     known: Option<Layout>,
     /// The time at which `known` last changed.
     pub(super) since: Time,
-    /// The parent and child shards of a split, and the time until which the client is cut off from the child. The
-    /// client keeps its locks until then.
+    /// The parent and child shards of a split, and the time until which the client is cut off from
+    /// the child. The client keeps its locks until then.
     cut_off: ([u32; 2], Time),
     /// The time at which the client restarts, once its fixed layout is outdated.
     restart_at: Option<Time>,
@@ -44,15 +45,17 @@ impl Following {
 }
 
 impl Clients {
-    /// Cuts clients off from the new child shard if they hold a lock that has moved there. They keep their locks and
-    /// stay cut off until the time `until`. Called when a split commits; `layout` is the layout after that split.
+    /// Cuts clients off from the new child shard if they hold a lock that has moved there. They
+    /// keep their locks and stay cut off until the time `until`. Called when a split commits;
+    /// `layout` is the layout after that split.
     pub fn cut_off_from_child(&mut self, layout: Layout, until: Time) {
         let child = layout.range(layout.count() - 1);
         let shards = [child.shard - child.modulus / 2, child.shard];
         for client in &mut self.clients {
             if client.holding.iter().any(|held| child.contains(&lock_name(held.lock))) {
                 client.following.cut_off = (shards, until);
-                // Half of the time, suspend the client's calls too, so that only heartbeats keep its session alive.
+                // Half of the time, suspend the client's calls too, so that only heartbeats keep
+                // its session alive.
                 if client.rng.bool() {
                     client.next_at = until;
                 }
@@ -62,8 +65,9 @@ impl Clients {
         }
     }
 
-    /// Makes clients list the locks or keys of a shard that has just resumed after a split. The shard still stores the
-    /// names that now belong to the split's other shard, and must not list them.
+    /// Makes clients list the locks or keys of a shard that has just resumed after a split. The
+    /// shard still stores the names that now belong to the split's other shard, and must not list
+    /// them.
     pub fn list_at_once(&mut self, now: Time, shard: u32) {
         for client in &mut self.clients {
             if client.ready && shard < client.core.layout().count() && client.reading.is_none() {
@@ -73,13 +77,15 @@ impl Clients {
         }
     }
 
-    /// If `client` is currently cut off from the child shard of a split, returns the parent and child shards.
+    /// If `client` is currently cut off from the child shard of a split, returns the parent and
+    /// child shards.
     pub fn cut_off(&self, client: u32, now: Time) -> Option<[u32; 2]> {
         let following = &self.clients[client as usize].following;
         following.keeps_locks(now).then_some(following.cut_off.0)
     }
 
-    /// Checks the clients' sessions against the models, and restarts a client whose fixed layout is outdated.
+    /// Checks the clients' sessions against the models, and restarts a client whose fixed layout is
+    /// outdated.
     pub fn on_layout(&mut self, now: Time, layout: Layout, models: &[Model]) -> Result<(), String> {
         for client in &mut self.clients {
             client
@@ -139,9 +145,10 @@ impl Client {
                 held.lock
             );
         }
-        // Check that no shard has ended a session that the client still relies on. Skip the client that is unaware of
-        // splits (`is_fixed`). If it opens a session after a split, it does so only in the parent shard, yet believes
-        // that the session also covers the names that moved to the child.
+        // Check that no shard has ended a session that the client still relies on. Skip the client
+        // that is unaware of splits (`is_fixed`). If it opens a session after a split, it does so
+        // only in the parent shard, yet believes that the session also covers the names that moved
+        // to the child.
         for model in models.iter().filter(|_| self.ready && !self.conns.is_fixed) {
             let shard = model.range.shard;
             let until = self.core.until(SESSION, self.core.layout().shard_of_hash(shard.into()));
@@ -154,9 +161,10 @@ impl Client {
         Ok(())
     }
 
-    /// Makes the client that is unaware of splits (`is_fixed`) read a `TopologyReply` as an old release would. Returns
-    /// the body without the placement rows of shards numbered `reply.shards` or higher. If `reply.shards` differs from
-    /// the client's shard count, closes the connection and returns `None`.
+    /// Makes the client that is unaware of splits (`is_fixed`) read a `TopologyReply` as an old
+    /// release would. Returns the body without the placement rows of shards numbered `reply.shards`
+    /// or higher. If `reply.shards` differs from the client's shard count, closes the connection
+    /// and returns `None`.
     pub(super) fn read_fixed(
         &mut self,
         now: Time,

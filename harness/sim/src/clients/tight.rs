@@ -1,7 +1,7 @@
 //! A client that fills and empties the names of one hash tag, one call at a time.
 //!
-//! It knows exactly what it has stored. So it detects data that was lost, a refused write that took effect, and a removal
-//! that was refused.
+//! It knows exactly what it has stored. So it detects data that was lost, a refused write that took
+//! effect, and a removal that was refused.
 
 use super::sends::encode;
 use crate::workload::names::{TIGHT, TIGHT_PINNED};
@@ -217,7 +217,8 @@ impl Worker {
             }
             (Action::OpenAsAdministrator, None) => return Ok(Some(Action::Pin)),
             (Action::Open | Action::Pin, None) => {}
-            // A split took the worker's names to the child just before its session opened in the parent.
+            // A split took the worker's names to the child just before its session opened in the
+            // parent.
             (Action::Pin | Action::Add(_), Some(Code::SessionUnknown)) if self.added == 0 => {
                 return Ok(Some(Action::Open));
             }

@@ -1,7 +1,8 @@
 //! Clients that watch keys. Each change must be reported once, in order and in time.
 //!
-//! A watcher polls for changes from its cursor. It may pause, lose its connections and find a new leader. It must receive the
-//! model's changes without a gap, or else be told that some were discarded, in which case it starts again.
+//! A watcher polls for changes from its cursor. It may pause, lose its connections and find a new
+//! leader. It must receive the model's changes without a gap, or else be told that some were
+//! discarded, in which case it starts again.
 
 use super::driver::Client;
 use crate::model::Model;
@@ -27,15 +28,16 @@ pub(crate) struct Watching {
     /// The index of the watched prefix in [`WATCHED`].
     watched: usize,
     cursor: u64,
-    /// The watcher's possible positions in the model's log of changes. There may be several, because the exact moment
-    /// at which the watch began is unknown. The next reported change must follow one of them.
+    /// The watcher's possible positions in the model's log of changes. There may be several,
+    /// because the exact moment at which the watch began is unknown. The next reported change must
+    /// follow one of them.
     places: BTreeSet<usize>,
     paused_until: Time,
 }
 
 impl Watching {
-    /// Creates a client's watch. Returns `None` if watches are disabled (`some` is false), or this client is not a
-    /// watcher.
+    /// Creates a client's watch. Returns `None` if watches are disabled (`some` is false), or this
+    /// client is not a watcher.
     pub fn of(client: u32, some: bool) -> Option<Watching> {
         let watched = client as usize % WATCHED.len();
         let (shard, cursor, places, paused_until) = (client, 0, BTreeSet::new(), Time(0));
@@ -78,9 +80,10 @@ impl Client {
         model: &mut Model,
     ) -> Result<(), String> {
         let Action::Changes { shard, cursor, watched, .. } = *call.action else { return Ok(()) };
-        // Ignore the reply if the watcher has moved past the poll's cursor, which happens when a poll is answered
-        // twice. Also ignore it if the poll began before the client last learned of a split (`following.since`),
-        // because it is then unknown whether the reply covers the shard's keys from before or after the split.
+        // Ignore the reply if the watcher has moved past the poll's cursor, which happens when a
+        // poll is answered twice. Also ignore it if the poll began before the client last learned
+        // of a split (`following.since`), because it is then unknown whether the reply covers the
+        // shard's keys from before or after the split.
         let is_current =
             |it: &&mut Watching| it.cursor == cursor && call.invoked > self.following.since;
         let Some(watching) = self.watching.as_mut().filter(is_current) else {
@@ -101,7 +104,8 @@ impl Client {
             watching.places = model.check_change(change, is_watched, &watching.places)?;
         }
 
-        // The changes of other features may have filled the reply, been too large for it, or ended the shard's scan.
+        // The changes of other features may have filled the reply, been too large for it, or ended
+        // the shard's scan.
         let may_be_cut = changes.iter().any(|change| !is_modelled(change.key))
             || !changes.is_empty() && is_next_change_foreign(model, reply.cursor, WATCHED[watched])
             || model.is_room_shared() && model.shadow().mark() >= cursor + CACHE_SCANNED_MAX as u64;
@@ -117,7 +121,8 @@ impl Client {
     }
 }
 
-/// True if the first change under `prefix` from `cursor` on belongs to a feature that the model ignores.
+/// True if the first change under `prefix` from `cursor` on belongs to a feature that the model
+/// ignores.
 fn is_next_change_foreign(model: &Model, cursor: u64, prefix: &[u8]) -> bool {
     let mut watch = Vec::new();
     CacheWatch { cursor, wait_ms: 0, prefix }.encode(&mut watch);

@@ -1,7 +1,9 @@
-//! A large cluster of real engines, for counting messages, bytes and replica moves as the number of nodes grows.
+//! A large cluster of real engines, for counting messages, bytes and replica moves as the number of
+//! nodes grows.
 //!
-//! The network and the disks take a fixed time and lose nothing, so that the counts are exact. Random faults are the job of the
-//! seeded runs in `world`. A run has these phases, with a writer for each shard throughout:
+//! The network and the disks take a fixed time and lose nothing, so that the counts are exact.
+//! Random faults are the job of the seeded runs in `world`. A run has these phases, with a writer
+//! for each shard throughout:
 //!
 //! 1. Nine tenths of the nodes bootstrap the cluster with half of the shards, in three zones.
 //! 2. The other nodes join, and replicas move to them.
@@ -25,7 +27,8 @@ use writers::Writers;
 const SHARDS_PER_NODE: u32 = 10;
 /// The time over which traffic is counted.
 const WINDOW: Duration = Duration::from_secs(4);
-/// The time between two writes of a writer: `FAST` while traffic under load is counted, and `SLOW` in the other phases.
+/// The time between two writes of a writer: `FAST` while traffic under load is counted, and `SLOW`
+/// in the other phases.
 const FAST: Duration = Duration::from_millis(100);
 const SLOW: Duration = Duration::from_secs(2);
 /// The time limit for each phase of the fleet simulation.
@@ -46,7 +49,8 @@ pub struct FleetReport {
     pub idle_messages: f64,
     /// The bytes that an idle node sends per second.
     pub idle_bytes: f64,
-    /// The number of replicas that moved when the last tenth of the nodes joined, divided by the number of new nodes.
+    /// The number of replicas that moved when the last tenth of the nodes joined, divided by the
+    /// number of new nodes.
     pub moves_per_new_node: f64,
     /// The number of replicas that moved during the split, divided by the number of nodes.
     pub moves_per_node_in_split: f64,
@@ -167,8 +171,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Sets the interval between writes and lets the cluster adjust. Then returns the traffic and the number of
-    /// acknowledged writes during one `WINDOW`.
+    /// Sets the interval between writes and lets the cluster adjust. Then returns the traffic and
+    /// the number of acknowledged writes during one `WINDOW`.
     fn count(&mut self, pace: Option<Duration>) -> (Traffic, u64) {
         self.writers.set_pace(self.nodes.now, pace);
         self.pass(WINDOW);
@@ -178,8 +182,8 @@ impl Fleet {
         (self.nodes.traffic, self.writers.acknowledged - before)
     }
 
-    /// Partitions one zone from the others without resetting its connections, then heals the partition. Returns the
-    /// time from the failure until every writer had written again.
+    /// Partitions one zone from the others without resetting its connections, then heals the
+    /// partition. Returns the time from the failure until every writer had written again.
     fn fail_zone(&mut self, shards: u32) -> Result<Duration, String> {
         let failed_at: Time = self.nodes.now;
         self.nodes.silent_zone = Some(ZONES - 1);
@@ -198,7 +202,8 @@ impl FleetReport {
     pub const HEADING: &str = "nodes shards | per write: messages  bytes | idle per node and s: messages   bytes | \
         moves: per new node  per node in the split | replicas per node | split, s | zone failover, ms";
 
-    /// The relative difference from `other` in messages per write or in bytes per write, whichever is larger.
+    /// The relative difference from `other` in messages per write or in bytes per write, whichever
+    /// is larger.
     pub fn write_cost_change(&self, other: &FleetReport) -> f64 {
         let messages = self.messages_per_write / other.messages_per_write;
         (messages - 1.0).abs().max((self.bytes_per_write / other.bytes_per_write - 1.0).abs())

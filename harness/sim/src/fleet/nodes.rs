@@ -1,5 +1,5 @@
-//! The nodes of a simulated fleet. Each has one engine, and a disk that completes writes at once and stores nothing.
-//! The network delivers each frame in one simulation step.
+//! The nodes of a simulated fleet. Each has one engine, and a disk that completes writes at once
+//! and stores nothing. The network delivers each frame in one simulation step.
 
 use engine::effects::{Effects, Note};
 use engine::engine::{Disk, Engine, EngineConfig, InitialMember, Input, QueueBudget};
@@ -180,8 +180,8 @@ impl Nodes {
         }
     }
 
-    /// Sends a client request to the most recently elected leader of `group`. Drops the request if that node is
-    /// unreachable.
+    /// Sends a client request to the most recently elected leader of `group`. Drops the request if
+    /// that node is unreachable.
     pub(super) fn send(&mut self, group: GroupId, id: u64, request: &Request<'_>) {
         let Some(&to) = self.leaders.get(&group).filter(|to| !self.is_silent(**to)) else { return };
         let shard = group.shard().unwrap_or(0);
@@ -253,9 +253,9 @@ impl Nodes {
         all.filter(|shard| shard.group() != GroupId::META)
     }
 
-    /// True if the cluster has converged with `shards` shards. All nodes then have the same state of the meta shard,
-    /// which records every node's zone. Each Raft group has its replicas and its leader on the nodes that the meta
-    /// shard assigns.
+    /// True if the cluster has converged with `shards` shards. All nodes then have the same state
+    /// of the meta shard, which records every node's zone. Each Raft group has its replicas and its
+    /// leader on the nodes that the meta shard assigns.
     pub(super) fn is_placed(&self, shards: u32) -> bool {
         let (nodes, groups, replicas) = (self.len(), shards as usize + 1, 3 * shards as usize);
         self.progress() == Progress { shards, zoned: nodes, informed: nodes, groups, replicas }

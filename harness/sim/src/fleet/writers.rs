@@ -1,5 +1,5 @@
-//! The clients of a simulated fleet. Each client has its own session, and writes one key repeatedly, one call at a
-//! time. It retries each call until the call is acknowledged.
+//! The clients of a simulated fleet. Each client has its own session, and writes one key
+//! repeatedly, one call at a time. It retries each call until the call is acknowledged.
 
 use super::nodes::Nodes;
 use engine::ids::GroupId;
@@ -16,7 +16,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 struct Writer {
     key: String,
-    /// The sequence number of the call in flight, or else of the next call. Call 0 opens the session.
+    /// The sequence number of the call in flight, or else of the next call. Call 0 opens the
+    /// session.
     sequence: u32,
     /// The time at which the call in flight was first sent.
     open_since: Option<Time>,
@@ -52,8 +53,8 @@ impl Writers {
         Writers { writers, pace: Some(pace), acknowledged: 0 }
     }
 
-    /// Sets the interval between each writer's calls, and staggers the next calls over one interval. `None` stops new
-    /// calls.
+    /// Sets the interval between each writer's calls, and staggers the next calls over one
+    /// interval. `None` stops new calls.
     pub(super) fn set_pace(&mut self, now: Time, pace: Option<Duration>) {
         self.pace = pace;
         let count = self.writers.len() as u32;

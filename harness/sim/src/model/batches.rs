@@ -25,7 +25,8 @@ impl Model {
         Answer::Done(None)
     }
 
-    /// The error that a write would get now, if any. A version mismatch includes the key's current version.
+    /// The error that a write would get now, if any. A version mismatch includes the key's current
+    /// version.
     fn would_refuse(
         &self,
         write: &Request<'_>,

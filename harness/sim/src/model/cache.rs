@@ -12,8 +12,8 @@ use wire::cache::namespaces::Policy;
 use wire::message::{CacheIncrement, CacheRequest};
 use wire::{Code, Request};
 
-/// The first feature level at which only leaders evict, and at which a cache entry is charged for the memory that it
-/// uses.
+/// The first feature level at which only leaders evict, and at which a cache entry is charged for
+/// the memory that it uses.
 pub(super) const EVICTION: u32 = 14;
 
 impl CacheEntry {
@@ -24,7 +24,8 @@ impl CacheEntry {
     }
 }
 
-/// Returns the size of the memory block for a new cache entry. `length` is the combined length of its key and value.
+/// Returns the size of the memory block for a new cache entry. `length` is the combined length of
+/// its key and value.
 fn block_for(length: usize) -> usize {
     [64, 128, 192, 256].into_iter().find(|block| 42 + length <= *block).unwrap_or(64)
 }
@@ -49,8 +50,8 @@ impl Model {
         match request {
             CacheRequest::CacheWriteBack(m) => self.write_back(&m),
             CacheRequest::CacheApply(m) => self.apply_list(by, m.ops, false),
-            // Only the Redis port uses these fully. The fuzzer follows no real call, applies no condition, and holds no Redis
-            // database.
+            // Only the Redis port uses these fully. The fuzzer follows no real call, applies no
+            // condition, and holds no Redis database.
             CacheRequest::CacheExecute(m) if m.after != 0 => Answer::Refused(Code::Busy, None),
             CacheRequest::CacheExecute(m) => {
                 let is_valid = m.conditions.is_empty() || m.conditions.starts_with(&[0, 0]);
@@ -78,7 +79,8 @@ impl Model {
             CacheRequest::CacheSetPolicy(m) => {
                 self.configure(m.namespace, Policy::set_by(&m), Some(m.on_full))
             }
-            // Reads never reach the log. A new kind of write must be added to this match before clients use it.
+            // Reads never reach the log. A new kind of write must be added to this match before
+            // clients use it.
             other => unreachable!("the model does not know how to {}", Request::Cache(other)),
         }
     }
@@ -108,7 +110,8 @@ impl Model {
         self.put_until(key, bytes, ttl_ms, None, expect)
     }
 
-    /// Writes a key. The entry's expiry is `kept` if that is given, and is otherwise computed from `ttl_ms`.
+    /// Writes a key. The entry's expiry is `kept` if that is given, and is otherwise computed from
+    /// `ttl_ms`.
     pub(super) fn put_until(
         &mut self,
         key: &[u8],
@@ -127,9 +130,9 @@ impl Model {
             return Answer::Refused(Code::StateFull, None);
         }
         let fresh = self.span(self.effective_ttl_ms(key, ttl_ms));
-        // `kept` is the key's old lifetime, if this write keeps the TTL. Reuse its deadline, but with a new
-        // `Span::number`. Items with equal deadlines expire in the order of that number, so this key now expires after
-        // the others with its deadline.
+        // `kept` is the key's old lifetime, if this write keeps the TTL. Reuse its deadline, but
+        // with a new `Span::number`. Items with equal deadlines expire in the order of that number,
+        // so this key now expires after the others with its deadline.
         let span = kept.map_or(fresh, |kept| Span { number: fresh.number, ..kept });
         Answer::Done(Some(self.write(key, bytes, span)))
     }
@@ -143,7 +146,8 @@ impl Model {
             && cost(None, key.len() + bytes.len()) > self.budget(self.pool_of(key).as_deref())
     }
 
-    /// Returns true if the key's namespace has eviction disabled, and the write would exceed that namespace's budget.
+    /// Returns true if the key's namespace has eviction disabled, and the write would exceed that
+    /// namespace's budget.
     fn is_full(&self, key: &[u8], bytes: &[u8]) -> bool {
         if self.is_room_shared() {
             return false;
@@ -156,7 +160,8 @@ impl Model {
             && self.taken_of(pool) + grown > self.pinned_max(pool, 0)
     }
 
-    /// Returns the number of bytes by which writing `bytes` would increase the memory charged for `key`.
+    /// Returns the number of bytes by which writing `bytes` would increase the memory charged for
+    /// `key`.
     pub(super) fn growth_by(&self, key: &[u8], bytes: &[u8]) -> usize {
         let length = key.len() + bytes.len();
         let after = cost(self.block_after(key, length), length);
@@ -167,7 +172,8 @@ impl Model {
         }
     }
 
-    /// Returns the size of the memory block that a key's entry has after a write. An existing entry keeps its block.
+    /// Returns the size of the memory block that a key's entry has after a write. An existing entry
+    /// keeps its block.
     fn block_after(&self, key: &[u8], length: usize) -> Option<usize> {
         let kept = self.entry_of(key).and_then(|entry| entry.block);
         kept.or((self.level >= EVICTION).then(|| block_for(length)))
@@ -197,8 +203,8 @@ impl Model {
         version
     }
 
-    /// Evicts the least recently written entries until all budgets are met. Applies only at feature levels below
-    /// [`EVICTION`].
+    /// Evicts the least recently written entries until all budgets are met. Applies only at feature
+    /// levels below [`EVICTION`].
     pub(super) fn make_room(&mut self) {
         let is_over = |model: &Model, entry: &CacheEntry| {
             model.taken_of(entry.pool.as_deref()) > model.budget(entry.pool.as_deref())
@@ -221,8 +227,8 @@ impl Model {
         self.note_end(&entry.key, ChangeKind::Evicted);
     }
 
-    /// Evicts the keys that the leader chose. `payload` starts with the log index at which the leader chose them. A key
-    /// that was written after that index is kept.
+    /// Evicts the keys that the leader chose. `payload` starts with the log index at which the
+    /// leader chose them. A key that was written after that index is kept.
     pub(super) fn evict_chosen(&mut self, payload: &[u8]) {
         let (seen, victims) = payload.split_first_chunk().expect("a leader names that entry");
         let seen = u64::from_le_bytes(*seen);

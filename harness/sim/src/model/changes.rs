@@ -56,16 +56,16 @@ impl Model {
         self.changes.iter().rfind(|it| it.number == Some(version))?.is
     }
 
-    /// Returns the positions in the change log at which a watch may have started, if it started between the times
-    /// `begun` and `over`. These are the lengths that the log had in that period.
+    /// Returns the positions in the change log at which a watch may have started, if it started
+    /// between the times `begun` and `over`. These are the lengths that the log had in that period.
     pub fn places_during(&self, (begun, over): (Time, Time)) -> RangeInclusive<usize> {
         let before = |until: Time| self.changes.partition_point(|changed| changed.at < until);
         before(begun)..=before(Time(over.0 + 1))
     }
 
-    /// Checks one change that was reported to a watcher, and returns the watcher's possible positions in the change log
-    /// afterwards. `places` has its possible positions beforehand. For at least one of those, the reported change must
-    /// be the next change to a watched key.
+    /// Checks one change that was reported to a watcher, and returns the watcher's possible
+    /// positions in the change log afterwards. `places` has its possible positions beforehand. For
+    /// at least one of those, the reported change must be the next change to a watched key.
     ///
     /// # Errors
     /// A description of the change that should have been reported.
@@ -82,9 +82,10 @@ impl Model {
         let next: BTreeSet<usize> = places.iter().filter_map(next).collect();
         let is: Vec<usize> =
             next.iter().copied().filter(|at| self.is_change(*at, reported)).collect();
-        // `is` has the positions of the model's changes that match `reported`. The model does not predict the sequence
-        // number of a change, so `learn` records it from `reported.number`. Skip that if several changes match, because
-        // it is then unknown which of them has this number.
+        // `is` has the positions of the model's changes that match `reported`. The model does not
+        // predict the sequence number of a change, so `learn` records it from `reported.number`.
+        // Skip that if several changes match, because it is then unknown which of them has this
+        // number.
         match (&is[..], next.last()) {
             ([], Some(last)) => {
                 Err(format!("{reported:?} was told, and {:?} comes next", self.changes[*last]))
@@ -112,8 +113,8 @@ impl Model {
         (&changed.key[..], changed.became) == (reported.key, became) && shows && number.is_some()
     }
 
-    /// Checks that a watcher has missed no change. A change counts as missed if it is in `self.changes[from..]`,
-    /// affects a watched key, and happened before the time `by`.
+    /// Checks that a watcher has missed no change. A change counts as missed if it is in
+    /// `self.changes[from..]`, affects a watched key, and happened before the time `by`.
     ///
     /// # Errors
     /// A description of the missing change.

@@ -1,10 +1,13 @@
-//! Compares a shard's [`Model`] with the replies that clients got, with the replicas' state, and with the true time.
+//! Compares a shard's [`Model`] with the replies that clients got, with the replicas' state, and
+//! with the true time.
 //!
-//! - A call's reply is the one that the log determines. The log order is a valid linearization, because an entry is committed
-//!   between its call and its reply.
+//! - A call's reply is the one that the log determines. The log order is a valid linearization,
+//!   because an entry is committed between its call and its reply.
 //! - A read returns the state of its key at some moment between the request and the reply.
-//! - At the same index, a replica and the model have equal counts of sessions, locks, waiters, messages in each state and keys.
-//! - Anything that expires is gone in true time too, within the bound that docs/reference/protocol.md gives.
+//! - At the same index, a replica and the model have equal counts of sessions, locks, waiters,
+//!   messages in each state and keys.
+//! - Anything that expires is gone in true time too, within the bound that
+//!   docs/reference/protocol.md gives.
 
 use super::{Answer, Ask, ErrorDetail, Id, Model, Place, Span, Token};
 use crate::workload::calls::{Action, Record, Seen, is_fuzzed};
@@ -16,7 +19,8 @@ use wire::message::{CacheNews, LockMode};
 use wire::queues::MessageState;
 use wire::{Code, Detail};
 
-/// The maximum time by which an expiry may be late. It is long enough to commit an entry despite brief faults.
+/// The maximum time by which an expiry may be late. It is long enough to commit an entry despite
+/// brief faults.
 const GRACE: Duration = Duration::from_millis(1_000);
 
 /// A call that was answered.
@@ -41,8 +45,8 @@ impl Model {
     pub fn check_reply(&mut self, call: &Answered<'_>) -> Result<(), String> {
         let (session, sequence, seen) = (call.session, call.sequence, call.seen);
         let explained = match call.action {
-            // The reply to `Announce` is not checked. `Client::on_changes` checks the reply to `Changes`, because that
-            // check needs the watcher's earlier replies.
+            // The reply to `Announce` is not checked. `Client::on_changes` checks the reply to
+            // `Changes`, because that check needs the watcher's earlier replies.
             Action::Announce { .. } | Action::Changes { .. } => return Ok(()),
             Action::Poll { cache_id, .. } => return self.check_lease(cache_id, call),
             Action::Read { .. } => return self.check_multi_read(call),
@@ -82,8 +86,9 @@ impl Model {
                     self.learn(made, id)?;
                     answer == Answer::Delivered { id: made, delivery, value }
                 }
-                // The log says that this pop delivered a message. Accept `MessageUnknown` if that delivery has ended,
-                // because a retry of the pop can then no longer return the payload.
+                // The log says that this pop delivered a message. Accept `MessageUnknown` if that
+                // delivery has ended, because a retry of the pop can then no longer return the
+                // payload.
                 (
                     Seen::Refused(Code::MessageUnknown),
                     Some(Answer::Delivered { id, delivery, .. }),
@@ -150,9 +155,9 @@ impl Model {
         }
     }
 
-    /// Checks that a near cache which got a lease was listed in a committed `NEAR_CACHE_LEASE` entry. The next leader
-    /// learns from that entry which near caches may still hold a lease. An entry with an empty list permits a lease for
-    /// any near cache.
+    /// Checks that a near cache which got a lease was listed in a committed `NEAR_CACHE_LEASE`
+    /// entry. The next leader learns from that entry which near caches may still hold a lease. An
+    /// entry with an empty list permits a lease for any near cache.
     fn check_lease(&self, cache_id: &Id, call: &Answered<'_>) -> Result<(), String> {
         let reply = CacheNews::decode(call.body).map_err(|e| e.to_string())?;
         let lease_holders = during(&self.lease_holders, Vec::new(), (call.invoked, call.replied));
@@ -183,9 +188,10 @@ impl Model {
         Ok(())
     }
 
-    /// Returns the reason why `made` cannot have the value `number`, or `None` if it can. `made` is the model's symbol
-    /// for a fencing token, id or version, whose value the model learns only from replies. Each symbol must have one
-    /// unique value, and later log entries must create higher values.
+    /// Returns the reason why `made` cannot have the value `number`, or `None` if it can. `made` is
+    /// the model's symbol for a fencing token, id or version, whose value the model learns only
+    /// from replies. Each symbol must have one unique value, and later log entries must create
+    /// higher values.
     pub(crate) fn conflict(&self, made: Token, number: u64) -> Option<String> {
         if let Some(known) = self.numbers.get(&made) {
             return (*known != number).then(|| format!("{number} was told as {known} before"));
@@ -210,7 +216,8 @@ impl Model {
                     }
                     return Ok(());
                 }
-                // Compare the version as well as the value, because a touch changes only the version.
+                // Compare the version as well as the value, because a touch changes only the
+                // version.
                 (Seen::Value { version, value }, Some((made, is)))
                     if is == value && self.conflict(made, version).is_none() =>
                 {
@@ -235,8 +242,8 @@ impl Model {
                 || format!("a key that exists was read as missing: {used:?}, and {history:?}");
             return was.any(|was| was.is_none()).then_some(()).ok_or_else(error);
         };
-        // A near cache may keep serving a value that the shard has evicted. Accept such a read, unless the key was
-        // written again, or some client saw it missing, before the read began.
+        // A near cache may keep serving a value that the shard has evicted. Accept such a read,
+        // unless the key was written again, or some client saw it missing, before the read began.
         let seen_missing =
             self.gone.get(&used.action.name()).is_some_and(|reported| *reported < used.invoked);
         let evicted = self.evicted.get(&used.action.name()).is_some_and(|(at, was)| {
@@ -251,7 +258,8 @@ impl Model {
         }
     }
 
-    /// Checks that a replica at the same index has the model's counts of sessions, locks, waiters, messages and keys.
+    /// Checks that a replica at the same index has the model's counts of sessions, locks, waiters,
+    /// messages and keys.
     ///
     /// # Errors
     /// Both sets of counts, if they differ.
@@ -272,7 +280,8 @@ impl Model {
         }
     }
 
-    /// Checks a replica's state against the shadow state machine, if both are at the same log index.
+    /// Checks a replica's state against the shadow state machine, if both are at the same log
+    /// index.
     ///
     /// # Errors
     /// The states differ.
@@ -357,9 +366,9 @@ impl Model {
         Ok(())
     }
 
-    /// True if `lasted_ms`, an age that a shard reported, is plausible for an object that was created at the start of
-    /// the span `began`. The shard measured the age at some moment between the simulator times `from` and `to`. The
-    /// check allows for the error of the shard's clock.
+    /// True if `lasted_ms`, an age that a shard reported, is plausible for an object that was
+    /// created at the start of the span `began`. The shard measured the age at some moment between
+    /// the simulator times `from` and `to`. The check allows for the error of the shard's clock.
     pub(crate) fn lasted(&self, began: Span, lasted_ms: u64, (from, to): (Time, Time)) -> bool {
         let most =
             to.since(began.earliest).as_nanos() * u128::from(1_000_000 + self.off_millionths);
@@ -403,8 +412,8 @@ fn counts_of(status: &MachineStatus) -> [u64; 8] {
     ]
 }
 
-/// Returns every value in `history` that was current at some time between `begun` and `over`, newest first. `first` is
-/// the value before the first record.
+/// Returns every value in `history` that was current at some time between `begun` and `over`,
+/// newest first. `first` is the value before the first record.
 pub(crate) fn during<W: Clone>(
     history: &[(Time, W)],
     first: W,

@@ -1,11 +1,12 @@
-//! Checks that no read returns a key after its deadline, even if the log entry that expires the key is not committed
-//! yet.
+//! Checks that no read returns a key after its deadline, even if the log entry that expires the key
+//! is not committed yet.
 //!
-//! The check needs the leader's clock at the time of the read, which the log does not record. But each log entry gives
-//! a lower bound, because the leader stamps an entry before it is committed. Suppose that an entry stamped `T` was
-//! committed 10 ms before the read, and that a clock may be 5 % slow. Then the leader's clock shows at least `T` plus
-//! 9.5 ms at the read. The bound is valid only for reads that began and ended in the entry's term, because another term
-//! may have another leader.
+//! The check needs the leader's clock at the time of the read, which the log does not record. But
+//! each log entry gives a lower bound, because the leader stamps an entry before it is committed.
+//! Suppose that an entry stamped `T` was committed 10 ms before the read, and that a clock may be
+//! 5 % slow. Then the leader's clock shows at least `T` plus 9.5 ms at the read. The bound is valid
+//! only for reads that began and ended in the entry's term, because another term may have another
+//! leader.
 
 use super::compare::Answered;
 use super::{Model, Token};
@@ -16,8 +17,9 @@ use std::collections::BTreeMap;
 use wire::cache::{read_rows, read_values};
 use wire::message::{CacheLines, CacheRows};
 
-/// The number of recent log entries that `clock_at_least` examines. Each entry gives a lower bound on the leader's
-/// clock. Examining several helps because the entry that committed fastest gives the tightest bound.
+/// The number of recent log entries that `clock_at_least` examines. Each entry gives a lower bound
+/// on the leader's clock. Examining several helps because the entry that committed fastest gives
+/// the tightest bound.
 const ENTRIES_USED: usize = 32;
 /// The tolerance for rounding errors of simulated clocks, in nanoseconds.
 const ROUNDING_NANOS: u64 = 1_000;
@@ -29,13 +31,14 @@ pub(super) struct Deadlines {
     of_versions: BTreeMap<Token, u64>,
     /// The newest term with a committed entry.
     term: u64,
-    /// For each entry of `term`: the true time at which it was seen to be committed, and its timestamp by the shard's
-    /// clock.
+    /// For each entry of `term`: the true time at which it was seen to be committed, and its
+    /// timestamp by the shard's clock.
     entries: Vec<(Time, u64)>,
 }
 
 impl Model {
-    /// Records the timestamp of a log entry that was just applied, and the expiry deadlines of the keys that it wrote.
+    /// Records the timestamp of a log entry that was just applied, and the expiry deadlines of the
+    /// keys that it wrote.
     pub(super) fn note_deadlines(&mut self, entry: &Entry<'_>) {
         let deadlines = &mut self.deadlines;
         if deadlines.term != entry.header.term.0 {
@@ -48,7 +51,8 @@ impl Model {
         deadlines.of_versions.extend(expiring.map(|cached| (cached.version, cached.span.deadline)));
     }
 
-    /// Checks that a linearizable read returned no key whose deadline had passed when the read began.
+    /// Checks that a linearizable read returned no key whose deadline had passed when the read
+    /// began.
     ///
     /// # Errors
     /// The version that had expired.
@@ -63,8 +67,8 @@ impl Model {
         Ok(())
     }
 
-    /// A lower bound on the current leader's clock at the true time `at`. Returns 0 if no entry of its term was
-    /// committed before `at`.
+    /// A lower bound on the current leader's clock at the true time `at`. Returns 0 if no entry of
+    /// its term was committed before `at`.
     fn clock_at_least(&self, at: Time) -> u64 {
         let entries = &self.deadlines.entries;
         let before = &entries[..entries.partition_point(|(committed, _)| *committed < at)];

@@ -84,8 +84,8 @@ impl Model {
         Ok(())
     }
 
-    /// Records an expiry, and checks that the span's duration has passed in the simulator's true time, allowing for
-    /// clock rate error.
+    /// Records an expiry, and checks that the span's duration has passed in the simulator's true
+    /// time, allowing for clock rate error.
     fn check_expiry(&mut self, what: &'static str, span: Span) -> Result<(), String> {
         self.expired.insert(what);
         let lasts = u64::from(span.lasts_ms) * 1_000_000;

@@ -1,4 +1,5 @@
-//! The state of the model's locks after each entry, against which lock inspections and listings are checked.
+//! The state of the model's locks after each entry, against which lock inspections and listings are
+//! checked.
 
 use super::compare::{Answered, during};
 use super::{Ask, Claim, Grant, Model, Owner, Span, Token, Wait, number};
@@ -16,7 +17,8 @@ pub struct LockSnapshot {
     pub(super) waiters: Vec<Claimant>,
     /// The total number of permits, if the lock is a semaphore.
     permits: u32,
-    /// True if the lock's last grant has ended, but its minimum hold time still keeps the lock unavailable.
+    /// True if the lock's last grant has ended, but its minimum hold time still keeps the lock
+    /// unavailable.
     closed: bool,
     value: u64,
 }

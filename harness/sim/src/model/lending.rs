@@ -47,7 +47,8 @@ impl Model {
         self.budgets.divisors.keys().map(claim).sum()
     }
 
-    /// The bytes that a batch claims for other namespaces than `pool`, if it adds `grown` bytes to each.
+    /// The bytes that a batch claims for other namespaces than `pool`, if it adds `grown` bytes to
+    /// each.
     pub(super) fn claimed_beside(
         &self,
         pool: Option<&[u8]>,
@@ -62,7 +63,8 @@ impl Model {
         others.map(|(name, bytes)| self.claim(name, bytes) - self.claim(name, 0)).sum()
     }
 
-    /// The size to which a namespace that never evicts may grow, once the others have claimed `beside` further bytes.
+    /// The size to which a namespace that never evicts may grow, once the others have claimed
+    /// `beside` further bytes.
     pub(super) fn pinned_max(&self, pool: Option<&[u8]>, beside: usize) -> usize {
         let (Some(name), LENDING..) = (pool, self.level) else { return self.budget(pool) };
         let limit = self.cache_limit();

@@ -1,8 +1,8 @@
-//! The model of `CacheApply`, which runs a list of cache operations, and of `CacheFetch`, which reads entries with
-//! their TTLs. Only the wire encoding is shared with the production code.
+//! The model of `CacheApply`, which runs a list of cache operations, and of `CacheFetch`, which
+//! reads entries with their TTLs. Only the wire encoding is shared with the production code.
 //!
-//! The model normally learns version numbers from replies, but the reply to a `CacheApply` contains none. So the model
-//! takes the number of each new version from the shadow state machine.
+//! The model normally learns version numbers from replies, but the reply to a `CacheApply` contains
+//! none. So the model takes the number of each new version from the shadow state machine.
 
 use super::compare::{Answered, during};
 use super::lending::LENDING;
@@ -21,8 +21,9 @@ use wire::queues::{Receipt, Row};
 use wire::{Code, name};
 
 const OPERATIONS_MAX: usize = 256;
-/// The divisors that limit the memory budgets of a shard's Redis databases. The nth database gets at most the shard's
-/// cache size divided by the nth divisor. Databases beyond the array use the last divisor.
+/// The divisors that limit the memory budgets of a shard's Redis databases. The nth database gets
+/// at most the shard's cache size divided by the nth divisor. Databases beyond the array use the
+/// last divisor.
 const DATABASE_PARTS: [usize; 6] = [2, 8, 16, 32, 64, 128];
 
 /// The model's state for lists of cache operations.
@@ -33,15 +34,18 @@ pub(super) struct Lists {
     /// The time at which the shard's latest `SPLIT` entry was committed.
     cut_at: Option<Time>,
     results: BTreeMap<(Id, u64), Vec<Outcome>>,
-    /// For each key, the shard's watermark (`Machine::mark`) just after the log entry that last wrote the key.
+    /// For each key, the shard's watermark (`Machine::mark`) just after the log entry that last
+    /// wrote the key.
     written: BTreeMap<Vec<u8>, u64>,
-    /// The shard's watermark (`Machine::mark`) after the first log entry that contained an [`Op::AbsentSince`]. The
-    /// shard tracks writes only from then on, so an `AbsentSince` with a lower watermark fails.
+    /// The shard's watermark (`Machine::mark`) after the first log entry that contained an
+    /// [`Op::AbsentSince`]. The shard tracks writes only from then on, so an `AbsentSince` with a
+    /// lower watermark fails.
     tracked_from: Option<u64>,
 }
 
-/// A placeholder in `Lists::written` and `Lists::tracked_from` for the shard's watermark (`Machine::mark`) after the
-/// current log entry. It is replaced with the real value once the entry has been applied.
+/// A placeholder in `Lists::written` and `Lists::tracked_from` for the shard's watermark
+/// (`Machine::mark`) after the current log entry. It is replaced with the real value once the entry
+/// has been applied.
 const THIS_ENTRY: u64 = u64::MAX;
 
 impl Lists {
@@ -49,11 +53,12 @@ impl Lists {
         self.written.insert(key.to_vec(), THIS_ENTRY);
     }
 
-    /// True if `key` is known not to have been written since the shard's watermark (`Machine::mark`) was `mark`. That
-    /// cannot be known if the tracking of writes began after `mark`.
+    /// True if `key` is known not to have been written since the shard's watermark
+    /// (`Machine::mark`) was `mark`. That cannot be known if the tracking of writes began after
+    /// `mark`.
     ///
-    /// The engine tracks writes by hash bucket rather than by key, so it agrees with the model only if no two simulated
-    /// keys share a bucket.
+    /// The engine tracks writes by hash bucket rather than by key, so it agrees with the model only
+    /// if no two simulated keys share a bucket.
     fn is_unwritten_since(&self, key: &[u8], mark: u64) -> bool {
         self.written.get(key).into_iter().chain(&self.tracked_from).all(|at| *at <= mark)
     }
@@ -130,7 +135,8 @@ impl Model {
             (Op::Check(version), Some(cached)) => !self.is(cached.version, version),
             (Op::Check(version), None) => version != 0,
             (Op::AbsentSince(mark), cached) => {
-                // Another feature's key may share the bucket in which the engine tracks this key's writes.
+                // Another feature's key may share the bucket in which the engine tracks this key's
+                // writes.
                 let collides =
                     self.is_room_shared() && self.operation_fails(position, Failure::Conflict);
                 cached.is_some() || collides || !self.lists.is_unwritten_since(it.key, mark)
@@ -247,7 +253,8 @@ impl Model {
         Ok(())
     }
 
-    /// Checks that all entries of a read were current at one moment between the request and the reply.
+    /// Checks that all entries of a read were current at one moment between the request and the
+    /// reply.
     pub(super) fn check_fetched(&mut self, call: &Answered<'_>) -> Result<(), String> {
         let Action::Fetch { keys, .. } = call.action else {
             unreachable!("it is a read with TTLs")
@@ -350,8 +357,8 @@ impl Draft<'_> {
     }
 }
 
-/// Compares a new TTL with a key's remaining TTL, and returns the `TtlWhen` bit that must be set for the new one to
-/// apply.
+/// Compares a new TTL with a key's remaining TTL, and returns the `TtlWhen` bit that must be set
+/// for the new one to apply.
 fn case_of(ttl_ms: u64, left_ms: Option<u64>) -> u8 {
     match left_ms.map(|left_ms| ttl_ms.cmp(&left_ms)) {
         None => TtlWhen::UNSET,

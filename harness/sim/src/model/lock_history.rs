@@ -1,9 +1,9 @@
-//! The model's lock history, which has one record for each grant or wait that has ended. Replies to requests for a
-//! lock's history are checked against it.
+//! The model's lock history, which has one record for each grant or wait that has ended. Replies to
+//! requests for a lock's history are checked against it.
 //!
-//! A node keeps only the most recent records. So its reply must list consecutive records of the model, up to one that
-//! was the newest at some moment during the call. The reply also states how many milliseconds back it reaches, and must
-//! omit no record of that period.
+//! A node keeps only the most recent records. So its reply must list consecutive records of the
+//! model, up to one that was the newest at some moment during the call. The reply also states how
+//! many milliseconds back it reaches, and must omit no record of that period.
 
 use super::compare::Answered;
 use super::{Answer, Ask, Claim, Grant, Model, Owner, Token, Wait};
@@ -29,8 +29,8 @@ pub struct Ended {
     end: EndReason,
     /// The index of the log entry that ended the grant or the wait.
     index: Index,
-    /// The time at which the log entry at `index` was seen to be committed. `earliest` is a time before that entry was
-    /// proposed, so the grant or wait ended between `earliest` and `at`.
+    /// The time at which the log entry at `index` was seen to be committed. `earliest` is a time
+    /// before that entry was proposed, so the grant or wait ended between `earliest` and `at`.
     at: Time,
     earliest: Time,
 }
@@ -107,17 +107,18 @@ impl Model {
         reaches_ms: u64,
     ) -> Result<(), String> {
         let all: Vec<&Ended> = self.lock_history.iter().filter(|over| over.lock == lock).collect();
-        // The reply shows the newest records as of some moment during the call. At that moment the history's length was
-        // between `first`, its length when the call began, and `last`, its length when the call ended.
+        // The reply shows the newest records as of some moment during the call. At that moment the
+        // history's length was between `first`, its length when the call began, and `last`, its
+        // length when the call ended.
         let first = all.iter().take_while(|over| over.at < call.invoked).count();
         let last = all.iter().take_while(|over| over.at <= call.replied).count();
         let same = |upto: usize| {
             let Some(from) = upto.checked_sub(stays.len()) else { return false };
             let mut shown = all[from..upto].to_vec();
             stays.iter().all(|stay| {
-                // The reply lists its rows newest first, and `shown` has the model's records that are still unmatched.
-                // Records that one log entry created may be listed in any order, so `stay` may match any record with
-                // the highest log index in `shown`.
+                // The reply lists its rows newest first, and `shown` has the model's records that
+                // are still unmatched. Records that one log entry created may be listed in any
+                // order, so `stay` may match any record with the highest log index in `shown`.
                 let last = shown.last().map(|over| over.index);
                 let same = |over: &&Ended| Some(over.index) == last && over.is(stay, self);
                 shown.iter().rposition(same).map(|at| shown.remove(at)).is_some()

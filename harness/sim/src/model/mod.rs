@@ -1,15 +1,19 @@
-//! The reference model of a shard: its services implemented with lists and linear search. It defines what the committed log means.
+//! The reference model of a shard: its services implemented with lists and linear search. It
+//! defines what the committed log means.
 //!
 //! # How it works
 //!
-//! [`Model::step`] applies each committed entry in order, as soon as any node knows that it is committed. It first expires what
-//! is due by the entry's time, earliest first, and then executes the entry. The model has no tables, timers, windows or snapshots,
-//! and discards nothing. [`compare`] checks replies, replicas and expiry times against it.
+//! [`Model::step`] applies each committed entry in order, as soon as any node knows that it is
+//! committed. It first expires what is due by the entry's time, earliest first, and then executes
+//! the entry. The model has no tables, timers, windows or snapshots, and discards nothing.
+//! [`compare`] checks replies, replicas and expiry times against it.
 //!
-//! Some features have checkers of their own, and the model ignores their calls and names ([`sharing`]).
+//! Some features have checkers of their own, and the model ignores their calls and names
+//! ([`sharing`]).
 //!
-//! The model does not predict fencing tokens, ids or versions. It knows which entry created each number, learns the value from
-//! the first reply that reveals it, and checks that later entries create higher ones.
+//! The model does not predict fencing tokens, ids or versions. It knows which entry created each
+//! number, learns the value from the first reply that reveals it, and checks that later entries
+//! create higher ones.
 
 mod batches;
 mod cache;
@@ -61,8 +65,8 @@ pub type Id = [u8; 16];
 const NEVER: u64 = u64::MAX;
 /// The bytes that a cache entry is charged in addition to its key and its value.
 pub const ENTRY_OVERHEAD_BYTES: usize = 96;
-/// From this feature level on, an ended session is removed from all wait queues before its locks and deliveries are
-/// released.
+/// From this feature level on, an ended session is removed from all wait queues before its locks
+/// and deliveries are released.
 const BOUNDED: u32 = 3;
 /// From this feature level on, errors have details.
 const DETAILS: u32 = 4;
@@ -93,7 +97,8 @@ pub enum Answer {
         value: u64,
     },
     Refused(Code, Option<ErrorDetail>),
-    /// A write is refused for lack of room that it shares with other features. The error's detail is not checked.
+    /// A write is refused for lack of room that it shares with other features. The error's detail
+    /// is not checked.
     NoRoom(Code),
     /// An ack or nack is refused, with either `MessageUnknown` or `StaleDelivery`.
     UnknownOrStale,
@@ -120,8 +125,8 @@ pub enum ErrorDetail {
     Taken {
         reason: Option<u64>,
     },
-    /// A write in a batch was refused. `place` is its position in the batch. For a version mismatch, `version` is the
-    /// key's version.
+    /// A write in a batch was refused. `place` is its position in the batch. For a version
+    /// mismatch, `version` is the key's version.
     InBatch {
         place: u16,
         version: Option<Token>,
@@ -137,7 +142,8 @@ pub struct Span {
     deadline: u64,
     /// The duration; 0 = unlimited.
     pub lasts_ms: u32,
-    /// The earliest possible start of the span, in the simulator's true time. `latest` is the latest possible start.
+    /// The earliest possible start of the span, in the simulator's true time. `latest` is the
+    /// latest possible start.
     pub earliest: Time,
     pub latest: Time,
     /// The total time for which the shard had been unavailable before this span began.
@@ -150,13 +156,14 @@ pub struct Session {
     pub ttl_ms: u32,
     pub span: Span,
     below: u64,
-    /// Like `below`, but for the session's wait window: a separate range of sequence numbers for calls that may wait
-    /// (see `Call::is_in_wait_window`). It is the highest `answered_below` that a call in that range has carried.
+    /// Like `below`, but for the session's wait window: a separate range of sequence numbers for
+    /// calls that may wait (see `Call::is_in_wait_window`). It is the highest `answered_below` that
+    /// a call in that range has carried.
     below_waits: u64,
 }
 
-/// The owner of a lock: a transaction of a session. If the session itself is the owner, `transaction` and `begun_ms`
-/// are 0.
+/// The owner of a lock: a transaction of a session. If the session itself is the owner,
+/// `transaction` and `begun_ms` are 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Owner {
     begun_ms: u64,
@@ -216,7 +223,8 @@ pub enum Ask {
 pub struct Message {
     pub queue: Vec<u8>,
     pub id: Token,
-    /// The message's position in push order. It breaks ties between messages that become ready at the same time.
+    /// The message's position in push order. It breaks ties between messages that become ready at
+    /// the same time.
     number: u64,
     pub priority: u8,
     value: u64,
@@ -241,8 +249,8 @@ pub struct CacheEntry {
     pool: Option<Vec<u8>>,
     /// The value as an integer, if it is one.
     count: Option<i64>,
-    /// The size of the memory block that is charged to the cache budget, or `None` if the feature level was below 14
-    /// when the entry was written.
+    /// The size of the memory block that is charged to the cache budget, or `None` if the feature
+    /// level was below 14 when the entry was written.
     block: Option<usize>,
     pub span: Span,
 }
@@ -269,8 +277,9 @@ pub struct Model {
     pub index: Index,
     /// The shard's clock, in nanoseconds.
     clock: u64,
-    /// The total duration of all cluster outages, which `clock` does not include. TTLs and message delays keep running
-    /// during an outage, so the state machine measures them on `clock + downtime`, its *expiry clock*.
+    /// The total duration of all cluster outages, which `clock` does not include. TTLs and message
+    /// delays keep running during an outage, so the state machine measures them on
+    /// `clock + downtime`, its *expiry clock*.
     downtime: u64,
     /// The total duration of the pauses that the log records.
     pub paused: u64,
@@ -295,7 +304,8 @@ pub struct Model {
     suspects: Vec<Owner>,
     /// The keys that the current log entry has written or deleted.
     written_keys: Vec<Vec<u8>>,
-    /// The calls that were aborted to break cross-shard deadlocks. The deadlock checker drains this list.
+    /// The calls that were aborted to break cross-shard deadlocks. The deadlock checker drains this
+    /// list.
     pub deadlocks: Vec<(Id, u64)>,
     pub messages: Vec<Message>,
     /// The cache entries, in write order.
@@ -305,12 +315,13 @@ pub struct Model {
     loan: lending::Loan,
     /// The history of `policies`, with the time of each change.
     policy_history: Vec<(Time, BTreeMap<Vec<u8>, Policy>)>,
-    /// The commit time and the near cache ids of each `NEAR_CACHE_LEASE` entry. An empty list means that any near cache
-    /// may hold a lease.
+    /// The commit time and the near cache ids of each `NEAR_CACHE_LEASE` entry. An empty list means
+    /// that any near cache may hold a lease.
     pub lease_holders: Vec<(Time, Vec<Id>)>,
     /// The leases of owned cache entries.
     pub leases: Vec<Lease>,
-    /// The near caches' current ownerships of cache entries, and those that have ended but are not checked yet.
+    /// The near caches' current ownerships of cache entries, and those that have ended but are not
+    /// checked yet.
     ownerships: Vec<Ownership>,
     /// Every change of a key, in order.
     changes: Vec<Changed>,
@@ -331,15 +342,17 @@ pub struct Model {
     pub history: BTreeMap<Vec<u8>, Vec<(Time, KeyState)>>,
     /// The history of each lock, with the time of each change.
     lock_states: BTreeMap<Vec<u8>, Vec<(Time, LockSnapshot)>>,
-    /// Maps each symbolic token to the actual number that a reply has revealed. `by_number` is the inverse.
+    /// Maps each symbolic token to the actual number that a reply has revealed. `by_number` is the
+    /// inverse.
     pub numbers: BTreeMap<Token, u64>,
     pub by_number: BTreeMap<u64, Token>,
     /// Maps (session, sequence number) to the time at which the call was first sent.
     pub sent: BTreeMap<(Id, u64), Time>,
-    /// For each session: the arrival time of its last frame, and the shard's total unavailable time at that moment.
+    /// For each session: the arrival time of its last frame, and the shard's total unavailable time
+    /// at that moment.
     pub heartbeats: BTreeMap<Id, (Time, Duration)>,
-    /// The true time at which the log entry being applied was seen to be committed. `earliest` is a time before that
-    /// entry was proposed.
+    /// The true time at which the log entry being applied was seen to be committed. `earliest` is a
+    /// time before that entry was proposed.
     now: Time,
     earliest: Time,
     /// The total time for which the shard could not commit.
@@ -348,7 +361,8 @@ pub struct Model {
     pub off_millionths: u64,
     /// The kinds of expiry and eviction that have occurred, for the coverage table.
     pub expired: BTreeSet<&'static str>,
-    /// The model's object counts, which each replica's counts must match. Cached until the next log entry.
+    /// The model's object counts, which each replica's counts must match. Cached until the next log
+    /// entry.
     pub counts: Option<[u64; 8]>,
     /// The topic model, which also has the shard's shadow state machine.
     pub topics: TopicModel,
@@ -360,7 +374,8 @@ pub struct Model {
 }
 
 impl Model {
-    /// Creates the empty model of a shard that has `range` at bootstrap. `off_millionths` is the maximum clock rate error.
+    /// Creates the empty model of a shard that has `range` at bootstrap. `off_millionths` is the
+    /// maximum clock rate error.
     pub fn new(config: MachineConfig, range: Range, off_millionths: u64) -> Model {
         let cache_bytes_max = usize::try_from(config.cache_bytes_max).expect("it fits memory");
         Model {
@@ -423,7 +438,8 @@ impl Model {
         }
     }
 
-    /// The shard's *shadow*: a production state machine that applies the same log, and never restarts.
+    /// The shard's *shadow*: a production state machine that applies the same log, and never
+    /// restarts.
     pub fn shadow(&self) -> &Machine {
         &self.topics.shadow
     }
@@ -530,15 +546,15 @@ impl Model {
     /// Executes a call, and returns its reply.
     fn answer(&mut self, by: (Id, u64), request: Request<'_>) -> Answer {
         match request {
-            // Ignore topic requests. The topic model checks those of the topic workload, and the topics that the fuzzer
-            // creates never get a message.
+            // Ignore topic requests. The topic model checks those of the topic workload, and the
+            // topics that the fuzzer creates never get a message.
             _ if workload::topics::is_topic_workload(&request)
                 || workload::topics::is_topic_request(request.facts()) =>
             {
                 Answer::Done(None)
             }
-            // Ignore gateway requests. Of the modelled clients only the fuzzer sends them, and its requests have no
-            // effect: they name no existing owner and enclose no valid request.
+            // Ignore gateway requests. Of the modelled clients only the fuzzer sends them, and its
+            // requests have no effect: they name no existing owner and enclose no valid request.
             _ if workload::gateways::KINDS.contains(&request.facts().kind()) => Answer::Done(None),
             Request::Lock(LockRequest::LockAcquire(m)) => {
                 let LockAcquire { call, wait_ms, lease_ms, mode, name } = m;
@@ -572,7 +588,8 @@ impl Model {
                 self.nack(m.name, m.id, m.delivery, m.delay_ms)
             }
             Request::Cache(request) => self.answer_cache(by, request),
-            // Reads never reach the log. A new kind of write must be added to this match before clients use it.
+            // Reads never reach the log. A new kind of write must be added to this match before
+            // clients use it.
             other => unreachable!("the model does not know how to {other}"),
         }
     }
@@ -618,7 +635,8 @@ impl Model {
             return;
         }
         let answer = op(self);
-        // Do not store a `Busy` refusal as the call's answer. The call had no effect, so its retry must be executed.
+        // Do not store a `Busy` refusal as the call's answer. The call had no effect, so its retry
+        // must be executed.
         if answer != Answer::Refused(Code::Busy, None) {
             self.answers.insert((session, sequence), answer);
         }
@@ -648,8 +666,8 @@ impl Model {
         Answer::Waits
     }
 
-    /// Returns `span` for use as the start time of a grant or a wait, or `None` if the feature level records no start
-    /// times.
+    /// Returns `span` for use as the start time of a grant or a wait, or `None` if the feature
+    /// level records no start times.
     fn known(&self, span: Span) -> Option<Span> {
         (self.level >= LOCKS).then_some(span)
     }
@@ -663,7 +681,8 @@ impl Model {
         self.answers.insert((wait.session, wait.sequence), answer);
     }
 
-    /// Returns the error code for a queued waiter whose session or wait has expired, or `None` if neither has expired.
+    /// Returns the error code for a queued waiter whose session or wait has expired, or `None` if
+    /// neither has expired.
     fn is_over(&self, wait: &Wait) -> Option<Code> {
         let session = self.sessions.iter().find(|session| session.id == wait.session);
         if session.is_none_or(|session| session.span.deadline <= self.clock) {

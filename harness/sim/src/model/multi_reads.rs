@@ -1,5 +1,5 @@
-//! Checks that all values of a multi-key read were current at the same moment, and that this moment is as recent as the
-//! request required.
+//! Checks that all values of a multi-key read were current at the same moment, and that this moment
+//! is as recent as the request required.
 
 use super::compare::{Answered, during};
 use super::{Model, number};

@@ -16,9 +16,11 @@ use wire::{Code, name};
 #[derive(Clone, Default)]
 pub(super) struct Budgets {
     pub never_evicting: BTreeSet<Vec<u8>>,
-    /// The namespaces with a pool of their own, each with the number by which splits have divided its budget.
+    /// The namespaces with a pool of their own, each with the number by which splits have divided
+    /// its budget.
     pub divisors: BTreeMap<Vec<u8>, usize>,
-    /// The namespaces whose budgets must also cover keys that were written before the budget was set.
+    /// The namespaces whose budgets must also cover keys that were written before the budget was
+    /// set.
     covering: BTreeSet<Vec<u8>>,
 }
 
@@ -67,8 +69,8 @@ impl Model {
     }
 
     pub(super) fn reserved(&self, name: &[u8]) -> usize {
-        // If the cache was made smaller, the namespaces' budgets may add up to more than `assignable`. Scale them down
-        // so that they fit.
+        // If the cache was made smaller, the namespaces' budgets may add up to more than
+        // `assignable`. Scale them down so that they fit.
         let (assigned, fitting) = (self.assigned().max(1), self.assigned().min(self.assignable()));
         self.policies[name].bytes_max as usize * fitting / assigned
             * (1 + usize::from(self.growth.is_splitting))
@@ -84,8 +86,8 @@ impl Model {
         self.policies.values().map(|it| it.bytes_max as usize).sum()
     }
 
-    /// The total cost, in bytes, of the cache entries that are charged to `pool`: a namespace's budget, or the common
-    /// budget for `None`.
+    /// The total cost, in bytes, of the cache entries that are charged to `pool`: a namespace's
+    /// budget, or the common budget for `None`.
     pub(super) fn taken_of(&self, pool: Option<&[u8]>) -> usize {
         self.entries
             .iter()
@@ -98,8 +100,8 @@ impl Model {
         self.budgets.never_evicting.contains(name::namespace(key))
     }
 
-    /// True if leaders have finished enforcing budgets. Each entry is then charged to the budget that its namespace's
-    /// policy requires, and no budget that allows eviction is exceeded.
+    /// True if leaders have finished enforcing budgets. Each entry is then charged to the budget
+    /// that its namespace's policy requires, and no budget that allows eviction is exceeded.
     pub fn meets_budgets(&self) -> bool {
         self.entries.iter().all(|entry| {
             let pool = entry.pool.as_deref();
@@ -120,11 +122,13 @@ impl Model {
         self.cache_limit().saturating_sub(others.sum()).max(self.cache_limit() / 8)
     }
 
-    /// Applies an `ADOPT` entry, which moves keys from the shard's common cache budget to their namespace's own budget.
-    /// The leader chooses the keys. A key that was written after the leader chose it is skipped.
+    /// Applies an `ADOPT` entry, which moves keys from the shard's common cache budget to their
+    /// namespace's own budget. The leader chooses the keys. A key that was written after the leader
+    /// chose it is skipped.
     ///
     /// # Errors
-    /// The entry claims to move the namespace's last keys (`above` is 0), but a key remains in the common budget.
+    /// The entry claims to move the namespace's last keys (`above` is 0), but a key remains in the
+    /// common budget.
     pub(super) fn adopt(&mut self, payload: &[u8]) -> Result<(), String> {
         let (seen, rest) = payload.split_first_chunk().expect("a leader names that entry");
         let Adoption { above, namespace, entries } =

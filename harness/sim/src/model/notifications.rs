@@ -1,5 +1,6 @@
-//! Checks the replies to `LockWatch`, which tell a holder that others wait for its lock, or that it has lost the lock.
-//! Such a notification must not be sent before the event, nor later than the loop iteration that applies the event.
+//! Checks the replies to `LockWatch`, which tell a holder that others wait for its lock, or that it
+//! has lost the lock. Such a notification must not be sent before the event, nor later than the
+//! loop iteration that applies the event.
 
 use super::compare::{Answered, during};
 use super::inspection::{Claimant, LockSnapshot};
@@ -10,15 +11,16 @@ use wire::message::{LockNotice, LockWatch};
 use wire::{Code, Detail, detail};
 
 impl Model {
-    /// Checks that an unanswered `LockWatch` has nothing to report yet. `body` is the watch request, which is open at a
-    /// leader that has applied the same entries as the model.
+    /// Checks that an unanswered `LockWatch` has nothing to report yet. `body` is the watch
+    /// request, which is open at a leader that has applied the same entries as the model.
     ///
     /// # Errors
     /// A description of the missing notification.
     pub fn check_watch(&self, body: &[u8]) -> Result<(), String> {
         let watch = LockWatch::decode(body).map_err(|e| e.to_string())?;
         let LockWatch { session, fence, waiters_min, name, .. } = watch;
-        // Skip ended sessions. Skip the fuzzer's locks too, because the model does not learn their fencing tokens.
+        // Skip ended sessions. Skip the fuzzer's locks too, because the model does not learn their
+        // fencing tokens.
         if is_fuzzed(name) || !self.lives(session) {
             return Ok(());
         }
@@ -40,7 +42,8 @@ impl Model {
         }
     }
 
-    /// Checks that the lock state reported to a watching holder was true at some moment during the watch call.
+    /// Checks that the lock state reported to a watching holder was true at some moment during the
+    /// watch call.
     pub fn check_notice(&self, call: &Answered<'_>) -> Result<(), String> {
         let Action::Watch { session, fence, waiters_min, wait_ms, .. } = *call.action else {
             unreachable!("it watches a lock")
@@ -55,7 +58,8 @@ impl Model {
             };
             was.held.iter().find(is).cloned()
         };
-        // Returns the lock's waiters, excluding the watcher, or `None` if the watcher does not hold the lock.
+        // Returns the lock's waiters, excluding the watcher, or `None` if the watcher does not hold
+        // the lock.
         let others = |was: &LockSnapshot| -> Option<Vec<Claimant>> {
             let own = own(was)?;
             let others = was.waiters.iter().filter(|it| !it.is_by(&own));
@@ -90,7 +94,8 @@ impl Model {
                     .iter()
                     .any(|it| it.matches(session, reason) && self.is(it.fence(), fence))
             }
-            // `SessionUnknown` counts as `NotHolder`: a session that the shard does not know yet holds no lock.
+            // `SessionUnknown` counts as `NotHolder`: a session that the shard does not know yet
+            // holds no lock.
             Seen::Refused(Code::NotHolder | Code::SessionUnknown) => {
                 moments.iter().any(|was| own(was).is_none())
             }
@@ -115,7 +120,8 @@ mod tests {
     const WATCH: Action =
         Action::Watch { lock: 0, fence: FENCE, session: SESSION, waiters_min: 1, wait_ms: 50 };
 
-    /// Builds a log in which `SESSION` holds a lock under `FENCE`, and another session then makes the calls `others`.
+    /// Builds a log in which `SESSION` holds a lock under `FENCE`, and another session then makes
+    /// the calls `others`.
     fn log(others: &[Action]) -> Log {
         let mut log = Log::new();
         log.open(OTHER);
@@ -141,8 +147,8 @@ mod tests {
         log.model.check_watch(&body)
     }
 
-    /// True if the model accepts a reply that reports `waiters` waiters, for a watch call that lasted from time 0 to 1
-    /// s.
+    /// True if the model accepts a reply that reports `waiters` waiters, for a watch call that
+    /// lasted from time 0 to 1 s.
     fn accepts(log: &Log, waiters: u32) -> bool {
         let (since_ms, mode) = (0, wire::message::LockMode::Exclusive);
         let mut body = Vec::new();

@@ -1,6 +1,6 @@
-//! Outages in the reference model. The state machine measures TTLs and message delays on an *expiry clock*, which an
-//! `OUTAGE` entry advances. The model has only one clock, so it moves those deadlines earlier by the length of the
-//! outage instead.
+//! Outages in the reference model. The state machine measures TTLs and message delays on an *expiry
+//! clock*, which an `OUTAGE` entry advances. The model has only one clock, so it moves those
+//! deadlines earlier by the length of the outage instead.
 
 use super::{Model, NEVER, Place};
 use engine::entry::{Entry, kind};
@@ -41,9 +41,9 @@ impl Model {
         let mut spans: Vec<_> = spans.filter(|span| span.deadline != NEVER).collect();
         spans.sort_by_key(|span| (span.deadline, span.number));
         for (span, place) in spans.into_iter().zip(0..) {
-            // Move the deadline earlier by the outage, but not below `place` nanoseconds, the span's position in
-            // deadline order. Otherwise a long outage would saturate several deadlines to 0, and they could expire in
-            // the wrong order.
+            // Move the deadline earlier by the outage, but not below `place` nanoseconds, the
+            // span's position in deadline order. Otherwise a long outage would saturate several
+            // deadlines to 0, and they could expire in the wrong order.
             span.deadline = span.deadline.saturating_sub(outage).max(place);
         }
         if self.level >= Level::HOLDS_COUNT_OUTAGES.0 {

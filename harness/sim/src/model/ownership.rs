@@ -1,10 +1,11 @@
-//! The model of owned cache entries. In a write-back namespace, one near cache may *own* an entry: it reads and writes
-//! the entry locally, and sends the value to the shard later.
+//! The model of owned cache entries. In a write-back namespace, one near cache may *own* an entry:
+//! it reads and writes the entry locally, and sends the value to the shard later.
 //!
-//! - A near cache may use an entry in this way only while the log names it as the owner. It must read its own last
-//!   write.
-//! - While an entry is owned, the model records the value `HIDDEN`, which nobody writes. Any value that another client
-//!   reads meanwhile, from the shard or a near cache, therefore fails the model's check.
+//! - A near cache may use an entry in this way only while the log names it as the owner. It must
+//!   read its own last write.
+//! - While an entry is owned, the model records the value `HIDDEN`, which nobody writes. Any value
+//!   that another client reads meanwhile, from the shard or a near cache, therefore fails the
+//!   model's check.
 //! - A released entry has its owner's last write. An entry that is not released in time is deleted.
 
 use super::compare::{Answered, during};
@@ -18,8 +19,8 @@ use wire::message::{
     CacheOwn, CacheState, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction,
 };
 
-/// A placeholder that the history records as a key's value while a near cache owns the key. No client writes this
-/// value.
+/// A placeholder that the history records as a key's value while a near cache owns the key. No
+/// client writes this value.
 const HIDDEN: u64 = u64::MAX;
 
 /// The ownership lease of a cache entry.
@@ -80,8 +81,8 @@ impl Model {
         }
     }
 
-    /// Checks that whenever an owner released a key, the shard had that owner's last write. All local reads and writes
-    /// by owners must already have been reported to the model.
+    /// Checks that whenever an owner released a key, the shard had that owner's last write. All
+    /// local reads and writes by owners must already have been reported to the model.
     ///
     /// # Errors
     /// A write was lost.
@@ -107,8 +108,8 @@ impl Model {
                 && (value == HIDDEN) == (shown.owned_ms > 0)
         };
         let mut were = during(history, None, (call.invoked, call.replied)).into_iter().flatten();
-        // Always accept version 0, which means a missing key. An expired key is reported as missing even before its
-        // expiry is in the log, and so before it is in `history`.
+        // Always accept version 0, which means a missing key. An expired key is reported as missing
+        // even before its expiry is in the log, and so before it is in `history`.
         match shown.version == 0 || were.any(was_so) {
             true => Ok(()),
             false => Err(format!("a key is shown as {shown:?}, and was {history:?}")),
@@ -153,7 +154,8 @@ impl Model {
         }
     }
 
-    /// True if the entry's expiry time `kept` is `None`, or is more than `leases` lease periods away.
+    /// True if the entry's expiry time `kept` is `None`, or is more than `leases` lease periods
+    /// away.
     fn outlasts(&self, kept: Option<Span>, leases: u64) -> bool {
         kept.is_none_or(|it| {
             it.deadline > self.clock + leases * u64::from(OWNED_LEASE_MS) * 1_000_000

@@ -38,7 +38,8 @@ impl Model {
         self.wait(call, wait_ms, Ask::Pop { name, visibility_ms }, &[])
     }
 
-    /// Delivers the queue's next ready message. Messages are ordered by priority, then by push order.
+    /// Delivers the queue's next ready message. Messages are ordered by priority, then by push
+    /// order.
     fn deliver(&mut self, queue: &[u8], session: Id, visibility_ms: u32) -> Option<Answer> {
         let span = self.span(visibility_ms);
         let ready = |message: &&mut Message| {
@@ -65,9 +66,10 @@ impl Model {
 
     /// Returns the expected refusal of an ack or nack.
     ///
-    /// The model learns a message's id only when a reply reveals it. An id that the model does not know, such as one
-    /// from another shard, may therefore happen to be that of an unrevealed message in this queue. The shard would then
-    /// answer `StaleDelivery` instead of `MessageUnknown`. So both are accepted while the queue has such a message.
+    /// The model learns a message's id only when a reply reveals it. An id that the model does not
+    /// know, such as one from another shard, may therefore happen to be that of an unrevealed
+    /// message in this queue. The shard would then answer `StaleDelivery` instead of
+    /// `MessageUnknown`. So both are accepted while the queue has such a message.
     fn refuse_receipt(&self, queue: &[u8], code: Code) -> Answer {
         let mut here = self.messages.iter().filter(|message| message.queue == queue);
         match code == Code::MessageUnknown && here.any(|it| !self.numbers.contains_key(&it.id)) {

@@ -24,16 +24,16 @@ impl Model {
 
     /// Ends a session, in the same order as the state machine:
     ///
-    /// 1. The session's waits with ordinary sequence numbers end. From feature level 3 on, the waiters that were queued
-    ///    behind them are served at once.
-    /// 2. Its waits with numbers in the separate range for waiting calls (`Call::is_in_wait_window`) end, and its locks
-    ///    are released, all in creation order.
+    /// 1. The session's waits with ordinary sequence numbers end. From feature level 3 on, the
+    ///    waiters that were queued behind them are served at once.
+    /// 2. Its waits with numbers in the separate range for waiting calls
+    ///    (`Call::is_in_wait_window`) end, and its locks are released, all in creation order.
     /// 3. Its in-flight messages are requeued.
-    /// 4. Other sessions' waiters are served. This comes last, so that they get the requeued messages in priority
-    ///    order.
+    /// 4. Other sessions' waiters are served. This comes last, so that they get the requeued
+    ///    messages in priority order.
     ///
-    /// If a session holds very many locks or messages, the state machine releases them over several log entries. The
-    /// model does not, because no simulated client holds that many.
+    /// If a session holds very many locks or messages, the state machine releases them over several
+    /// log entries. The model does not, because no simulated client holds that many.
     pub(super) fn end_session(&mut self, id: Id) {
         let Some(at) = self.sessions.iter().position(|session| session.id == id) else { return };
         self.sessions.remove(at);
@@ -73,8 +73,8 @@ impl Model {
         left.into_iter().for_each(|(_, left)| self.advance(left));
     }
 
-    /// Removes a waiter whose session has ended. Returns the wait's creation order (`Span::number`), and the lock or
-    /// queue that it waited for.
+    /// Removes a waiter whose session has ended. Returns the wait's creation order
+    /// (`Span::number`), and the lock or queue that it waited for.
     fn remove_waiter(&mut self, wait: usize) -> (u64, Vacated) {
         let left = (self.waits[wait].span.number, self.waits[wait].ask.left());
         self.end_wait(wait, Code::SessionUnknown);
@@ -85,8 +85,9 @@ impl Model {
         self.sessions.iter().any(|session| session.id == id)
     }
 
-    /// Returns the sequence number below which the session's calls are forgotten. Calls that may wait have their own
-    /// range of numbers, so `sequence` selects the range. Returns `u64::MAX` for an unknown session.
+    /// Returns the sequence number below which the session's calls are forgotten. Calls that may
+    /// wait have their own range of numbers, so `sequence` selects the range. Returns `u64::MAX`
+    /// for an unknown session.
     pub fn below(&self, id: Id, sequence: u64) -> u64 {
         let session = self.sessions.iter().find(|session| session.id == id);
         let in_wait_window = Call::is_in_wait_window(sequence);

@@ -1,11 +1,13 @@
 //! How the model shares a shard with the features that it does not implement.
 //!
-//! Gateways, the tenants of the access workload, the Redis port and the workers of a tight run have their own sessions, names
-//! and checkers. The model ignores their calls, and takes from the shadow state machine the two things that it cannot ignore:
+//! Gateways, the tenants of the access workload, the Redis port and the workers of a tight run have
+//! their own sessions, names and checkers. The model ignores their calls, and takes from the shadow
+//! state machine the two things that it cannot ignore:
 //!
 //! - Their locks, messages, keys and sessions, which the replicas' counts include.
-//! - Refusals for lack of room. Once they use the cache, or a node runs short of memory or disk space, the model cannot tell
-//!   whether a write fits. It then accepts the shadow's decision, and still checks that a refused write has no effect.
+//! - Refusals for lack of room. Once they use the cache, or a node runs short of memory or disk
+//!   space, the model cannot tell whether a write fits. It then accepts the shadow's decision, and
+//!   still checks that a refused write has no effect.
 
 use super::topics::capacity::Room;
 use super::{Id, Model};
@@ -44,7 +46,8 @@ pub(super) struct Sharing {
 }
 
 impl Model {
-    /// Notes what an entry shares with other features. The shadow has fired its timers, and has yet to apply the request.
+    /// Notes what an entry shares with other features. The shadow has fired its timers, and has yet
+    /// to apply the request.
     pub(super) fn note_sharing(&mut self, entry: &Entry<'_>, origin: Origin) {
         let shadow = &self.topics.shadow;
         let sharing = &mut self.sharing;
@@ -73,7 +76,8 @@ impl Model {
         self.sharing.is_room_shared
     }
 
-    /// The bytes of the shard's cache that a new namespace cannot take: reserved budgets, and all entries.
+    /// The bytes of the shard's cache that a new namespace cannot take: reserved budgets, and all
+    /// entries.
     pub fn cache_claims(&self) -> u64 {
         self.assigned() as u64 + self.shadow().status().cache_bytes
     }
@@ -83,14 +87,16 @@ impl Model {
         self.sharing.queue_room.expect("the entry is a push")
     }
 
-    /// The error with which the shadow has refused the current call for lack of shared room, if it has.
+    /// The error with which the shadow has refused the current call for lack of shared room, if it
+    /// has.
     pub(super) fn lack_of_room(&self) -> Option<Code> {
         let Applied::Done(Outcome::Refused { code, .. }) = self.topics.applied else { return None };
         let lacks_room = matches!(code, Code::StateFull | Code::OverBudget | Code::BudgetUnfit);
         (lacks_room && self.is_room_shared()).then_some(code)
     }
 
-    /// True if the shadow has refused the operation at `position` in the current call's list with `failure`.
+    /// True if the shadow has refused the operation at `position` in the current call's list with
+    /// `failure`.
     pub(super) fn operation_fails(&self, position: usize, failure: Failure) -> bool {
         let Applied::Done(Outcome::Receipts(receipts)) = &self.topics.applied else { return false };
         receipts.iter().nth(position).and_then(ops::from_receipt) == Some(Err(failure))

@@ -1,8 +1,9 @@
 //! Shard splits and settings changes in the reference model.
 //!
-//! The state machine splits a shard in several phases, but the model does it in one step. At the `SPLIT` entry (the
-//! *cut*), the parent shard's model is copied for the child shard. Each of the two models at once drops the names that
-//! belong to the other shard, and then ignores its log up to the `SPLIT_RESUME` entry.
+//! The state machine splits a shard in several phases, but the model does it in one step. At the
+//! `SPLIT` entry (the *cut*), the parent shard's model is copied for the child shard. Each of the
+//! two models at once drops the names that belong to the other shard, and then ignores its log up
+//! to the `SPLIT_RESUME` entry.
 
 use super::lending::LENDING;
 use super::{Answer, Ask, Id, Model, Place};
@@ -22,13 +23,15 @@ pub(super) struct Growth {
     settings_version: u64,
     /// True from the `SPLIT` entry until the `SPLIT_RESUME` entry.
     pub(super) is_paused: bool,
-    /// True from the `SPLIT` entry until the `SPLIT_END` entry. Meanwhile a replica may still store names outside its
-    /// new range, and may use twice its new cache budget.
+    /// True from the `SPLIT` entry until the `SPLIT_END` entry. Meanwhile a replica may still store
+    /// names outside its new range, and may use twice its new cache budget.
     pub(super) is_splitting: bool,
-    /// In a child shard: the calls that were answered before the split, and those that were still waiting.
+    /// In a child shard: the calls that were answered before the split, and those that were still
+    /// waiting.
     answered: BTreeSet<(Id, u64)>,
     waited: BTreeSet<(Id, u64)>,
-    /// The time and the log index at which a request last reached an engine that had not heard of this shard.
+    /// The time and the log index at which a request last reached an engine that had not heard of
+    /// this shard.
     unheard_of: Option<(Time, Index)>,
 }
 
@@ -45,8 +48,8 @@ pub fn owner(models: &[Model], name: &[u8]) -> usize {
 }
 
 impl Model {
-    /// Splits the model at the last applied entry, and returns the child's model. The child skips one log index,
-    /// because its first own entry only lists its Raft members.
+    /// Splits the model at the last applied entry, and returns the child's model. The child skips
+    /// one log index, because its first own entry only lists its Raft members.
     pub fn fork(&mut self) -> Model {
         let (mut child, [own, other]) = (self.clone(), self.range.halves());
         self.retain_range(own);
@@ -71,8 +74,8 @@ impl Model {
         self.messages.retain(|it| range.contains(&it.queue));
         self.entries.retain(|it| range.contains(&it.key));
         self.retain_owners(range);
-        // Record the moved keys as absent, but keep their history, because a listing from before the split may still
-        // show them.
+        // Record the moved keys as absent, but keep their history, because a listing from before
+        // the split may still show them.
         let foreign = self.history.iter_mut().filter(|(name, _)| !range.contains(name));
         foreign.for_each(|(_, history)| history.push((self.now, None)));
         self.note_locks();
@@ -100,9 +103,9 @@ impl Model {
             return;
         }
         (self.growth.is_paused, self.clock) = (false, self.clock.max(entry.header.time.0));
-        // The shard resumes here. Record in `history` that the keys which expired while it was paused for the split are
-        // absent. Only the next log entry removes those keys, but reads already report them as missing, and are checked
-        // against `history`.
+        // The shard resumes here. Record in `history` that the keys which expired while it was
+        // paused for the split are absent. Only the next log entry removes those keys, but reads
+        // already report them as missing, and are checked against `history`.
         for cached in self.entries.iter().filter(|it| it.span.deadline <= self.clock) {
             self.history.entry(cached.key.clone()).or_default().push((self.now, None));
         }
@@ -150,21 +153,23 @@ impl Model {
         self.split_cells = present.into_iter().map(|kind| ("child inherits", kind)).collect();
     }
 
-    /// Notes that a request for this shard has reached an engine. An engine that has not heard of the split that
-    /// created the shard can only answer `wrong-shard`, after which a client refreshes its topology and tries again.
+    /// Notes that a request for this shard has reached an engine. An engine that has not heard of
+    /// the split that created the shard can only answer `wrong-shard`, after which a client
+    /// refreshes its topology and tries again.
     pub fn on_request_at(&mut self, now: Time, engine: &Engine) {
         if self.range.shard >= engine.layout().count().max(engine.nodes().target_shards()) {
             self.growth.unheard_of = Some((now, self.index));
         }
     }
 
-    /// Returns the time and the log index at which a request last reached an engine that did not know this shard yet.
-    /// Such a request may be answered with `wrong-shard`.
+    /// Returns the time and the log index at which a request last reached an engine that did not
+    /// know this shard yet. Such a request may be answered with `wrong-shard`.
     pub fn unheard_of(&self) -> Option<(Time, Index)> {
         self.growth.unheard_of
     }
 
-    /// Records, for the coverage table, whether a call that this shard has answered began in its parent.
+    /// Records, for the coverage table, whether a call that this shard has answered began in its
+    /// parent.
     pub fn count_answer(&mut self, call: (Id, u64)) {
         if self.growth.answered.contains(&call) {
             self.split_cells.insert(("child answers", "a retry with its parent's outcome"));

@@ -1,8 +1,9 @@
 //! The state machines of a few shards and their cross-shard messages, without consensus.
 //!
-//! Scenarios use them to cover cases that a fully simulated cluster misses. A full cluster makes only a few hundred
-//! calls per seed, never continues from a backup, and upgrades from feature level 1 directly to the newest. Bare state
-//! machines are cheap enough to test thousands of calls, restores, and upgrades from level 13.
+//! Scenarios use them to cover cases that a fully simulated cluster misses. A full cluster makes
+//! only a few hundred calls per seed, never continues from a backup, and upgrades from feature
+//! level 1 directly to the newest. Bare state machines are cheap enough to test thousands of calls,
+//! restores, and upgrades from level 13.
 
 use engine::entry::kind;
 use engine::ids::GroupId;
@@ -75,7 +76,8 @@ impl Shards {
         wire::name::shard(name, self.machines.len() as u32) as usize
     }
 
-    /// Makes a call in session 0, and tells the shard that all earlier calls of that session were answered.
+    /// Makes a call in session 0, and tells the shard that all earlier calls of that session were
+    /// answered.
     pub fn call<'a>(&mut self, request: impl Into<Request<'a>>) -> Applied {
         let answered_below = self.sequences[0] + 1;
         self.call_in(0, answered_below, request.into()).1
@@ -125,8 +127,8 @@ impl Shards {
         }
     }
 
-    /// Delivers up to `most` messages from one shard to another. If `confirms` is false, the sender gets no
-    /// acknowledgement, so it keeps the messages and will resend them.
+    /// Delivers up to `most` messages from one shard to another. If `confirms` is false, the sender
+    /// gets no acknowledgement, so it keeps the messages and will resend them.
     pub fn deliver(&mut self, from: usize, to: usize, most: usize, confirms: bool) {
         let [sender, receiver] = [from, to].map(|shard| GroupId::of_shard(shard as u32));
         let first = self.machines[from].outbox_receivers().find(|(group, _)| *group == receiver);
@@ -149,14 +151,16 @@ impl Shards {
         }
     }
 
-    /// Makes every shard send its control messages, then runs one delivery from each shard to each shard.
+    /// Makes every shard send its control messages, then runs one delivery from each shard to each
+    /// shard.
     pub fn round(&mut self) {
         let count = self.machines.len();
         (0..count).for_each(|shard| self.send_control(shard));
         (0..count * count).for_each(|route| self.deliver(route / count, route % count, 256, true));
     }
 
-    /// Delivers messages and advances time until no shard has topic work due or messages in its outbox.
+    /// Delivers messages and advances time until no shard has topic work due or messages in its
+    /// outbox.
     pub fn run_until_idle(&mut self) -> Result<(), String> {
         for _ in 0..ROUNDS_MAX {
             if self.machines.iter().all(|it| it.topics_due().is_none() && !it.has_outbox_messages())
@@ -176,7 +180,8 @@ impl Shards {
         bytes
     }
 
-    /// Simulates a restart: takes a snapshot of a shard's state machine, and reloads the machine from it.
+    /// Simulates a restart: takes a snapshot of a shard's state machine, and reloads the machine
+    /// from it.
     pub fn restart(&mut self, shard: usize) -> Result<(), String> {
         let bytes = self.snapshot(shard);
         self.machines[shard] = Machine::restore(self.config, &bytes).map_err(|e| e.to_string())?;

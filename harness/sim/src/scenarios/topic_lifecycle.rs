@@ -1,12 +1,12 @@
-//! A scenario in which a topic is created, grown, paused and deleted. Clients give up at any step, cross-shard messages
-//! are delayed, and shards restart.
+//! A scenario in which a topic is created, grown, paused and deleted. Clients give up at any step,
+//! cross-shard messages are delayed, and shards restart.
 //!
-//! Two events may leave the topic's partitions inconsistent: a shard-by-shard upgrade from feature level 13, and a
-//! restore from a backup whose shards were read at different times. After each, the servers must repair the topic
-//! without any client request, and without losing a message.
+//! Two events may leave the topic's partitions inconsistent: a shard-by-shard upgrade from feature
+//! level 13, and a restore from a backup whose shards were read at different times. After each, the
+//! servers must repair the topic without any client request, and without losing a message.
 //!
-//! In the other phases, the topic must be consistent after every step. It must also never take over a plain queue that
-//! is named like one of its partitions.
+//! In the other phases, the topic must be consistent after every step. It must also never take over
+//! a plain queue that is named like one of its partitions.
 
 use super::shards::{COORDINATED, Shards};
 use engine::level::Level;
@@ -63,7 +63,8 @@ struct Run {
     incarnation: u32,
     /// The deduplication ids that were queued, by incarnation and partition.
     queued: BTreeSet<(u32, u32, u8)>,
-    /// The first deduplication id in use. Ids from before an upgrade or a restore are not used again.
+    /// The first deduplication id in use. Ids from before an upgrade or a restore are not used
+    /// again.
     first_id: u8,
     /// The message count of each plain queue that has the name of a partition.
     plain: BTreeMap<u32, u64>,
@@ -117,7 +118,8 @@ impl Run {
         self.converge()
     }
 
-    /// Checks that a client that keeps retrying can create and delete the topic, and that nothing is left.
+    /// Checks that a client that keeps retrying can create and delete the topic, and that nothing
+    /// is left.
     fn finish(&mut self) -> Result<(), String> {
         for how in [PolicyAction::Set, PolicyAction::Delete] {
             (0..PLACES).for_each(|place| self.purge(place));
@@ -135,8 +137,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that every partition adopts the topic's policy without further client requests, and that no message is
-    /// lost.
+    /// Checks that every partition adopts the topic's policy without further client requests, and
+    /// that no message is lost.
     fn converge(&mut self) -> Result<(), String> {
         let counts = |run: &Run| (0..PLACES).map(|it| run.see(it).messages).collect::<Vec<_>>();
         let before = counts(self);
@@ -162,8 +164,8 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that every partition with messages belongs to the topic, and that the topic has not taken over a plain
-    /// queue.
+    /// Checks that every partition with messages belongs to the topic, and that the topic has not
+    /// taken over a plain queue.
     fn check_consistent(&self) -> Result<(), String> {
         let partitions = self.see(0).policy.partitions;
         for place in 1..PLACES {
@@ -204,8 +206,8 @@ impl Run {
         Ok(())
     }
 
-    /// Runs one step of a client: it repeats its open request, abandons it, or makes a new one based on a possibly
-    /// stale policy.
+    /// Runs one step of a client: it repeats its open request, abandons it, or makes a new one
+    /// based on a possibly stale policy.
     fn act(&mut self, client: usize) -> Result<(), String> {
         let (known, open) = self.clients[client];
         let next = match (known, open) {
@@ -240,8 +242,8 @@ impl Run {
             }
             3..6 if any > 0 => (PolicyAction::Adopt, any),
             6..9 => {
-                // Empty the partitions that the client knows of before deleting the topic. Skip plain queues that
-                // merely have a partition's name.
+                // Empty the partitions that the client knows of before deleting the topic. Skip
+                // plain queues that merely have a partition's name.
                 let own = (0..partitions).filter(|place| !self.plain.contains_key(place));
                 own.collect::<Vec<_>>().into_iter().for_each(|place| self.purge(place));
                 (PolicyAction::Delete, if self.rng.u32(..4) == 0 { any } else { 0 })
@@ -304,7 +306,8 @@ impl Run {
         Ok(())
     }
 
-    /// Picks a plain queue that has a partition's name, and either pushes to that queue or empties it.
+    /// Picks a plain queue that has a partition's name, and either pushes to that queue or empties
+    /// it.
     fn use_plain_queue(&mut self) {
         let place = self.rng.u32(1..PLACES);
         if self.plain.remove(&place).is_some() {

@@ -1,8 +1,9 @@
-//! A scenario in which more consumers wait on a queue than one log entry can serve, so that ready messages and waiters
-//! briefly coexist.
+//! A scenario in which more consumers wait on a queue than one log entry can serve, so that ready
+//! messages and waiters briefly coexist.
 //!
-//! Waiters are served in order, and a new consumer queues behind them. A delivery can be acked or nacked only under the name of
-//! its own queue. Both rules are checked for a plain queue and for a topic.
+//! Waiters are served in order, and a new consumer queues behind them. A delivery can be acked or
+//! nacked only under the name of its own queue. Both rules are checked for a plain queue and for a
+//! topic.
 
 use super::shards::{COORDINATED, SESSIONS, Shards};
 use engine::entry::kind;
@@ -79,7 +80,8 @@ impl Crowd {
         Ok(())
     }
 
-    /// Makes one more consumer ask for a message. Consumers do not use session 0, which is the producer's.
+    /// Makes one more consumer ask for a message. Consumers do not use session 0, which is the
+    /// producer's.
     fn ask(&mut self) -> Result<(), String> {
         self.calls += 1;
         let session = 1 + (self.calls % usize::from(SESSIONS - 1)) as u8;

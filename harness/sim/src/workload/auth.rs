@@ -11,9 +11,9 @@ use wire::request::{Facts, Family};
 
 /// A well-behaved tenant that authenticates with tokens.
 pub(crate) const RED: &str = "red";
-/// A well-behaved tenant that authenticates with a certificate, or through a gateway. The intruder's name, `gray`, is a
-/// prefix of this name on purpose. A permission check that matched namespaces by prefix would let the intruder into
-/// this tenant's namespace.
+/// A well-behaved tenant that authenticates with a certificate, or through a gateway. The
+/// intruder's name, `gray`, is a prefix of this name on purpose. A permission check that matched
+/// namespaces by prefix would let the intruder into this tenant's namespace.
 pub(crate) const GREEN: &str = "gray-green";
 /// The hostile tenant, which tries to use other tenants' names and sessions.
 pub(crate) const INTRUDER: &str = "gray";
@@ -28,9 +28,10 @@ pub(crate) const SCRIPTS: &str = "redis-scripts";
 pub(crate) const HELD: &str = "held";
 /// The final name segments that generated requests use, besides `HELD`.
 pub(crate) const LEAVES: [&str; 2] = ["a.x", "b.x"];
-/// The start of the last name segment of the cache counters that test idempotency keys. Different principals send
-/// increments under the same idempotency key. Each increments a counter only once, by its own principal id, so a reply
-/// with another value shows that it got another principal's result, or that the increment was repeated.
+/// The start of the last name segment of the cache counters that test idempotency keys. Different
+/// principals send increments under the same idempotency key. Each increments a counter only once,
+/// by its own principal id, so a reply with another value shows that it got another principal's
+/// result, or that the increment was repeated.
 pub(crate) const ONCE: &str = "once";
 /// The last byte of the session id of every simulated lock holder (`Holder`).
 pub(crate) const HOLDER_MARK: u8 = 0x48;
@@ -41,7 +42,8 @@ pub(crate) type Id = [u8; 16];
 /// The maximum number of slots.
 const SLOTS_MAX: u32 = 8;
 
-/// Builds names that share a *slot*: a hash tag that keeps them in one shard. After all splits, no two slots share a shard.
+/// Builds names that share a *slot*: a hash tag that keeps them in one shard. After all splits, no
+/// two slots share a shard.
 #[derive(Clone)]
 pub(crate) struct Names {
     tags: Vec<String>,

@@ -24,8 +24,8 @@ pub const LOCKS: u8 = 4;
 pub const QUEUES: u8 = 2;
 /// The locks that are the fill locks of the keys that they guard, one with each form of name.
 pub const FILL_LOCKS: [u8; 2] = [1, 3];
-/// The key numbers of three additional keys. They share one shard, and are in `NAMESPACE`, whose policy the clients
-/// change.
+/// The key numbers of three additional keys. They share one shard, and are in `NAMESPACE`, whose
+/// policy the clients change.
 pub const POLICY_KEYS: std::ops::Range<u8> = KEYS..KEYS + 3;
 /// The namespace of [`POLICY_KEYS`].
 pub const NAMESPACE: &str = "r";
@@ -98,7 +98,8 @@ pub struct Claim {
     pub lease_ms: u32,
     /// The minimum hold time: for this long after the grant, nobody else gets the lock.
     pub hold_min_ms: u32,
-    /// For a semaphore, the number of permits to acquire. The field `permits` is the semaphore's capacity.
+    /// For a semaphore, the number of permits to acquire. The field `permits` is the semaphore's
+    /// capacity.
     pub weight: u32,
     pub permits: u32,
     /// The acquire is refused if more than this many waiters are ahead of it.
@@ -149,8 +150,9 @@ pub enum Action {
     Own { key: u8, value: u64, cache_id: [u8; 16], expect: Expect, keeps_ttl: bool },
     /// Wrote back an owned key, or released it.
     WriteBack { key: u8, value: u64, version: u64, back: WriteBackAction },
-    /// Read a key, or all of [`POLICY_KEYS`] together if the key is one of them. The values may be stale, but must be
-    /// at least as recent as the time `since` and the watermark `at_least`, a value of the shard's version counter.
+    /// Read a key, or all of [`POLICY_KEYS`] together if the key is one of them. The values may be
+    /// stale, but must be at least as recent as the time `since` and the watermark `at_least`, a
+    /// value of the shard's version counter.
     Read { key: u8, at_least: u64, since: Time },
     /// Set the policy of [`NAMESPACE`].
     Configure { policy: Policy, on_full: Option<wire::message::OnFull> },
@@ -166,8 +168,8 @@ pub enum Action {
     Touch { key: u8, ttl_ms: u32 },
     /// Incremented a counter.
     Count { count: u8, by: i64, ttl_ms: u32 },
-    /// Sent an atomic batch on the two keys of `pair`. It writes `value`, which is unique in the run, to the first key.
-    /// Depending on `second`, it writes, deletes or checks the second key.
+    /// Sent an atomic batch on the two keys of `pair`. It writes `value`, which is unique in the
+    /// run, to the first key. Depending on `second`, it writes, deletes or checks the second key.
     Batch { pair: u8, value: u64, second: Second, expect: Expect },
     /// Applied a list of encoded operations.
     Apply { purpose: Purpose, ops: Vec<u8> },
@@ -175,24 +177,27 @@ pub enum Action {
     Fetch { purpose: Purpose, keys: Vec<Vec<u8>> },
     /// Read one key of a pair.
     GetPaired { pair: u8, second: bool },
-    /// Polled a shard for changes since `cursor`. `watched` is the index of the key prefix in [`WATCHED`].
+    /// Polled a shard for changes since `cursor`. `watched` is the index of the key prefix in
+    /// [`WATCHED`].
     Changes { shard: u32, cursor: u64, wait_ms: u32, watched: usize },
     /// Asked for a lock.
     Acquire { lock: u8, by: Transaction, wait_ms: u32, claim: Claim },
     /// Asked to upgrade or downgrade a lock.
     Convert { lock: u8, fence: u64, exclusive: bool, wait_ms: u32 },
-    /// Released a lock. If `leaves` is set, also stored a value with the lock, derived from the fencing token.
+    /// Released a lock. If `leaves` is set, also stored a value with the lock, derived from the
+    /// fencing token.
     Release { lock: u8, fence: u64, leaves: bool },
     /// Handed a lock over to the waiter with the owner number `to`.
     HandOver { lock: u8, fence: u64, to: u64 },
-    /// Force-released the grant with the token `fence`, or the oldest grant if `fence` is 0. `reason` is unique in the
-    /// run.
+    /// Force-released the grant with the token `fence`, or the oldest grant if `fence` is 0.
+    /// `reason` is unique in the run.
     ForceRelease { lock: u8, fence: u64, reason: u64 },
     /// Resumed a lock that the session `from` held under this fencing token, in the same mode.
     Resume { lock: u8, from: [u8; 16], fence: u64, by: Transaction, claim: Claim },
     /// Wrote a key, guarded by a lock and a fencing token; the value is unique in the run.
     GuardedPut { lock: u8, fence: u64, value: u64 },
-    /// Wrote the key that a lock guards without that lock, or deleted it if there is no value. This cancels a fill.
+    /// Wrote the key that a lock guards without that lock, or deleted it if there is no value. This
+    /// cancels a fill.
     Overtake { lock: u8, value: Option<u64> },
     /// Read the key that a lock guards.
     GetGuarded { lock: u8 },
@@ -280,7 +285,8 @@ pub enum Seen {
         cursor: u64,
     },
     Refused(Code),
-    /// The session ended or the call was abandoned before an answer came, so the call may or may not have taken effect.
+    /// The session ended or the call was abandoned before an answer came, so the call may or may
+    /// not have taken effect.
     Unknown,
 }
 
@@ -332,9 +338,9 @@ pub fn pair_name(pair: u8, second: bool) -> Vec<u8> {
     format!("pair/{{p{pair}}}/{}", if second { "b" } else { "a" }).into_bytes()
 }
 pub fn lock_name(lock: u8) -> Vec<u8> {
-    // The hash tags `{0}` and `{7}` put locks 0 and 1 in one shard, and locks 2 and 3 in another. Transactions can
-    // therefore deadlock both within and across shards. Each doubling of the shard count moves locks 2 and 3 to a new
-    // shard.
+    // The hash tags `{0}` and `{7}` put locks 0 and 1 in one shard, and locks 2 and 3 in another.
+    // Transactions can therefore deadlock both within and across shards. Each doubling of the shard
+    // count moves locks 2 and 3 to a new shard.
     match lock {
         1 => [b"fill/", &guarded_name(lock)[..]].concat(),
         3 => [b"mark/.tercet/fill/", &guarded_name(lock)[..]].concat(),
@@ -593,9 +599,9 @@ fn acquire(call: Call, by: Transaction, wait_ms: u32, claim: Claim, name: &[u8])
     if transaction == 0 {
         return LockAcquire { call, wait_ms, lease_ms, mode, name }.into();
     }
-    // Use `LockAcquireIn` if the acquire needs neither `weight` nor `hold_min_ms`, except in every third transaction.
-    // Those use `LockAcquireFor` anyway, because only that request tests the wait window, a session's separate range of
-    // sequence numbers for waiting calls.
+    // Use `LockAcquireIn` if the acquire needs neither `weight` nor `hold_min_ms`, except in every
+    // third transaction. Those use `LockAcquireFor` anyway, because only that request tests the
+    // wait window, a session's separate range of sequence numbers for waiting calls.
     if weight == 0 && hold_min_ms == 0 && !transaction.is_multiple_of(3) {
         #[rustfmt::skip]
         let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };

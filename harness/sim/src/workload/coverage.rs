@@ -1,7 +1,8 @@
-//! The coverage table. A *cell* is one combination of request, options and outcome, and the table counts how often each
-//! occurred.
+//! The coverage table. A *cell* is one combination of request, options and outcome, and the table
+//! counts how often each occurred.
 //!
-//! There is also a cell for each pair of features, which counts the seeds in which both acted on the same shard.
+//! There is also a cell for each pair of features, which counts the seeds in which both acted on
+//! the same shard.
 //!
 //! A cell that no seed reaches is a gap in what the simulator verifies, and fails a long run.
 
@@ -216,8 +217,8 @@ const REDIS: &[(&str, &[&str])] = &[
     ("split", &["in single"]),
 ];
 
-/// The coverage table cells of a run with principals. In addition, each kind of request that needs a permission must be
-/// denied at least once.
+/// The coverage table cells of a run with principals. In addition, each kind of request that needs
+/// a permission must be denied at least once.
 const AUTH: &[(&str, &[&str])] = &[
     ("policy write", &["done", "version-mismatch"]),
     ("policy", &["restored at a start", "outdated at an engine that is cut off"]),
@@ -289,7 +290,8 @@ impl Coverage {
         self.add("owned line", how);
     }
 
-    /// Counts an attempt to acquire a lock set. `all` is true if it got all locks, and false if it got none.
+    /// Counts an attempt to acquire a lock set. `all` is true if it got all locks, and false if it
+    /// got none.
     pub fn count_lock_set(&mut self, all: bool) {
         self.add("several locks", if all { "all" } else { "none" });
     }
@@ -316,8 +318,8 @@ impl Coverage {
         }
     }
 
-    /// Counts the pairs of features that acted on the same shard. `shards` has the features that acted on each shard in
-    /// one run.
+    /// Counts the pairs of features that acted on the same shard. `shards` has the features that
+    /// acted on each shard in one run.
     pub(crate) fn count_pairs(&mut self, shards: impl Iterator<Item = Features>) {
         for pair in BTreeSet::from_iter(shards.flat_map(Features::pairs)) {
             *self.0.entry(pair_cell(pair)).or_default() += 1;

@@ -8,7 +8,8 @@ use wire::message::{
     OwnerRenew, QueueReceiveAs, QueueSettleAs,
 };
 
-/// The index of the lock that is used as a semaphore. Locks with lower indexes are acquired shared or exclusive.
+/// The index of the lock that is used as a semaphore. Locks with lower indexes are acquired shared
+/// or exclusive.
 pub(crate) const SEMAPHORE: usize = 2;
 /// The semaphore's number of permits.
 pub(crate) const PERMITS: u32 = 3;
@@ -29,7 +30,8 @@ pub(crate) const KINDS: [Kind; 9] = [
     CacheOnce::KIND,
 ];
 
-/// The names of all locks. They alternate between the first two shards, so transactions deadlock both within and across shards.
+/// The names of all locks. They alternate between the first two shards, so transactions deadlock
+/// both within and across shards.
 pub(crate) fn lock_names(shards: u32) -> Vec<Vec<u8>> {
     let name = |lock: usize| {
         let mut names = (0..).map(|nth| format!("{GATEWAYS}/lock/{lock}/{nth}").into_bytes());

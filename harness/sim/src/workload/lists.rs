@@ -3,8 +3,8 @@
 use super::calls::{POLICY_KEYS, key_name};
 use wire::cache::ops::{Keyed, Op};
 
-/// The number of ordinary cache keys that `Action::Apply` also writes, besides its own Redis keys. They are the
-/// lowest-numbered keys, which near caches use most.
+/// The number of ordinary cache keys that `Action::Apply` also writes, besides its own Redis keys.
+/// They are the lowest-numbered keys, which near caches use most.
 pub(crate) const SHARED_KEYS: u8 = 2;
 /// The keys that are used as locks. Only the operation lists that lock and unlock access them.
 pub(crate) const LOCK_KEYS: [&[u8]; 2] = [b"redis0/lock", b"redis1/{t}lock"];
@@ -40,7 +40,8 @@ pub enum Purpose {
     Lock { lock: u8, token: u64, ttl_ms: u32 },
     /// Reads a lock's key, and deletes it if it still has this token.
     Unlock { token: u64 },
-    /// Reads keys, and commits writes if none of the keys has changed. The script restarts after a conflict.
+    /// Reads keys, and commits writes if none of the keys has changed. The script restarts after a
+    /// conflict.
     Script { conflicts: u8 },
 }
 

@@ -1,5 +1,5 @@
-//! The types that describe the workload's calls. They are shared by the clients that issue the calls, and by the model
-//! and checkers that verify them.
+//! The types that describe the workload's calls. They are shared by the clients that issue the
+//! calls, and by the model and checkers that verify them.
 
 pub(crate) mod auth;
 pub(crate) mod calls;

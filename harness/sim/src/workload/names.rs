@@ -1,5 +1,5 @@
-//! The namespaces of each feature's clients. No two features share a namespace, so each checker knows which names are
-//! its own, while all clients share the shards' sessions, logs and budgets.
+//! The namespaces of each feature's clients. No two features share a namespace, so each checker
+//! knows which names are its own, while all clients share the shards' sessions, logs and budgets.
 
 use super::auth::{SCRIPTS, TENANTS};
 use crate::Feature;
@@ -13,7 +13,8 @@ pub(crate) const TIGHT: &str = "tight";
 /// The namespace in which the workers of a tight run forbid eviction.
 pub(crate) const TIGHT_PINNED: &str = "tight-pinned";
 
-/// Returns the namespaces of a feature's clients. They are also the rights of those clients when they are a tenant.
+/// Returns the namespaces of a feature's clients. They are also the rights of those clients when
+/// they are a tenant.
 pub(crate) fn namespaces(feature: Feature) -> &'static [&'static str] {
     match feature {
         Feature::Clients => &[

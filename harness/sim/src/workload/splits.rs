@@ -1,6 +1,8 @@
-//! The cases that simulator runs with shard splits should cover. Splitting an idle shard covers none of them.
+//! The cases that simulator runs with shard splits should cover. Splitting an idle shard covers
+//! none of them.
 
-/// The coverage cases for shard splits: states and events that should coincide with a split in some run.
+/// The coverage cases for shard splits: states and events that should coincide with a split in some
+/// run.
 pub(super) const CELLS: &[(&str, &[&str])] = &[
     ("child inherits", &["an exclusive lock", "a shared lock", "permits", "a lock with a lease"]),
     ("child inherits", &["a transaction's wait", "several waiters in one line"]),

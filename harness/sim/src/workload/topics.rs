@@ -6,10 +6,11 @@ use wire::queues::subscription::Address;
 use wire::queues::{Envelope, Receipt, Row, partition};
 use wire::request::Facts;
 
-/// The topics' names. The first topic's partitions may be in any shard. The second name has a hash tag, so all its
-/// partitions are in one shard.
+/// The topics' names. The first topic's partitions may be in any shard. The second name has a hash
+/// tag, so all its partitions are in one shard.
 pub(crate) const TOPICS: [&[u8]; 2] = [b"topic/a", b"topic/{b}"];
-/// The subscriptions, each with its topic's index. The one named `own` belongs to a consumer's session.
+/// The subscriptions, each with its topic's index. The one named `own` belongs to a consumer's
+/// session.
 pub(crate) const SUBSCRIPTIONS: [(usize, &[u8]); 5] =
     [(0, b"audit"), (0, b"billing"), (0, b"own"), (1, b"audit"), (1, b"own")];
 /// The feature levels that introduced topics and subscriptions.
@@ -17,7 +18,8 @@ const LEVELS: [u32; 2] = [12, 23];
 /// The name of the reader that replays retained messages.
 pub(crate) const READER: &[u8] = b"audit";
 
-/// The schedules: expression, time zone, and the period and offset of the expected ticks in Unix milliseconds.
+/// The schedules: expression, time zone, and the period and offset of the expected ticks in Unix
+/// milliseconds.
 pub(crate) const TICKS: [(&str, &str, (u64, u64)); 4] = [
     ("@every 100", "", (100, 0)),
     ("@every 350", "", (350, 0)),
@@ -35,12 +37,14 @@ pub(crate) fn is_topic_workload(request: &Request<'_>) -> bool {
     request.name().is_some_and(|name| name.starts_with(b"topic/"))
 }
 
-/// Identifies a partition by an index and its partition number. The index counts through `TOPICS` and then `SUBSCRIPTIONS`.
+/// Identifies a partition by an index and its partition number. The index counts through `TOPICS`
+/// and then `SUBSCRIPTIONS`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Place(pub usize, pub u32);
 
 impl Place {
-    /// Parses a partition's name. A name that addresses a default subscription gives the topic's own partition.
+    /// Parses a partition's name. A name that addresses a default subscription gives the topic's
+    /// own partition.
     pub fn of(name: &[u8]) -> Place {
         let topic = TOPICS.iter().position(|topic| name.starts_with(topic));
         let topic = topic.expect("the name is a topic of the workload");
@@ -58,7 +62,8 @@ impl Place {
         }
     }
 
-    /// The name by which requests about subscriptions address the partition. A topic's own has the default subscription.
+    /// The name by which requests about subscriptions address the partition. A topic's own has the
+    /// default subscription.
     pub fn address(self) -> Vec<u8> {
         let subscription = self.subscription().unwrap_or(b"default");
         Address { topic: TOPICS[self.topic().0], subscription, partition: self.1 }.name()

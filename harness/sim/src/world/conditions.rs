@@ -1,4 +1,5 @@
-//! The conditions of a run: its kinds of faults, the speeds and sizes of its disks, and its native clients' load.
+//! The conditions of a run: its kinds of faults, the speeds and sizes of its disks, and its native
+//! clients' load.
 
 use super::hosts::{Host, TIGHT_SEGMENT_BYTES, tight_budget};
 use crate::clients::Load;
@@ -12,8 +13,8 @@ use wire::random::Random;
 /// The heartbeat interval of an idle leader.
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(50);
 
-/// The conditions of a run. They are drawn from the seed, so seeds differ in their kinds of faults and load as well as
-/// in timing.
+/// The conditions of a run. They are drawn from the seed, so seeds differ in their kinds of faults
+/// and load as well as in timing.
 pub(super) struct Conditions {
     /// The maximum time to sync a write, in microseconds.
     pub(super) sync_micros_max: u64,
@@ -51,15 +52,16 @@ pub(super) struct Conditions {
     pub(super) load: Load,
     /// True if each node picks its own random election timeout every time it starts.
     pub(super) unequal_timeouts: bool,
-    /// The maximum clock rate error, in parts per million. Leases are safe only up to [`CLOCKS_OFF_BOUND`].
+    /// The maximum clock rate error, in parts per million. Leases are safe only up to
+    /// [`CLOCKS_OFF_BOUND`].
     pub(super) clocks_off_millionths_max: i32,
 }
 
 /// The largest clock rate error at which leader leases are treated as safe, in parts per million.
 ///
-/// A lease lasts 0.9 of the followers' shortest election timeout. In the worst case, the leader's clock is slow by `d`
-/// and a follower's is fast by `d`. The lease still ends first if `0.9 / (1 - d) <= 1 / (1 + d)`, which is true up to d
-/// = 1/19.
+/// A lease lasts 0.9 of the followers' shortest election timeout. In the worst case, the leader's
+/// clock is slow by `d` and a follower's is fast by `d`. The lease still ends first if
+/// `0.9 / (1 - d) <= 1 / (1 + d)`, which is true up to d = 1/19.
 const CLOCKS_OFF_BOUND: i32 = 50_000;
 /// In one of this many seeds, nodes have unequal election timeouts.
 const UNEQUAL_ONE_IN: u64 = 4;
@@ -73,20 +75,22 @@ const KEY_BYTES: usize = 8;
 const VALUE_BYTES_MIN: usize = 8;
 /// In one of this many seeds, most client calls acquire locks.
 const LOCK_HEAVY_ONE_IN: u64 = 3;
-/// In every fourth lock-heavy seed, clients make almost only lock calls, and use rare kinds of waits.
+/// In every fourth lock-heavy seed, clients make almost only lock calls, and use rare kinds of
+/// waits.
 const RARE_WAITS_ONE_IN: u64 = 4 * LOCK_HEAVY_ONE_IN;
 /// In one of this many seeds, clients watch keys.
 const WATCHED_ONE_IN: u64 = 5;
 /// The number of seeds out of every 13 in which clients send lists of cache operations.
 const LISTED_IN_13: u64 = 2;
-/// In 1 seed of this many, clients barely pause (see `Conditions::busy`). The mild conditions of a run with topics take
-/// precedence.
+/// In 1 seed of this many, clients barely pause (see `Conditions::busy`). The mild conditions of a
+/// run with topics take precedence.
 const BUSY_ONE_IN: u64 = 23;
 /// In one of this many seeds, the membership changes.
 const MEMBERS_CHANGE_ONE_IN: u64 = 3;
 /// The cache budget of one shard in a run with the Redis port, in bytes.
 const REDIS_ROOM: u64 = 16 << 20;
-/// In one of this many seeds with near caches, clients own cache entries. In the others they use a few hot keys.
+/// In one of this many seeds with near caches, clients own cache entries. In the others they use a
+/// few hot keys.
 const OWNED_ONE_IN: u32 = 3;
 
 impl Conditions {
@@ -127,8 +131,8 @@ impl Conditions {
         conditions
     }
 
-    /// Makes the faults mild, so that the cluster is available most of the time, and clients reach the rate of about 100
-    /// calls per second that `Shape::Steady` promises.
+    /// Makes the faults mild, so that the cluster is available most of the time, and clients reach
+    /// the rate of about 100 calls per second that `Shape::Steady` promises.
     fn steady(self) -> Conditions {
         Conditions {
             sync_micros_max: self.sync_micros_max.min(5_000),
@@ -175,8 +179,8 @@ impl Conditions {
         }
     }
 
-    /// Makes room for the Redis port's large transactions. The native clients send no lists, because the port converts the
-    /// databases that those use.
+    /// Makes room for the Redis port's large transactions. The native clients send no lists,
+    /// because the port converts the databases that those use.
     fn for_redis(self) -> Conditions {
         Conditions {
             segment_bytes: self.segment_bytes.max(128 << 10),
@@ -188,8 +192,8 @@ impl Conditions {
         }
     }
 
-    /// Adjusts the conditions for a cluster with many shards. Faults that commits and votes trigger would never stop, and
-    /// each WAL must fit the snapshots' entries of all its shards.
+    /// Adjusts the conditions for a cluster with many shards. Faults that commits and votes trigger
+    /// would never stop, and each WAL must fit the snapshots' entries of all its shards.
     fn for_many_shards(self) -> Conditions {
         Conditions {
             aims: false,
@@ -207,7 +211,8 @@ impl Conditions {
             segments_max: ceiling.min(6),
             segments_ceiling: Some(ceiling),
             cache_bytes_max: tight_budget(layout) / u64::from(layout.shards),
-            // The workers write a megabyte within seconds, and a snapshot must free the WAL as fast.
+            // The workers write a megabyte within seconds, and a snapshot must free the WAL as
+            // fast.
             save_millis_max: 50,
             slice: Slice { rows: self.slice.rows.max(20), ..self.slice },
             ..self
@@ -223,7 +228,8 @@ impl Conditions {
 
     /// Adjusts the conditions for a run with shard splits:
     ///
-    /// - Faults are milder in 5 seeds of 6, so that shards stay busy and splits make progress during the fault phase.
+    /// - Faults are milder in 5 seeds of 6, so that shards stay busy and splits make progress
+    ///   during the fault phase.
     /// - More seeds have watches and owned keys.
     /// - The cache starts larger, because each doubling of the shard count halves a shard's budget.
     fn for_splits(mut self, seeds: &mut Random) -> Conditions {
@@ -242,8 +248,8 @@ impl Conditions {
         }
     }
 
-    /// Adjusts the conditions for the features whose calls take many steps, such as a gateway's polls or a conversion.
-    /// Members seldom change, and faults are milder in 2 seeds of 3.
+    /// Adjusts the conditions for the features whose calls take many steps, such as a gateway's
+    /// polls or a conversion. Members seldom change, and faults are milder in 2 seeds of 3.
     fn for_long_calls(self, seeds: &mut Random) -> Conditions {
         let members_change = self.members_change && seeds.u32(..4) == 0;
         let conditions = Conditions { members_change, ..self };
@@ -261,9 +267,9 @@ impl Conditions {
         }
     }
 
-    /// Makes clients run with almost no pauses or waits, and makes the cluster fast enough to keep up. Disables the
-    /// faults that are triggered by commits and votes (`aims`), because so many commits would trigger them almost
-    /// constantly.
+    /// Makes clients run with almost no pauses or waits, and makes the cluster fast enough to keep
+    /// up. Disables the faults that are triggered by commits and votes (`aims`), because so many
+    /// commits would trigger them almost constantly.
     fn busy(self) -> Conditions {
         let (pause_millis_max, hold_millis_max, push_percent, speedup) = (8, 30, 9, 20);
         Conditions {
@@ -305,8 +311,8 @@ impl Conditions {
             value_bytes_max: one_of([8, 512, 4 << 10]) as usize,
             cache_bytes_max: ROOM_ENOUGH,
             balance_millis: one_of([20, 200, 600]),
-            // A node that joins during an upgrade may be too old for the cluster without ever having run the newer build,
-            // which `leave_behind` would report as a failure.
+            // A node that joins during an upgrade may be too old for the cluster without ever
+            // having run the newer build, which `leave_behind` would report as a failure.
             members_change: seed % MEMBERS_CHANGE_ONE_IN == 1 && !options.has(Feature::Upgrades),
             slice: Slice { rows: one_of([1, 3, 20]) as usize, ..Slice::SHORT },
             load: Load {
@@ -328,12 +334,14 @@ impl Conditions {
             clocks_off_millionths_max: [0, CLOCKS_OFF_BOUND / 50, CLOCKS_OFF_BOUND]
                 [(seed / 3 % 3) as usize],
         };
-        // In some seeds, make the cache so small that it evicts. Skip seeds with hot keys, whose linearizability check
-        // would take too long: it must consider an eviction after each of a key's many writes. The keys of the features
-        // that the model does not follow would not fit either.
+        // In some seeds, make the cache so small that it evicts. Skip seeds with hot keys, whose
+        // linearizability check would take too long: it must consider an eviction after each of a
+        // key's many writes. The keys of the features that the model does not follow would not fit
+        // either.
         let may_be_scarce = !drawn.load.hot_keys && options.features.are_modelled();
         if seed % SCARCE_ONE_IN == SCARCE_ONE_IN - 1 && may_be_scarce {
-            // In half of these seeds, all entries have the same size, so the leader always finds one to evict.
+            // In half of these seeds, all entries have the same size, so the leader always finds
+            // one to evict.
             let alike = (seed / SCARCE_ONE_IN).is_multiple_of(2);
             if alike {
                 drawn.value_bytes_max = VALUE_BYTES_MIN;
@@ -342,7 +350,8 @@ impl Conditions {
             drawn.cache_bytes_max = if alike { 2 * longest } else { longest + longest / 4 };
             drawn.load.evicts = true;
         }
-        // Use mild faults, because a rare kind of lock wait takes many steps to set up, and a lost session undoes them.
+        // Use mild faults, because a rare kind of lock wait takes many steps to set up, and a lost
+        // session undoes them.
         if drawn.load.rare_waits {
             (drawn.sync_micros_max, drawn.late_micros_max) = (400, 2_000);
             drawn.fault_every_millis_max = 3_000;

@@ -1,6 +1,7 @@
 //! The connections between the workloads and the engines.
 //!
-//! The requests on a connection arrive in order, unless it ends first. Its replies may overtake each other.
+//! The requests on a connection arrive in order, unless it ends first. Its replies may overtake
+//! each other.
 
 use super::World;
 use super::events::{Event, Incoming};
@@ -71,7 +72,8 @@ impl World {
         open.map(|(_, it)| it.conn).collect()
     }
 
-    /// The input with which a connection begins. A tenant's has the credential of its feature's principal.
+    /// The input with which a connection begins. A tenant's has the credential of its feature's
+    /// principal.
     fn opening(&self, conn: ConnId) -> Incoming {
         let Some(sender) = self.sender_of(conn.index).filter(|sender| sender.is_tenant) else {
             return Incoming::Opened(conn);

@@ -19,7 +19,8 @@ use engine::time::Duration;
 
 /// The interval between checks for overdue work.
 const CHECK_EVERY: Duration = Duration::from_millis(10);
-/// An abandoned shard must have forgotten its clients after this many ticks, which are `FORGETTING_STEP` apart.
+/// An abandoned shard must have forgotten its clients after this many ticks, which are
+/// `FORGETTING_STEP` apart.
 const FORGETTING_TICKS: u32 = 100;
 const FORGETTING_STEP: Duration = Duration::from_secs(24 * 3_600);
 
@@ -39,8 +40,8 @@ impl World {
             && self.unrepaired_rot().is_none()
     }
 
-    /// Describes an engine with an outdated member list, layout or leader, if any. An engine learns about groups that
-    /// it does not host from the other engines of its node.
+    /// Describes an engine with an outdated member list, layout or leader, if any. An engine learns
+    /// about groups that it does not host from the other engines of its node.
     fn outdated_engine(&self) -> Option<String> {
         let nodes = self.newest_nodes()?;
         let leads = |group| self.replicas(group).find(|(_, shard)| shard.raft().is_leader());
@@ -65,8 +66,9 @@ impl World {
         (0..=self.invariants.splits.layout.count()).map(GroupId)
     }
 
-    /// True if a Raft group has converged: its members are on the nodes that the meta shard assigns, all its replicas
-    /// are up and have applied the same index, and no other node has a replica of it.
+    /// True if a Raft group has converged: its members are on the nodes that the meta shard
+    /// assigns, all its replicas are up and have applied the same index, and no other node has a
+    /// replica of it.
     fn is_whole(&self, group: GroupId) -> bool {
         let Some(members) = self.invariants.members(group) else { return false };
         let all = members.members();
@@ -119,7 +121,8 @@ impl World {
         self.newest_nodes().is_some_and(|meta| meta.node(NodeId(node + 1)).is_some())
     }
 
-    /// True if a group is led by its preferred node. If that node is not a voter, any leader is accepted.
+    /// True if a group is led by its preferred node. If that node is not a voter, any leader is
+    /// accepted.
     fn is_balanced(&self, group: GroupId) -> bool {
         let voters = self.invariants.members(group).into_iter().flat_map(Configuration::voters);
         let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
@@ -180,8 +183,8 @@ impl World {
             let left = model.shadow().holdings(is_modelled);
             let things =
                 [left.locks, left.lock_waiters, left.messages_ready, left.messages_in_flight];
-            // Two kinds of leftovers are allowed: the fuzzer's messages, which nobody consumes, and locks that store a
-            // value.
+            // Two kinds of leftovers are allowed: the fuzzer's messages, which nobody consumes, and
+            // locks that store a value.
             if things != [model.values.len() as u64, 0, model.messages.len() as u64, 0] {
                 return Err(Failure::Safety(format!("something is left: {left:?}")));
             }
@@ -189,7 +192,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that no shard would keep a session, a lease or an idempotency record forever, if all clients vanished.
+    /// Checks that no shard would keep a session, a lease or an idempotency record forever, if all
+    /// clients vanished.
     pub(super) fn check_forgetting(&self) -> Result<(), Failure> {
         for model in &self.invariants.models {
             let mut machine = model.topics.copy_of_shadow();
@@ -235,11 +239,11 @@ impl World {
         self.check_overdue()
     }
 
-    /// Records the leader's reading of the shard's clock. Returns how far that clock has moved backwards since the last
-    /// call, up to 10 s.
+    /// Records the leader's reading of the shard's clock. Returns how far that clock has moved
+    /// backwards since the last call, up to 10 s.
     ///
-    /// The clock can move backwards when the leader changes. A restarted replica resumes the clock from its last log
-    /// entry, and an idle leader writes an entry only every 10 s.
+    /// The clock can move backwards when the leader changes. A restarted replica resumes the clock
+    /// from its last log entry, and an idle leader writes an entry only every 10 s.
     fn clock_lost(&mut self, shard: u32) -> Duration {
         let replicas = self.replicas(GroupId::of_shard(shard));
         let leaders = replicas.filter(|(_, it)| it.raft().is_leader());
@@ -257,13 +261,15 @@ impl World {
         Ok(())
     }
 
-    /// True if a group can commit: its leader has committed in its term, and is connected to a majority that has all
-    /// committed entries. A lagging follower does not count:
+    /// True if a group can commit: its leader has committed in its term, and is connected to a
+    /// majority that has all committed entries. A lagging follower does not count:
     ///
-    /// 1. Node 2 leads, and commits 3,000 entries with node 3. Node 1 was down, and has 900 of them.
+    /// 1. Node 2 leads, and commits 3,000 entries with node 3. Node 1 was down, and has 900 of
+    ///    them.
     /// 2. Node 3 is cut off. Node 1 answers node 2, but nothing commits until node 1 has caught up.
     ///
-    /// Nor does a follower whose WAL is full, because it accepts no entries until a snapshot frees space.
+    /// Nor does a follower whose WAL is full, because it accepts no entries until a snapshot frees
+    /// space.
     pub(super) fn is_available(&self, group: GroupId) -> bool {
         let Some(members) = self.invariants.members(group) else { return false };
         let runs = |id: u32| self.now >= self.slot(self.layout.engine_for(id, group)).paused_until;
@@ -290,14 +296,15 @@ impl World {
                 });
                 voters.count() >= members.majority()
             };
-            // Require a majority in both the committed configuration and the leader's newest one. The leader uses a
-            // membership change as soon as it appends it, but the change may never be committed, so either
-            // configuration may be the one that counts.
+            // Require a majority in both the committed configuration and the leader's newest one.
+            // The leader uses a membership change as soon as it appends it, but the change may
+            // never be committed, so either configuration may be the one that counts.
             let majorities = majority_of(members) && majority_of(shard.raft().configuration());
-            // Require room in the leader's WAL. If uncommitted entries fill it, the engine cannot append the entries
-            // that expire sessions and leases, in any group that it leads.
+            // Require room in the leader's WAL. If uncommitted entries fill it, the engine cannot
+            // append the entries that expire sessions and leases, in any group that it leads.
             let takes = takes(id, Engine::accepts_internal_entries);
-            // A group is unavailable during a leadership transfer, because its leader proposes nothing.
+            // A group is unavailable during a leadership transfer, because its leader proposes
+            // nothing.
             let is_transferring = shard.raft().is_transferring();
             leads && newest && runs(id) && majorities && takes && !is_transferring
         })
@@ -311,7 +318,8 @@ impl World {
             kept.map(|(id, shard)| (id + 1, shard.group())).next()
         };
         if kept(self).is_some() {
-            // Wait for idle snapshots to be freed. Twice the idle timeout is enough even on the slowest clock.
+            // Wait for idle snapshots to be freed. Twice the idle timeout is enough even on the
+            // slowest clock.
             self.until(self.now + Duration::from_millis(2 * SNAPSHOT_IDLE_MS_MAX))?;
         }
         match kept(self) {
@@ -351,8 +359,8 @@ impl World {
         match (group, node_count, self.newest_nodes().map_or(0, |it| it.settings().replicas)) {
             (GroupId::META, 9.., _) => 7,
             (GroupId::META, 5.., _) => 5,
-            // With four nodes in three zones, the meta shard keeps 3 voters. A fourth would put half of the voters in
-            // one zone.
+            // With four nodes in three zones, the meta shard keeps 3 voters. A fourth would put
+            // half of the voters in one zone.
             (GroupId::META, 4, _) if self.has_three_zones() => 3,
             (GroupId::META, _, ..=INITIAL_MEMBERS) | (.., 0) => {
                 node_count.min(INITIAL_MEMBERS as usize)

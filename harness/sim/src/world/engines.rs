@@ -1,8 +1,9 @@
 //! The engines of a node, and the messages between them.
 //!
-//! A node's engines crash and start together, and share its clock, build and manifest. Each engine has its own WAL,
-//! inbox and links. If two nodes have the same number of engines, engine k of one talks to engine k of the other.
-//! Updates for the node's other engines (`EngineUpdate`) arrive after a delay, in order.
+//! A node's engines crash and start together, and share its clock, build and manifest. Each engine
+//! has its own WAL, inbox and links. If two nodes have the same number of engines, engine k of one
+//! talks to engine k of the other. Updates for the node's other engines (`EngineUpdate`) arrive
+//! after a delay, in order.
 
 use super::World;
 use super::disk::Disk;
@@ -15,8 +16,8 @@ use engine::time::{Duration, Time};
 use std::iter;
 use wire::random::Random;
 
-/// The longest normal delay of an `EngineUpdate`, a message from one engine to the others on its node. 1 update in
-/// `UPDATE_LATE_ONE_IN` may instead take up to `UPDATE_LATE_MICROS_MAX`.
+/// The longest normal delay of an `EngineUpdate`, a message from one engine to the others on its
+/// node. 1 update in `UPDATE_LATE_ONE_IN` may instead take up to `UPDATE_LATE_MICROS_MAX`.
 const UPDATE_MICROS_MAX: u64 = 100;
 const UPDATE_LATE_ONE_IN: u32 = 20;
 const UPDATE_LATE_MICROS_MAX: u64 = 20_000;
@@ -36,16 +37,17 @@ pub(super) struct EngineSlot {
     pub(super) paused_until: Time,
     /// The incarnations of the engine's replicas. Set only while the engine's disk is corrupted.
     pub(super) corrupted: Option<Vec<(GroupId, Incarnation)>>,
-    /// True if the engine was reinitialized after disk damage. Such an engine bootstraps no Raft group, even if its
-    /// node is one of the cluster's initial members.
+    /// True if the engine was reinitialized after disk damage. Such an engine bootstraps no Raft
+    /// group, even if its node is one of the cluster's initial members.
     pub(super) renewed: bool,
     /// The arrival time of the last update from another engine. Later updates do not overtake it.
     update_at: Time,
 }
 
 impl EngineSlot {
-    /// Creates a node's engine slots, with fresh disks. Engine 0's disk is seeded from `first` and the remaining disks
-    /// from `others`, so that the draws from `first` do not depend on the engine count.
+    /// Creates a node's engine slots, with fresh disks. Engine 0's disk is seeded from `first` and
+    /// the remaining disks from `others`, so that the draws from `first` do not depend on the
+    /// engine count.
     pub(super) fn of_node(
         layout: Layout,
         first: &mut Random,
@@ -80,8 +82,8 @@ impl World {
         &mut self.nodes[at.node as usize].slots[at.engine as usize]
     }
 
-    /// Gives a stopped node one engine for each of `disks`. Surplus engine slots are kept but unused, because scheduled
-    /// events may refer to them.
+    /// Gives a stopped node one engine for each of `disks`. Surplus engine slots are kept but
+    /// unused, because scheduled events may refer to them.
     pub(super) fn replace_disks(&mut self, node: u32, disks: Vec<Disk>) {
         let slots = &mut self.nodes[node as usize].slots;
         let unused = slots.split_off(disks.len().min(slots.len()));

@@ -42,8 +42,8 @@ pub(super) enum Event {
     Crash { node: u32 },
     /// A node starts.
     Start { node: u32 },
-    /// The set of blocked links changes. Frames on a blocked link are buffered if `buffers` is set, and are otherwise
-    /// lost.
+    /// The set of blocked links changes. Frames on a blocked link are buffered if `buffers` is set,
+    /// and are otherwise lost.
     Cut { blocked: Vec<(u32, u32)>, buffers: bool },
     /// The operator or the adversary changes the membership.
     ChangeMembers,
@@ -51,11 +51,13 @@ pub(super) enum Event {
     LoseDisk { node: u32 },
     /// A node is told to stop, and transfers its leaderships.
     Resign { node: u32 },
-    /// The next sync of a node's WAL fails. The node stops, and only earlier writes are certainly durable.
+    /// The next sync of a node's WAL fails. The node stops, and only earlier writes are certainly
+    /// durable.
     SyncFails { node: u32 },
     /// A node's disk is full for a while: the node stops whenever it tries to create a file.
     Full { node: u32, until: Time },
-    /// The simulator starts to overload `shard` with writes. If `shard` is `None`, it stops doing so.
+    /// The simulator starts to overload `shard` with writes. If `shard` is `None`, it stops doing
+    /// so.
     Flood { shard: Option<u32> },
     /// The backup actor takes a step.
     BackUp,

@@ -16,25 +16,26 @@ use wire::peer::Snapshot;
 /// The event that unblocks all links.
 const HEAL: Event = Event::Cut { blocked: Vec::new(), buffers: false };
 
-/// The number of disk losses attempted in a run with membership changes. An attempt is skipped unless the cluster can
-/// tolerate the loss at that moment.
+/// The number of disk losses attempted in a run with membership changes. An attempt is skipped
+/// unless the cluster can tolerate the loss at that moment.
 const LOSSES_TRIED: u32 = 12;
 /// The longest pause of a node, unless its host is suspended.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The time after an election during which clients write to the new leader and read from the deposed one. The deposed
-/// leader steps down within this time.
+/// The time after an election during which clients write to the new leader and read from the
+/// deposed one. The deposed leader steps down within this time.
 const TWO_LEADERS_FOR: Duration = Duration::from_millis(200);
-/// The length of the pause in `pause_leader`. It usually exceeds a follower's election timeout, so a new leader is
-/// elected. But it ends just before the paused leader would step down, so that node resumes still believing that it
-/// leads.
+/// The length of the pause in `pause_leader`. It usually exceeds a follower's election timeout, so
+/// a new leader is elected. But it ends just before the paused leader would step down, so that node
+/// resumes still believing that it leads.
 const LEADER_PAUSE_MILLIS: std::ops::Range<u64> = 240..299;
-/// While the node with the slowest clock leads, each commit isolates that node with probability `1 / SLOWEST_ONE_IN`.
+/// While the node with the slowest clock leads, each commit isolates that node with probability
+/// `1 / SLOWEST_ONE_IN`.
 const SLOWEST_ONE_IN: u32 = 10;
-/// One in this many commits triggers the fault `restart_last_voter`, which tests that a node does not vote right after
-/// a restart.
+/// One in this many commits triggers the fault `restart_last_voter`, which tests that a node does
+/// not vote right after a restart.
 const VOTER_RESTART_ONE_IN: u32 = 40;
-/// The time in `restart_last_voter` from cutting the first voter off from the leader to restarting the second voter, in
-/// milliseconds. The first voter is requesting votes by then.
+/// The time in `restart_last_voter` from cutting the first voter off from the leader to restarting
+/// the second voter, in milliseconds. The first voter is requesting votes by then.
 const VOTER_RESTART_MILLIS: std::ops::Range<u64> = 160..460;
 
 impl World {
@@ -98,7 +99,8 @@ impl World {
         }
     }
 
-    /// Schedules pauses and link failures that affect a single engine, if nodes run several engines.
+    /// Schedules pauses and link failures that affect a single engine, if nodes run several
+    /// engines.
     pub(super) fn schedule_faults_of_engines(&mut self) {
         let (end, nodes, engines) =
             (self.options.faulty(), self.nodes.len() as u32, self.layout.engines);
@@ -121,9 +123,9 @@ impl World {
         }
     }
 
-    /// Injects faults at critical moments. `triggers` says what node `id` did in its last loop iteration, such as
-    /// voting or committing. For example, one or all nodes briefly lose power while a vote is being written, or right
-    /// after a commit.
+    /// Injects faults at critical moments. `triggers` says what node `id` did in its last loop
+    /// iteration, such as voting or committing. For example, one or all nodes briefly lose power
+    /// while a vote is being written, or right after a commit.
     pub(super) fn aim(&mut self, id: u32, triggers: Triggers) {
         if let Some(group) = triggers.elected.filter(|_| self.is_faulty()) {
             self.aim_at_promotion(group, id);
@@ -133,7 +135,8 @@ impl World {
         }
         if let Some(group) = triggers.elected {
             self.use_two_leaders(group, id);
-            // Sometimes crash the new leader, just before or after the other nodes learn of its election.
+            // Sometimes crash the new leader, just before or after the other nodes learn of its
+            // election.
             if self.leader_faults.u32(..5) == 0 {
                 self.crash_briefly(id);
             }
@@ -145,8 +148,8 @@ impl World {
             && id == self.slowest
             && self.leader_faults.u32(..SLOWEST_ONE_IN) == 0
         {
-            // Isolate the leader with the slowest clock. Its lease lasts longest in true time, so it is the most likely
-            // to overlap with a new leader.
+            // Isolate the leader with the slowest clock. Its lease lasts longest in true time, so
+            // it is the most likely to overlap with a new leader.
             self.isolate(Duration::ZERO, id);
         }
         let voted = triggers.voted && self.aims.u32(..6) == 0;
@@ -163,15 +166,16 @@ impl World {
         }
     }
 
-    /// Sometimes crashes a node that opens a WAL segment, just before or after the high-water mark is durable.
+    /// Sometimes crashes a node that opens a WAL segment, just before or after the high-water mark
+    /// is durable.
     pub(super) fn aim_at_opening(&mut self, id: u32) {
         if self.conditions.aims && self.is_faulty() && self.aims.u32(..24) == 0 {
             self.crash_briefly(id);
         }
     }
 
-    /// Sometimes cuts off a leader whose snapshot is about to reach a follower that has unloaded its state for it. The
-    /// follower must then reload its own snapshot.
+    /// Sometimes cuts off a leader whose snapshot is about to reach a follower that has unloaded
+    /// its state for it. The follower must then reload its own snapshot.
     pub(super) fn aim_at_unloaded(&mut self, from: u32, to: EngineId, frame: &[u8]) {
         if self.host.is_none() || !self.is_faulty() {
             return;
@@ -187,8 +191,8 @@ impl World {
         }
     }
 
-    /// If an old leader has not noticed an election, makes idle clients write to the new leader and read from the old
-    /// one.
+    /// If an old leader has not noticed an election, makes idle clients write to the new leader and
+    /// read from the old one.
     fn use_two_leaders(&mut self, group: GroupId, elected: u32) {
         let mut others = self.replicas(group).filter(|(id, _)| *id != elected);
         let Some((deposed, _)) = others.find(|(_, shard)| shard.raft().is_leader()) else { return };
@@ -201,13 +205,14 @@ impl World {
     /// Tests that a leader does not extend its lease with stale heartbeat acknowledgements:
     ///
     /// 1. The leader is paused right after it sends a round of heartbeats.
-    /// 2. Once the acknowledgements are in its inbox, it is cut off from its peers, but not from clients.
-    /// 3. It resumes, and handles the acknowledgements and new requests in one iteration. Another node may lead by
-    ///    then.
+    /// 2. Once the acknowledgements are in its inbox, it is cut off from its peers, but not from
+    ///    clients.
+    /// 3. It resumes, and handles the acknowledgements and new requests in one iteration. Another
+    ///    node may lead by then.
     fn pause_leader(&mut self, leader: u32) {
         let clock = &self.clocks[leader as usize];
-        // Find the time of the next round of heartbeats. All groups of a node send them at multiples of `HEARTBEAT` on
-        // the node's clock.
+        // Find the time of the next round of heartbeats. All groups of a node send them at
+        // multiples of `HEARTBEAT` on the node's clock.
         let every = HEARTBEAT.as_nanos() as u64;
         let round = Time((clock.read(self.now).0 / every + 1) * every);
         let sent = clock.true_time_of(round).since(self.now) + Duration::from_micros(25);
@@ -234,9 +239,9 @@ impl World {
         self.schedule(soon + back, Event::Start { node });
     }
 
-    /// Cuts a node, ideally a leader, off in two steps: first from one voter, then from the remaining nodes. Those
-    /// nodes may restart at the second step. This tests that no new leader is elected before the old leader's lease
-    /// ends.
+    /// Cuts a node, ideally a leader, off in two steps: first from one voter, then from the
+    /// remaining nodes. Those nodes may restart at the second step. This tests that no new leader
+    /// is elected before the old leader's lease ends.
     fn isolate_in_steps(&mut self, at: Duration, isolated: u32) {
         let nodes = self.nodes.len() as u32;
         let first = (isolated + self.faults.u32(1..nodes)) % nodes;
@@ -261,9 +266,10 @@ impl World {
 
     /// Tests that a node does not vote right after a restart:
     ///
-    /// 1. The meta shard's leader A is cut off from voter B. The shard is idle, so B's log stays complete, and B keeps
-    ///    requesting votes. Voter C still hears A, and refuses.
-    /// 2. C restarts, and is cut off from A. A's lease relies on C's earlier acknowledgement, so C must still refuse.
+    /// 1. The meta shard's leader A is cut off from voter B. The shard is idle, so B's log stays
+    ///    complete, and B keeps requesting votes. Voter C still hears A, and refuses.
+    /// 2. C restarts, and is cut off from A. A's lease relies on C's earlier acknowledgement, so C
+    ///    must still refuse.
     fn restart_last_voter(&mut self) {
         let replicas = self.replicas(GroupId::META);
         let replicas = replicas.map(|(id, shard)| (id, shard.raft().is_leader()));
@@ -291,7 +297,8 @@ impl World {
         self.schedule(then + Duration::from_millis(200), HEAL);
     }
 
-    /// Temporarily cuts a node off from all its peers. The node may be a leader whose slow clock prolongs its lease.
+    /// Temporarily cuts a node off from all its peers. The node may be a leader whose slow clock
+    /// prolongs its lease.
     pub(super) fn isolate(&mut self, at: Duration, isolated: u32) {
         let others = self.all().filter(|other| *other != isolated);
         let blocked = others.flat_map(|other| [(isolated, other), (other, isolated)]).collect();
@@ -301,20 +308,22 @@ impl World {
         self.schedule(at + lasts, HEAL);
     }
 
-    /// Replaces the set of blocked links. Buffered frames then arrive all at once and in order, or are all lost, as
-    /// after a reconnect.
+    /// Replaces the set of blocked links. Buffered frames then arrive all at once and in order, or
+    /// are all lost, as after a reconnect.
     pub(super) fn set_links(&mut self, blocked: Vec<(u32, u32)>, buffers: bool) {
         (self.blocked, self.buffers) = (blocked.into_iter().collect(), buffers);
         let is_lost = self.network.u32(..3) == 0;
         for event in std::mem::take(&mut self.buffered) {
             if !is_lost {
-                // Retry the delivery. `on_peer_frame` buffers or drops the frame if its link is still blocked.
+                // Retry the delivery. `on_peer_frame` buffers or drops the frame if its link is
+                // still blocked.
                 self.schedule(Duration::ZERO, event);
             }
         }
     }
 
-    /// Randomly chooses links to block: all links of one node, only that node's outgoing links, or an arbitrary set.
+    /// Randomly chooses links to block: all links of one node, only that node's outgoing links, or
+    /// an arbitrary set.
     pub(super) fn cut(&mut self) -> Vec<(u32, u32)> {
         let nodes = self.all();
         let all = self.all().flat_map(|a| nodes.clone().map(move |b| (a, b)));
@@ -330,9 +339,9 @@ impl World {
     pub(super) fn stop_faults(&mut self) {
         self.blocked.clear();
         self.buffered.clear();
-        // Speed up snapshots so that the clients can finish. Freeing a WAL segment takes a snapshot of every group, and
-        // splits create many groups. With the smallest WAL and the slowest snapshots, session renewals alone would fill
-        // the WAL faster than it is freed.
+        // Speed up snapshots so that the clients can finish. Freeing a WAL segment takes a snapshot
+        // of every group, and splits create many groups. With the smallest WAL and the slowest
+        // snapshots, session renewals alone would fill the WAL faster than it is freed.
         if self.options.has(Feature::Splits) {
             self.conditions.save_millis_max = self.conditions.save_millis_max.min(150);
         }

@@ -1,5 +1,5 @@
-//! The memory and disk of the nodes' hosts, in the runs that measure them, and the reads of snapshots by which a node saves
-//! memory.
+//! The memory and disk of the nodes' hosts, in the runs that measure them, and the reads of
+//! snapshots by which a node saves memory.
 
 use super::World;
 use super::events::{Event, Incoming};
@@ -11,14 +11,16 @@ use engine::ids::{GroupId, Index};
 use engine::time::{Duration, Time};
 use wire::random::Random;
 
-/// As in the server, a poll leads to a measurement only if free memory or disk space has moved, or the last one is old.
+/// As in the server, a poll leads to a measurement only if free memory or disk space has moved, or
+/// the last one is old.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
 /// The size of a WAL segment in a tight run, in bytes.
 pub(super) const TIGHT_SEGMENT_BYTES: u64 = 64 << 10;
 /// The budget of a small cluster in a tight run, in bytes.
 const TIGHT_BUDGET_MIN: u64 = 384 << 10;
-/// The least share of one shard in the budget of a tight run, in bytes. It fits a few of the largest items.
+/// The least share of one shard in the budget of a tight run, in bytes. It fits a few of the
+/// largest items.
 const TIGHT_SHARE_MIN: u64 = 24 << 10;
 /// The number of snapshot bytes that are read at a time.
 const SNAPSHOT_PIECE: usize = 16 << 10;
@@ -38,7 +40,8 @@ pub(super) struct DiskUse {
     pub all: u64,
 }
 
-/// The cluster's budget for the cache in a tight run, which is also that for message bodies, in bytes.
+/// The cluster's budget for the cache in a tight run, which is also that for message bodies, in
+/// bytes.
 pub(super) fn tight_budget(layout: Layout) -> u64 {
     TIGHT_BUDGET_MIN.max(TIGHT_SHARE_MIN * u64::from(layout.target))
 }
@@ -65,7 +68,8 @@ impl Host {
         Host { memory: tight_budget(layout) * 11, disk: (16 << 20) * u64::from(layout.engines) }
     }
 
-    /// The most segments to which an engine's WAL may grow in a tight run. All WALs together take a third of the disk.
+    /// The most segments to which an engine's WAL may grow in a tight run. All WALs together take a
+    /// third of the disk.
     pub(super) fn segments_ceiling(self, layout: Layout) -> u32 {
         (self.disk / 3 / TIGHT_SEGMENT_BYTES / u64::from(layout.engines)).min(12) as u32
     }

@@ -1,10 +1,11 @@
 //! The simulated world: nodes, disks, the network and the faults that hit them.
 //!
-//! [`World`] is the state of a run, and each file here adds the methods for one job. Start with `run.rs`, which has the phases of a
-//! run, and `scheduler.rs`, which has the event loop. The clients of each feature plug in through `workloads`.
+//! [`World`] is the state of a run, and each file here adds the methods for one job. Start with
+//! `run.rs`, which has the phases of a run, and `scheduler.rs`, which has the event loop. The
+//! clients of each feature plug in through `workloads`.
 //!
-//! Each source of randomness has its own stream. The order of draws and of scheduled events determines the trace hash, so a
-//! refactoring must preserve both.
+//! Each source of randomness has its own stream. The order of draws and of scheduled events
+//! determines the trace hash, so a refactoring must preserve both.
 
 mod actors;
 mod conditions;
@@ -132,7 +133,8 @@ struct World {
     flood: Option<Flood>,
     /// The random stream for delays between a node's engines, and for faults of single engines.
     siblings: Random,
-    /// The random stream for the engine count of a starting node. `None` in seeds where engine counts never change.
+    /// The random stream for the engine count of a starting node. `None` in seeds where engine
+    /// counts never change.
     regroups: Option<Random>,
     /// The number of write floods started so far.
     flooded: u32,

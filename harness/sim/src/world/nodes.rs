@@ -1,6 +1,8 @@
-//! The nodes: their startup, their crashes, their loop iterations and the execution of their effects.
+//! The nodes: their startup, their crashes, their loop iterations and the execution of their
+//! effects.
 //!
-//! Like the server's event loop, an iteration feeds the whole inbox to the engine, calls `end_turn`, and performs the effects.
+//! Like the server's event loop, an iteration feeds the whole inbox to the engine, calls
+//! `end_turn`, and performs the effects.
 
 use super::World;
 use super::actors::backups::BACKUP_CLIENT;
@@ -35,7 +37,8 @@ use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::peer::{BudgetGrant, BudgetReport};
 use wire::peer::{Join, Probe};
 
-/// During the fault phase, one in this many probes and budget messages is delayed, so that later frames overtake it.
+/// During the fault phase, one in this many probes and budget messages is delayed, so that later
+/// frames overtake it.
 const UNLOGGED_LATE_ONE_IN: u32 = 3;
 /// The longest extra delay of a duplicate frame or a late unlogged message, in milliseconds.
 const LATER_MILLIS_MAX: u64 = 800;
@@ -57,7 +60,8 @@ impl World {
         slot.turn_at = slot.turn_at.min(earliest);
     }
 
-    /// Returns when the next loop iteration is due, and which engine runs it. The lowest engine id wins a tie.
+    /// Returns when the next loop iteration is due, and which engine runs it. The lowest engine id
+    /// wins a tie.
     pub(super) fn next_turn(&self) -> (Time, EngineId) {
         let mut next = (Time::MAX, EngineId { node: u32::MAX, engine: 0 });
         for (node, of) in (0..).zip(&self.nodes) {
@@ -118,7 +122,8 @@ impl World {
                 }
                 Incoming::CreateReplica(group, incarnation) => {
                     let (header, body) = join(*group, *incarnation);
-                    // Name any peer as the sender. The engine does not check that a `Join` comes from the leader.
+                    // Name any peer as the sender. The engine does not check that a `Join` comes
+                    // from the leader.
                     let peer = NodeId(1 + (id + 1) % INITIAL_MEMBERS);
                     engine.on(now, Input::Peer { peer, header, body: &body }, effects);
                 }
@@ -229,7 +234,8 @@ impl World {
         if outdated.is_some() { self.leave_behind(id) } else { self.check_levels(id) }
     }
 
-    /// Checks an engine's output on client connection `index`, and sends it to the actor that uses that connection.
+    /// Checks an engine's output on client connection `index`, and sends it to the actor that uses
+    /// that connection.
     fn send_answers(
         &mut self,
         at: EngineId,
@@ -273,7 +279,8 @@ impl World {
         Ok(())
     }
 
-    /// Closes the connections that an engine asks to close, as a node does after it has sent the replies.
+    /// Closes the connections that an engine asks to close, as a node does after it has sent the
+    /// replies.
     fn close_connections(&mut self, at: EngineId, effects: &mut Effects) -> Result<(), String> {
         let engine = self.engine(at).expect("only a live engine has effects");
         let seen = Observation { now: self.now, at, engine };
@@ -339,7 +346,8 @@ impl World {
         }
     }
 
-    /// Saves a member list in the node's manifest if its epoch is higher than that of the saved list.
+    /// Saves a member list in the node's manifest if its epoch is higher than that of the saved
+    /// list.
     fn save_member_list(&mut self, id: u32, nodes: &[u8]) {
         let epoch = |nodes: &[u8]| Meta::restore(nodes).map_or(0, |nodes| nodes.epoch());
         let member_list = &mut self.nodes[id as usize].member_list;
@@ -374,8 +382,9 @@ impl World {
         self.schedule(takes, Event::Written { engine_id: at, incarnation, position });
     }
 
-    /// Schedules the write of one copy of the WAL's high-water mark after a new segment is opened, and sometimes a
-    /// crash during it. The engine learns of the sync only after all copies are written.
+    /// Schedules the write of one copy of the WAL's high-water mark after a new segment is opened,
+    /// and sometimes a crash during it. The engine learns of the sync only after all copies are
+    /// written.
     fn write_high_water(&mut self, at: EngineId, position: Position) {
         self.sync(at, position);
         self.aim_at_opening(at.node);
@@ -405,8 +414,8 @@ impl World {
         };
         let incarnation = self.nodes[to.node as usize].incarnation;
         for copy in 0..copies {
-            // Add an extra delay to each duplicate, and to some of the unlogged messages between shard leaders. Those are
-            // sent again, so even a long delay does not stall the cluster.
+            // Add an extra delay to each duplicate, and to some of the unlogged messages between
+            // shard leaders. Those are sent again, so even a long delay does not stall the cluster.
             let is_late = may_be_late && self.network.u32(..UNLOGGED_LATE_ONE_IN) == 0;
             let later = copy > 0 || is_late;
             let later = if later { self.network.u64(..LATER_MILLIS_MAX) } else { 0 };
@@ -437,7 +446,8 @@ impl World {
         event_log::line(self.now, format_args!("node {} starts", id + 1));
         self.choose_build(id);
         self.regroup(id)?;
-        // Break the clients' connections to this node, because the frames that they sent while it was down are lost.
+        // Break the clients' connections to this node, because the frames that they sent while it
+        // was down are lost.
         self.disconnect_clients(id);
         self.nodes[id as usize].measured = None;
         let ids: Vec<EngineId> = self.layout.engine_ids(id).collect();
@@ -507,7 +517,8 @@ impl World {
         }
     }
 
-    /// Breaks and reconnects a link from an engine of node `a` to node `b`. Frames in flight may still arrive.
+    /// Breaks and reconnects a link from an engine of node `a` to node `b`. Frames in flight may
+    /// still arrive.
     pub(super) fn relink(&mut self, engine: u32, [a, b]: [u32; 2]) {
         let near = EngineId { node: a, engine: engine % self.layout.engines_of(a) };
         let far = self.layout.linked(near, b).last().expect("an engine has a link to every peer");
@@ -522,8 +533,8 @@ impl World {
         Incarnation([if self.nodes[id as usize].is_initial { id as u8 + 1 } else { 0xaa }; 16])
     }
 
-    /// Returns a secret that differs for each engine and each restart. If replicated state wrongly depends on the
-    /// secret, the replicas then diverge, which the checkers detect.
+    /// Returns a secret that differs for each engine and each restart. If replicated state wrongly
+    /// depends on the secret, the replicas then diverge, which the checkers detect.
     pub(super) fn secret(&self, EngineId { node, engine }: EngineId) -> Secret {
         let (incarnation, mut bits) = (self.nodes[node as usize].incarnation, [0; 16]);
         let of_engine = u64::from(node) << 32 | u64::from(engine) << 24 | incarnation;
@@ -582,8 +593,8 @@ impl World {
         }
     }
 
-    /// Stops a node after a disk error, and schedules its restart. Unsynced writes survive at random, as in a power
-    /// failure.
+    /// Stops a node after a disk error, and schedules its restart. Unsynced writes survive at
+    /// random, as in a power failure.
     pub(super) fn stop(&mut self, id: u32) {
         self.nodes[id as usize].sync_fails = false;
         self.stopped += 1;
@@ -592,7 +603,8 @@ impl World {
         self.schedule(back, Event::Start { node: id });
     }
 
-    /// Returns true if the node has disk space for a new file. If its disk is full, stops the node and returns false.
+    /// Returns true if the node has disk space for a new file. If its disk is full, stops the node
+    /// and returns false.
     pub(super) fn has_space(&mut self, id: u32) -> bool {
         let has = self.now >= self.nodes[id as usize].full_until;
         if !has {

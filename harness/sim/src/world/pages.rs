@@ -1,11 +1,12 @@
-//! Simulates the page files that store message bodies. Their I/O can be slow, their disk may be full, and on one node
-//! reads sometimes fail. Two invariants are checked:
+//! Simulates the page files that store message bodies. Their I/O can be slow, their disk may be
+//! full, and on one node reads sometimes fail. Two invariants are checked:
 //!
-//! - Each page that a recorded snapshot refers to, and that is still in use, is on that node's disk.
+//! - Each page that a recorded snapshot refers to, and that is still in use, is on that node's
+//!   disk.
 //! - At the end of the run, no file remains for a page that is not in use.
 //!
-//! Permanent damage loses messages by design, which the other checkers forbid, so it is tested separately
-//! (`drills/pages.rs`).
+//! Permanent damage loses messages by design, which the other checkers forbid, so it is tested
+//! separately (`drills/pages.rs`).
 
 use super::World;
 use super::events::{Event, Incoming};
@@ -19,7 +20,8 @@ use engine::time::{Duration, Time};
 use std::collections::{BTreeMap, VecDeque};
 use wire::random::Random;
 
-/// On the node with an unreliable disk, one in this many reads fails, and about as many return a flipped bit.
+/// On the node with an unreliable disk, one in this many reads fails, and about as many return a
+/// flipped bit.
 const FAILS_ONE_IN: u32 = 10;
 /// On average, one in this many disk operations on queue pages is slow.
 const SLOW_ONE_IN: u32 = 16;
@@ -172,7 +174,8 @@ impl World {
         self.arrive(at, incarnation, Incoming::PageLoaded(group, page, file));
     }
 
-    /// Returns a group's pages that are in use, each with the index of the log entry that sealed it.
+    /// Returns a group's pages that are in use, each with the index of the log entry that sealed
+    /// it.
     fn pages_of(&self, group: GroupId) -> Option<&BTreeMap<u64, engine::ids::Index>> {
         Some(&self.invariants.models.get(group.shard()? as usize)?.topics.pages)
     }
@@ -182,8 +185,8 @@ impl World {
         let files = &self.slot(at).disk.pages.files;
         for shard in self.engine(at).into_iter().flat_map(|engine| engine.shards()) {
             let (group, index, node) = (shard.group(), shard.snapshot_index(), at.node + 1);
-            // Until its split takes effect, a child shard uses its parent's pages. So fall back to the parent's pages
-            // in use.
+            // Until its split takes effect, a child shard uses its parent's pages. So fall back to
+            // the parent's pages in use.
             let used =
                 self.pages_of(group).or(self.pages_of(self.invariants.splits.source(group, index)));
             for (page, sealed) in used.into_iter().flatten() {
@@ -197,8 +200,8 @@ impl World {
         Ok(())
     }
 
-    /// Describes a leftover file of an unused page, if any. Files of pages that are still in use may remain at the end
-    /// of a run, because nobody drains the fuzzer's queues.
+    /// Describes a leftover file of an unused page, if any. Files of pages that are still in use
+    /// may remain at the end of a run, because nobody drains the fuzzer's queues.
     pub(super) fn page_left(&self) -> Option<String> {
         self.engines().find_map(|(at, _)| {
             let is_spent = |(group, page): &&(GroupId, u64)| {

@@ -1,9 +1,9 @@
 //! Nodes that restart with another number of engines.
 //!
-//! In some seeds, a starting node asks for a random engine count. It then *regroups*: it redistributes its Raft groups'
-//! data over one WAL per new engine, with the same functions as the server. The new WALs must replay exactly the
-//! records of the old ones. Each node chooses by itself, so this also tests clusters whose nodes have unequal engine
-//! counts.
+//! In some seeds, a starting node asks for a random engine count. It then *regroups*: it
+//! redistributes its Raft groups' data over one WAL per new engine, with the same functions as the
+//! server. The new WALs must replay exactly the records of the old ones. Each node chooses by
+//! itself, so this also tests clusters whose nodes have unequal engine counts.
 
 use super::World;
 use super::disk::Disk;
@@ -17,7 +17,8 @@ use wire::random::Random;
 /// Nodes change their engine count in one of every `SEEDS_ONE_IN` simulation runs.
 const SEEDS_ONE_IN: u32 = 3;
 
-/// Returns the random generator for changes of the engine count, or `None` if this run has no such changes.
+/// Returns the random generator for changes of the engine count, or `None` if this run has no such
+/// changes.
 pub(super) fn rng_of(options: &Options, layout: Layout) -> Option<Random> {
     let mut rng = Random::new(options.seed ^ 0x7265_6772_6f75_7000);
     // The disk of a tight run has no room for further WALs.
@@ -29,8 +30,8 @@ pub(super) fn rng_of(options: &Options, layout: Layout) -> Option<Random> {
 impl World {
     /// Sometimes changes the engine count of a node that is about to start.
     pub(super) fn regroup(&mut self, id: u32) -> Result<(), Failure> {
-        // Skip a node with a corrupted disk. `on_corrupted` expects the damage on a particular engine's disk, and
-        // regrouping replaces those disks.
+        // Skip a node with a corrupted disk. `on_corrupted` expects the damage on a particular
+        // engine's disk, and regrouping replaces those disks.
         let is_corrupted =
             self.nodes[id as usize].slots.iter().any(|slot| slot.corrupted.is_some());
         let may_regroup = self.is_faulty() && !is_corrupted;

@@ -44,7 +44,8 @@ pub fn run(options: Options) -> Result<Report, Failure> {
     world.check_empty()?;
     world.check_forgetting()?;
 
-    // These slow checks are unrelated to splits, to the cluster's size, and to the features that the model does not follow.
+    // These slow checks are unrelated to splits, to the cluster's size, and to the features that
+    // the model does not follow.
     if options.features.are_modelled() && !options.has(Feature::Splits) && world.layout.is_small() {
         world.check_memory()?;
         world.check_outage()?;
@@ -83,8 +84,8 @@ impl World {
             self.schedule(Duration::from_millis(300), Event::ShardMessages);
         }
 
-        // A run with splits omits backups, the subscriber and the fuzzer, because they know only the shards that exist
-        // at bootstrap.
+        // A run with splits omits backups, the subscriber and the fuzzer, because they know only
+        // the shards that exist at bootstrap.
         if options.has(Feature::Splits) {
             return self.schedule(Duration::from_millis(500), Event::Grow);
         }

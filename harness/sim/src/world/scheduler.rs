@@ -33,7 +33,8 @@ impl World {
         self.events.push(Reverse((at, self.number, place)));
     }
 
-    /// Runs the simulation up to `end`. At equal times, events come first, then engines, then clients.
+    /// Runs the simulation up to `end`. At equal times, events come first, then engines, then
+    /// clients.
     pub(super) fn until(&mut self, end: Time) -> Result<(), Failure> {
         loop {
             let event = self.events.peek().map_or(Time::MAX, |Reverse((at, ..))| *at);
@@ -154,8 +155,8 @@ impl World {
     }
 
     fn on_peer_frame(&mut self, from: u32, to: EngineId, incarnation: u64, frame: Vec<u8>) {
-        // Drop the frame if its receiver has crashed or restarted since it was sent. A crash of the sender does not
-        // affect the frame.
+        // Drop the frame if its receiver has crashed or restarted since it was sent. A crash of the
+        // sender does not affect the frame.
         if self.nodes[to.node as usize].incarnation != incarnation {
         } else if !self.blocked.contains(&(from, to.node)) {
             self.aim_at_unloaded(from, to, &frame);
@@ -166,8 +167,8 @@ impl World {
     }
 
     fn on_request_frame(&mut self, to: EngineId, conn: ConnId, incarnation: u64, frame: Vec<u8>) {
-        // Drop a workload's frame if its connection broke while the frame was in flight. The other actors, such as the
-        // fuzzer, keep track of their own connections.
+        // Drop a workload's frame if its connection broke while the frame was in flight. The other
+        // actors, such as the fuzzer, keep track of their own connections.
         if let Some(sender) = self.sender_of(conn.index) {
             if self.connected(to, conn.index) != Some(conn) {
                 return;
@@ -177,7 +178,8 @@ impl World {
         self.arrive(to, incarnation, Incoming::Request(conn, frame));
     }
 
-    /// True if a file write succeeds: the node has not restarted since the write began, and its disk has space.
+    /// True if a file write succeeds: the node has not restarted since the write began, and its
+    /// disk has space.
     fn finishes_write(&mut self, node: u32, incarnation: u64) -> bool {
         self.nodes[node as usize].incarnation == incarnation && self.has_space(node)
     }

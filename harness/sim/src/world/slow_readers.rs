@@ -1,4 +1,5 @@
-//! Clients that stop reading for a while. An engine must then defer its large replies, and send them once there is room.
+//! Clients that stop reading for a while. An engine must then defer its large replies, and send
+//! them once there is room.
 
 use super::World;
 use super::events::{Event, Incoming};

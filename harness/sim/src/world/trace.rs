@@ -1,11 +1,12 @@
-//! The trace hash, which covers every step of a run in order. Two runs with the same hash behaved identically.
+//! The trace hash, which covers every step of a run in order. Two runs with the same hash behaved
+//! identically.
 
 use super::events::Event;
 use crate::layout::EngineId;
 use engine::time::Time;
 
-/// The codes that represent an engine's loop iteration and a client's step in the trace hash. They differ from the
-/// codes of all `Event` variants.
+/// The codes that represent an engine's loop iteration and a client's step in the trace hash. They
+/// differ from the codes of all `Event` variants.
 pub(super) const TURN: u64 = 0xfe;
 pub(super) const CLIENT_STEP: u64 = 0xff;
 

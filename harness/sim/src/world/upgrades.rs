@@ -1,15 +1,15 @@
 //! A rolling upgrade under load and faults.
 //!
-//! The nodes start with a build that supports only the oldest feature level. At each restart a node may
-//! get the newer build, or be rolled back to the older one.
+//! The nodes start with a build that supports only the oldest feature level. At each restart a node
+//! may get the newer build, or be rolled back to the older one.
 //!
-//! To make the builds differ, the simulator pretends that `CacheDelete` was added in the newest level. The older build
-//! refuses a delete both as a request and as a log entry. The newer build executes a delete once the shard has reached
-//! the newest level.
+//! To make the builds differ, the simulator pretends that `CacheDelete` was added in the newest
+//! level. The older build refuses a delete both as a request and as a log entry. The newer build
+//! executes a delete once the shard has reached the newest level.
 //!
-//! The cluster raises its level only after every node has reported support for the new one. So a node's build can be
-//! too old for the cluster only after a rollback. The run fails if that happens to a node that never ran the newer
-//! build.
+//! The cluster raises its level only after every node has reported support for the new one. So a
+//! node's build can be too old for the cluster only after a rollback. The run fails if that happens
+//! to a node that never ran the newer build.
 
 use super::World;
 use super::events::Event;
@@ -61,7 +61,8 @@ impl World {
         Kinds::of_build(self.nodes[id as usize].build.level, CacheDelete::KIND, Level::NEWEST)
     }
 
-    /// Restarts a node with the newer build, because its build is too old for the cluster's feature level.
+    /// Restarts a node with the newer build, because its build is too old for the cluster's feature
+    /// level.
     pub(super) fn leave_behind(&mut self, id: u32) -> Result<(), Failure> {
         let build = &mut self.nodes[id as usize].build;
         if build.newest < Level::NEWEST {

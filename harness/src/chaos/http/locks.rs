@@ -1,11 +1,12 @@
-//! HTTP workers that wait for locks, renew them, and write to a resource that rejects stale fencing tokens.
+//! HTTP workers that wait for locks, renew them, and write to a resource that rejects stale fencing
+//! tokens.
 //!
-//! A holder counts its lock's TTL from the time at which it sent its last successful acquire or renewal. Until that TTL
-//! ends, the resource must accept the holder's writes. A refusal means that the lock had two holders, or that a fencing
-//! token decreased.
+//! A holder counts its lock's TTL from the time at which it sent its last successful acquire or
+//! renewal. Until that TTL ends, the resource must accept the holder's writes. A refusal means that
+//! the lock had two holders, or that a fencing token decreased.
 //!
-//! Some holders stall beyond their TTL, so that every run has writes under expired locks. Some ignore the reply that
-//! grants a lock, as if it had been lost.
+//! Some holders stall beyond their TTL, so that every run has writes under expired locks. Some
+//! ignore the reply that grants a lock, as if it had been lost.
 
 use super::shared::{FINISH_MAX, Phase, Reply, State, Worker};
 use crate::checks::{Belief, Violation, Writer, Written, lists_its_grant};
@@ -75,10 +76,12 @@ fn release(worker: &mut Worker, name: u32, token: &str) {
     worker.call(&format!("POST {}/release?token={token}", path(name)), "");
 }
 
-/// Waits for a random lock, with up to 3 long polls. Returns the lock's number and the reply if the lock was granted.
+/// Waits for a random lock, with up to 3 long polls. Returns the lock's number and the reply if the
+/// lock was granted.
 ///
-/// If `is_keyed`, the request has an idempotency key. Half of the keyed requests use `keep_place`, to stay in the wait
-/// queue between polls. One in `DROPPED_ONE_IN` is sent again after the grant, as if the reply had been lost.
+/// If `is_keyed`, the request has an idempotency key. Half of the keyed requests use `keep_place`,
+/// to stay in the wait queue between polls. One in `DROPPED_ONE_IN` is sent again after the grant,
+/// as if the reply had been lost.
 fn acquire(worker: &mut Worker, owner: &str, is_keyed: bool) -> Option<(u32, Reply)> {
     let name = worker.random.u32(0..NAMES);
     let mut line = format!("POST {}?wait=700ms&{owner}", path(name));
@@ -125,8 +128,8 @@ pub fn in_session(mut worker: Worker) {
         }
         session.release_listed(&mut worker);
     }
-    // Check that every lock becomes free. The session is kept open, so that its expiry cannot hide a grant that the
-    // worker failed to release.
+    // Check that every lock becomes free. The session is kept open, so that its expiry cannot hide
+    // a grant that the worker failed to release.
     let deadline = Instant::now() + FINISH_MAX;
     while let Some(name) = (0..NAMES).find(|name| !is_free(&mut worker, *name)) {
         if !worker.is(Phase::Finishing) || Instant::now() > deadline {
@@ -155,13 +158,14 @@ fn fence_of(grant: &Value) -> Option<u64> {
 #[derive(Default)]
 struct Session {
     id: String,
-    /// The note that this session attaches to its grants, so that it can recognize them when it inspects a lock.
+    /// The note that this session attaches to its grants, so that it can recognize them when it
+    /// inspects a lock.
     note: String,
 }
 
 impl Session {
-    /// Renews the session, first opening one if none is open. Returns the time until which the session is guaranteed to
-    /// live.
+    /// Renews the session, first opening one if none is open. Returns the time until which the
+    /// session is guaranteed to live.
     fn renew(&mut self, worker: &mut Worker) -> Option<Instant> {
         if self.id.is_empty() {
             let line = worker.keyed(&format!("POST /v1/sessions?ttl={}s", TTL.as_secs()));
@@ -179,17 +183,18 @@ impl Session {
     /// Inspects a lock, and returns the fencing token of its grant if this session is the holder.
     fn holds(&self, worker: &mut Worker, name: u32) -> Option<u64> {
         let holder = show(worker, name)?["held"].get(0)?.clone();
-        // Ignore a provisional grant, because `release_listed` compares this result with the session's list of locks,
-        // which omits such grants. A grant is provisional if a `keep_place` waiter got the lock between two long polls,
-        // and has not polled again. It has an expiry time, `left_ms`. This session's other grants have none, because it
-        // never asks for a lease.
+        // Ignore a provisional grant, because `release_listed` compares this result with the
+        // session's list of locks, which omits such grants. A grant is provisional if a
+        // `keep_place` waiter got the lock between two long polls, and has not polled again. It has
+        // an expiry time, `left_ms`. This session's other grants have none, because it never asks
+        // for a lease.
         fence_of(&holder)
             .filter(|_| holder["left_ms"].is_null())
             .filter(|_| holder["note"].as_str().is_some_and(|it| it.ends_with(&self.note)))
     }
 
-    /// Lists the session's locks, checks that the list agrees with an inspection of each lock, and releases the listed
-    /// locks.
+    /// Lists the session's locks, checks that the list agrees with an inspection of each lock, and
+    /// releases the listed locks.
     fn release_listed(&self, worker: &mut Worker) -> Option<()> {
         if self.id.is_empty() {
             return None;

@@ -1,10 +1,13 @@
-//! The HTTP clients of a chaos run. Each *worker* is a thread that sends requests to the nodes in round-robin order, as
-//! a load balancer would, and retries a failed request at the next node.
+//! The HTTP clients of a chaos run. Each *worker* is a thread that sends requests to the nodes in
+//! round-robin order, as a load balancer would, and retries a failed request at the next node.
 //!
-//! - [`locks`]: lock holders with and without a session, which write to a resource that checks fencing tokens.
+//! - [`locks`]: lock holders with and without a session, which write to a resource that checks
+//!   fencing tokens.
 //! - [`counters`]: increments with idempotency keys.
-//! - [`queue`]: a producer with idempotency keys, and a consumer that extends, acks or abandons its deliveries.
-//! - [`balancer`], [`shared`] and [`report`]: the round robin, the workers' common state, and the result.
+//! - [`queue`]: a producer with idempotency keys, and a consumer that extends, acks or abandons its
+//!   deliveries.
+//! - [`balancer`], [`shared`] and [`report`]: the round robin, the workers' common state, and the
+//!   result.
 
 mod balancer;
 mod counters;

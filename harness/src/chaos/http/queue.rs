@@ -1,4 +1,5 @@
-//! The producer and the consumer of one queue. With a single consumer, the checker sees deliveries and acks in their true order.
+//! The producer and the consumer of one queue. With a single consumer, the checker sees deliveries
+//! and acks in their true order.
 
 use super::shared::{FINISH_MAX, Phase, Worker};
 use serde_json::Value;
@@ -6,7 +7,8 @@ use std::time::{Duration, Instant};
 
 const QUEUE: &str = "/v1/queues/chaos-http-queue";
 const VISIBILITY: &str = "visibility=2s";
-/// Once the queue has stayed empty for this long, the consumer assumes that no delivery is still in flight.
+/// Once the queue has stayed empty for this long, the consumer assumes that no delivery is still in
+/// flight.
 const EMPTY_FOR: Duration = Duration::from_secs(4);
 /// One in this many acknowledged pushes is sent again, as if its reply had been lost.
 const REPEATED_ONE_IN: u64 = 4;
@@ -55,7 +57,8 @@ pub fn consume(mut worker: Worker) {
     }
 }
 
-/// Receives and handles one batch of messages. Returns the batch's size, or `None` if no node answered.
+/// Receives and handles one batch of messages. Returns the batch's size, or `None` if no node
+/// answered.
 fn pop(worker: &mut Worker) -> Option<usize> {
     worker.pause();
     let reply = worker.succeeds(&format!("POST {QUEUE}/pop?wait=1s&max=8&{VISIBILITY}"), "")?;

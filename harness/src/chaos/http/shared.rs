@@ -10,7 +10,8 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use wire::random::Random;
 
-/// The time after which a worker gives up on a request. It is shorter than the longest faults, so some outcomes stay unknown.
+/// The time after which a worker gives up on a request. It is shorter than the longest faults, so
+/// some outcomes stay unknown.
 const RETRY_FOR: Duration = Duration::from_secs(10);
 /// The time limit for each check that a worker makes at the end of the run.
 pub const FINISH_MAX: Duration = Duration::from_secs(45);
@@ -129,7 +130,8 @@ impl Worker {
         format!("{line}\nIdempotency-Key: {}-{:x}", self.id, self.random.draw())
     }
 
-    /// Sends a request to one node after another until one gives a definite answer. `None` means that the outcome is unknown.
+    /// Sends a request to one node after another until one gives a definite answer. `None` means
+    /// that the outcome is unknown.
     pub fn call(&mut self, line: &str, body: &str) -> Option<Reply> {
         let deadline = Instant::now() + RETRY_FOR;
         while Instant::now() < deadline && !self.is(Phase::Aborted) {

@@ -42,8 +42,8 @@ impl Impairment {
     }
 }
 
-/// The helper processes that emulate one network link. They end when this value is dropped, or when this process exits
-/// and so closes their standard input.
+/// The helper processes that emulate one network link. They end when this value is dropped, or when
+/// this process exits and so closes their standard input.
 #[derive(Debug)]
 pub(super) struct Wire {
     programs: Vec<Child>,
@@ -51,7 +51,8 @@ pub(super) struct Wire {
 }
 
 impl Wire {
-    /// Inserts a link with delay and packet loss between a port and its bridge, in the network namespace `switch`.
+    /// Inserts a link with delay and packet loss between a port and its bridge, in the network
+    /// namespace `switch`.
     pub(super) fn insert(
         switch: &str,
         port: &str,
@@ -82,8 +83,8 @@ impl Wire {
         Ok(wire)
     }
 
-    /// Starts a helper program, and waits until the program has attached to its tap device and the virtual switch is
-    /// listening.
+    /// Starts a helper program, and waits until the program has attached to its tap device and the
+    /// virtual switch is listening.
     fn start(&mut self, switch: &str, tap: &str, words: &[&str]) -> Result<(), ChaosError> {
         let failed = |why| ChaosError::Tool { what: words.join(" "), why };
         let mut command = Command::new("ip");

@@ -1,8 +1,8 @@
-//! Redis clients that take a lock with `SET NX PX` and a unique token. They extend and release it with scripts that act
-//! only if the key still has that token.
+//! Redis clients that take a lock with `SET NX PX` and a unique token. They extend and release it
+//! with scripts that act only if the key still has that token.
 //!
-//! Some holders stall beyond their TTL. Their locks must expire, and their later attempts to extend or release must not
-//! affect the next holder.
+//! Some holders stall beyond their TTL. Their locks must expire, and their later attempts to extend
+//! or release must not affect the next holder.
 
 use super::worker::{FINISH_MAX, Phase, Worker};
 use crate::checks::{Lease, Violation};
@@ -33,7 +33,8 @@ struct Hashes {
 }
 
 pub fn hold(mut worker: Worker) {
-    // Start with a hash that no script has. The first `EVALSHA` then fails, which makes the worker load the script.
+    // Start with a hash that no script has. The first `EVALSHA` then fails, which makes the worker
+    // load the script.
     let mut hashes = Hashes { extend: "0".repeat(40), release: "0".repeat(40) };
     while worker.is(Phase::Running) {
         worker.pause();

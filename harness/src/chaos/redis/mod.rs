@@ -1,5 +1,5 @@
-//! The Redis clients of a chaos run. Each is a thread that switches to another node after an error. It never retries a
-//! `SET` or an `INCR`, because the first attempt may have been applied.
+//! The Redis clients of a chaos run. Each is a thread that switches to another node after an error.
+//! It never retries a `SET` or an `INCR`, because the first attempt may have been applied.
 //!
 //! - [`locks`]: holders that take, extend and release locks as redis-py does.
 //! - [`values`]: writers of registers and counters.

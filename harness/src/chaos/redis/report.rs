@@ -23,7 +23,8 @@ pub struct RedisReport {
     pub reads: u64,
     /// The number of connections that were opened.
     pub connections: u64,
-    /// The number of commands that could not be sent, or whose error said that they were not applied.
+    /// The number of commands that could not be sent, or whose error said that they were not
+    /// applied.
     pub refused: u64,
     /// The number of commands with an unknown outcome.
     pub unknown: u64,
@@ -45,8 +46,8 @@ impl RedisReport {
         }
     }
 
-    /// Completes the report: adds `violations`, and records a failure for each kind of operation that the clients never
-    /// performed.
+    /// Completes the report: adds `violations`, and records a failure for each kind of operation
+    /// that the clients never performed.
     pub(super) fn finish(mut self, violations: &Violations) -> RedisReport {
         self.violations_total = violations.total;
         self.violations = violations.first.iter().map(ToString::to_string).collect();

@@ -1,4 +1,5 @@
-//! Redis clients that write registers with `SET` and counters with `INCR`. Each key is written by only one client.
+//! Redis clients that write registers with `SET` and counters with `INCR`. Each key is written by
+//! only one client.
 
 use super::worker::{FINISH_MAX, Failure, Phase, Worker};
 use crate::checks::{CounterCheck, RegisterCheck, Violation};
@@ -8,7 +9,8 @@ use std::time::Instant;
 /// The number of registers per client, which is enough to cover most shards.
 const REGISTERS: usize = 16;
 
-/// Writes registers, reading each one first so that an overwrite cannot hide the loss of an earlier write.
+/// Writes registers, reading each one first so that an overwrite cannot hide the loss of an earlier
+/// write.
 pub fn write_registers(mut worker: Worker) {
     let id = worker.id;
     let key = |index| format!("chaos-register-{id}-{index}");
@@ -35,10 +37,12 @@ pub fn write_registers(mut worker: Worker) {
     read_all(&mut worker, REGISTERS, key, |index, value| checks[index].read(value));
 }
 
-/// Increments a counter until the run ends, and switches to a new counter after each increment with an unknown outcome.
+/// Increments a counter until the run ends, and switches to a new counter after each increment with
+/// an unknown outcome.
 ///
-/// Such an increment may or may not have been applied, so the checker must accept both sums. If it was not applied,
-/// that tolerance would hide a later increment of the same counter that is wrongly applied twice.
+/// Such an increment may or may not have been applied, so the checker must accept both sums. If it
+/// was not applied, that tolerance would hide a later increment of the same counter that is wrongly
+/// applied twice.
 pub fn increment(mut worker: Worker) {
     let id = worker.id;
     let key = |index| format!("chaos-counter-{id}-{index}");

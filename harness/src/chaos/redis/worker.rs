@@ -1,4 +1,5 @@
-//! The state shared by the Redis clients of a chaos run, and the worker that sends one client's commands.
+//! The state shared by the Redis clients of a chaos run, and the worker that sends one client's
+//! commands.
 
 use super::locks::NAMES;
 use super::report::RedisReport;
@@ -12,14 +13,15 @@ use wire::random::Random;
 
 /// The socket timeouts of clients with even and odd ids, in that order.
 ///
-/// With the short timeout, a client gives up on commands that a paused node executes later. The long timeout gives the
-/// node time to report a write's outcome itself.
+/// With the short timeout, a client gives up on commands that a paused node executes later. The
+/// long timeout gives the node time to report a write's outcome itself.
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(1_500), Duration::from_secs(15)];
 /// The time limit for the checks that a client makes at the end of the run.
 pub const FINISH_MAX: Duration = Duration::from_secs(45);
 /// The longest pause between two commands, in milliseconds.
 const PAUSE_MS_MAX: u64 = 80;
-/// After a successful command, the client switches to the next node with a probability of 1 in this number.
+/// After a successful command, the client switches to the next node with a probability of 1 in this
+/// number.
 const CHANGES_NODE_ONE_IN: u64 = 4;
 /// The errors that injected faults can cause. Any other error fails the run.
 const EXPECTED_ERRORS: [&str; 5] =
@@ -107,7 +109,8 @@ impl Worker {
         self.random.below(count) == 0
     }
 
-    /// Repeats `attempt` until it succeeds. Returns `false` if the deadline passes first, or if the run is aborted.
+    /// Repeats `attempt` until it succeeds. Returns `false` if the deadline passes first, or if the
+    /// run is aborted.
     pub fn retry(&mut self, deadline: Instant, mut attempt: impl FnMut(&mut Self) -> bool) -> bool {
         while Instant::now() < deadline && !self.is(Phase::Aborted) {
             if attempt(self) {
@@ -118,7 +121,8 @@ impl Worker {
         false
     }
 
-    /// Sends a command once, and converts its reply with `parse`. A reply that `parse` rejects fails the run.
+    /// Sends a command once, and converts its reply with `parse`. A reply that `parse` rejects
+    /// fails the run.
     pub fn call<T>(
         &mut self,
         command: &[&str],
@@ -127,8 +131,8 @@ impl Worker {
         self.exchange(|worker| worker.send(command), command[0], parse)
     }
 
-    /// Like [`Worker::call`] for a script with one key. Half of the calls use `EVAL`. The others use `EVALSHA` with `hash`, and
-    /// load the script if the node does not know it.
+    /// Like [`Worker::call`] for a script with one key. Half of the calls use `EVAL`. The others
+    /// use `EVALSHA` with `hash`, and load the script if the node does not know it.
     pub fn run_script<T>(
         &mut self,
         source: &str,
@@ -177,8 +181,8 @@ impl Worker {
         outcome
     }
 
-    /// Sends a command to the current node, connecting first if necessary. If `AUTH` fails, returns the `AUTH` error
-    /// instead of the command's reply.
+    /// Sends a command to the current node, connecting first if necessary. If `AUTH` fails, returns
+    /// the `AUTH` error instead of the command's reply.
     fn send(&mut self, command: &[&str]) -> Result<Reply, Failure> {
         let Servers { addresses, credentials } = &self.shared.nodes;
         let mut connection = match self.connections[self.node].take() {
@@ -203,8 +207,8 @@ impl Worker {
     }
 }
 
-/// Classifies the reply to the command `name` as a result or a failure. The outcome is unknown after a `TIMEOUT` error,
-/// or a reply that `parse` rejects. Any other error is a refusal.
+/// Classifies the reply to the command `name` as a result or a failure. The outcome is unknown
+/// after a `TIMEOUT` error, or a reply that `parse` rejects. Any other error is a refusal.
 fn classify<T>(
     name: &str,
     reply: &Reply,
@@ -228,7 +232,8 @@ fn classify<T>(
 mod tests {
     use super::*;
 
-    /// Classifies `reply` as the reply to `INCR`. Also returns true if that reply would fail the chaos run.
+    /// Classifies `reply` as the reply to `INCR`. Also returns true if that reply would fail the
+    /// chaos run.
     fn outcome(reply: Reply) -> (Result<(), Failure>, bool) {
         let mut report = RedisReport::default();
         let parse = |reply: &Reply| matches!(reply, Reply::Integer(_)).then_some(());

@@ -1,8 +1,9 @@
-//! `tercet-bench pair`, which compares the speed of two builds of the server. Each build has its own cluster.
+//! `tercet-bench pair`, which compares the speed of two builds of the server. Each build has its
+//! own cluster.
 //!
-//! Even two clusters of the same build can differ in speed by 25 %, and the difference lasts until they restart. So
-//! both clusters are started several times (`--lives`). The measurements of each start are reduced to their median,
-//! which counts as one round in the printed comparison.
+//! Even two clusters of the same build can differ in speed by 25 %, and the difference lasts until
+//! they restart. So both clusters are started several times (`--lives`). The measurements of each
+//! start are reduced to their median, which counts as one round in the printed comparison.
 
 use super::{NODES_CPU, Sampler, cpu_seconds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -30,7 +31,8 @@ pub(in crate::cli) struct PairArguments {
     /// The server binary to compare with the baseline.
     #[arg(long, value_name = "PATH")]
     after: PathBuf,
-    /// A flag for the nodes of the second server only, such as --after-flag=--io=epoll; may be repeated.
+    /// A flag for the nodes of the second server only, such as --after-flag=--io=epoll; may be
+    /// repeated.
     #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
     after_flag: Vec<String>,
     /// The scenarios to run.
@@ -44,11 +46,12 @@ pub(in crate::cli) struct PairArguments {
     /// The numbers of connections, and of requests in flight per connection.
     #[arg(long, value_delimiter = ',', default_value = "64x16,64x1,1x1", value_parser = shape, value_name = "CxD[,CxD...]")]
     shape: Vec<(usize, usize)>,
-    /// Measure the cost of deadlock detection: only the second server gets acquires that detection must track. Give the
-    /// same binary for --before and --after.
+    /// Measure the cost of deadlock detection: only the second server gets acquires that detection
+    /// must track. Give the same binary for --before and --after.
     #[arg(long)]
     watched: bool,
-    /// The number of times that both clusters are started. Speed varies between starts, even for one build.
+    /// The number of times that both clusters are started. Speed varies between starts, even for
+    /// one build.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     lives: u32,
     /// The number of keys in the cache scenarios.
@@ -57,7 +60,8 @@ pub(in crate::cli) struct PairArguments {
     /// The number of measurement rounds after each start of the clusters.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as long.
+    /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as
+    /// long.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
 }
@@ -74,7 +78,8 @@ pub(in crate::cli) fn pair(arguments: &PairArguments) -> Result<u64, Failure> {
     let (sampler, dir) = (Sampler::new(), data_dir(&arguments.cluster)?);
     for repetition in 0..arguments.lives {
         let clusters = [start(arguments, &dir, 0)?, start(arguments, &dir, 1)?];
-        // Both clusters must get the same requests, so use lock transactions only if both builds support them.
+        // Both clusters must get the same requests, so use lock transactions only if both builds
+        // support them.
         let is_recent = clusters.iter().all(knows_transactions);
         let owners = if is_recent { Owners::SingleLock } else { Owners::Sessions };
         for (cell, lives) in cells.iter().zip(&mut table) {
@@ -124,8 +129,9 @@ fn load_config(arguments: &PairArguments, (scenario, shape): Cell) -> LoadConfig
     }
 }
 
-/// Waits for a new cluster to reach the feature level that supports lock transactions. Returns false if that takes
-/// longer than `LEVEL_RISES_WITHIN`, the time that the client library would wait.
+/// Waits for a new cluster to reach the feature level that supports lock transactions. Returns
+/// false if that takes longer than `LEVEL_RISES_WITHIN`, the time that the client library would
+/// wait.
 fn knows_transactions(cluster: &Cluster) -> bool {
     let until = Instant::now() + LEVEL_RISES_WITHIN;
     let level = || cluster.status(1).and_then(|status| status["level"].as_u64());

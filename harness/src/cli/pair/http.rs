@@ -1,10 +1,11 @@
-//! `tercet-bench http`: loads the HTTP API with `wrk`, and reports its speed relative to a baseline on the same
-//! cluster.
+//! `tercet-bench http`: loads the HTTP API with `wrk`, and reports its speed relative to a baseline
+//! on the same cluster.
 //!
-//! By default, the baseline is the load generator on the binary protocol, and the two run in alternating rounds.
+//! By default, the baseline is the load generator on the binary protocol, and the two run in
+//! alternating rounds.
 //!
-//! With `--soak`, `wrk` sends lock requests or writes with idempotency keys for a long time. The baseline is then short
-//! samples of plain HTTP puts, taken at intervals.
+//! With `--soak`, `wrk` sends lock requests or writes with idempotency keys for a long time. The
+//! baseline is then short samples of plain HTTP puts, taken at intervals.
 //!
 //! A failed request fails the run.
 
@@ -24,8 +25,8 @@ use std::time::{Duration, Instant};
 const CONNECTIONS: usize = 64;
 /// The minimum rate of a workload in a soak test, as a fraction of the baseline rate of puts.
 const SOAK_GOAL: Goal = Goal::RateAtLeast(0.8);
-/// The length of one workload run in a soak test, as a multiple of the length of a baseline sample of puts. Runs and
-/// baseline samples alternate.
+/// The length of one workload run in a soak test, as a multiple of the length of a baseline sample
+/// of puts. Runs and baseline samples alternate.
 const SOAK_TURN: u64 = 5;
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
@@ -36,14 +37,15 @@ pub(in crate::cli) struct HttpArguments {
     /// The number of times that each row of the result table is measured.
     #[arg(long, default_value_t = 5, value_parser = value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement. In a soak test, a workload runs for 5 times this length between two baseline
-    /// samples of puts.
+    /// The length of each measurement. In a soak test, a workload runs for 5 times this length
+    /// between two baseline samples of puts.
     #[arg(long, default_value_t = 2, value_name = "T", value_parser = value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// The number of keys.
     #[arg(long, default_value_t = 100_000, value_name = "N")]
     keys: usize,
-    /// Run a soak test that alternates between these workloads, and report each minute [default: both]
+    /// Run a soak test that alternates between these workloads, and report each minute [default:
+    /// both]
     #[arg(long, value_enum, value_delimiter = ',', num_args = 0..=1, value_name = "W[,W]")]
     #[arg(default_missing_value = "locks,keyed", conflicts_with = "rounds")]
     soak: Vec<Soaked>,
@@ -54,7 +56,8 @@ pub(in crate::cli) struct HttpArguments {
 
 #[derive(ValueEnum, Clone, Copy, Debug)]
 enum Soaked {
-    /// Acquire and release locks without a session. An acquire and a release each count as one request.
+    /// Acquire and release locks without a session. An acquire and a release each count as one
+    /// request.
     Locks,
     /// Write cache entries, each with a new Idempotency-Key.
     Keyed,
@@ -94,7 +97,8 @@ pub(in crate::cli) fn http(arguments: &HttpArguments) -> Result<u64, Failure> {
     let (config, _) = cluster_config(&arguments.cluster, &data_dir(&arguments.cluster)?);
     let cluster = Cluster::start(config)?;
     let addresses = cluster.addresses();
-    // Preload separate keys for the generator and for `wrk`, because the generator checks the values that it reads.
+    // Preload separate keys for the generator and for `wrk`, because the generator checks the
+    // values that it reads.
     let wire = Access { has_keys: true, ..Access::new(&addresses) };
     for access in [wire, Access { prefix: wrk::PREFIX, ..wire }] {
         write_keys(&access, arguments.keys, PAYLOAD_BYTES).map_err(failed)?;
@@ -174,7 +178,8 @@ impl Rig<'_> {
         }
     }
 
-    /// Prints the nodes' anonymous resident memory, and the results of the rounds since the last report.
+    /// Prints the nodes' anonymous resident memory, and the results of the rounds since the last
+    /// report.
     fn report(&self, elapsed: Duration, table: &[Comparison]) {
         let usages = self.cluster.usages();
         let memory: Vec<_> =

@@ -1,6 +1,6 @@
-//! `tercet-bench library`: measures the overhead of the Rust client library. The library and the load generator, which
-//! speaks the binary protocol directly, load one cluster in alternating rounds. The report has the ratios of their
-//! results.
+//! `tercet-bench library`: measures the overhead of the Rust client library. The library and the
+//! load generator, which speaks the binary protocol directly, load one cluster in alternating
+//! rounds. The report has the ratios of their results.
 
 use super::{Sampler, rounds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -30,7 +30,8 @@ pub(in crate::cli) struct LibraryArguments {
     /// The number of times that each row is measured.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The duration of each measurement, in seconds. A warm-up of a third of that duration precedes it.
+    /// The duration of each measurement, in seconds. A warm-up of a third of that duration precedes
+    /// it.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
     /// The number of keys.
@@ -47,13 +48,15 @@ enum Row {
     GetOne,
     /// The p50 of blocking puts, one at a time.
     PutOne,
-    /// Gets per second, with 1,024 futures in flight on one thread; the load generator uses 64 connections at depth 16.
+    /// Gets per second, with 1,024 futures in flight on one thread; the load generator uses 64
+    /// connections at depth 16.
     GetAsync,
     /// Like get-async, for puts.
     PutAsync,
     /// Like get-async, but the 1,024 keys in flight belong to 4 calls of get_many.
     GetMany,
-    /// Gets per second from 64 blocking threads that share a client; the load generator uses 64 connections at depth 1.
+    /// Gets per second from 64 blocking threads that share a client; the load generator uses 64
+    /// connections at depth 1.
     GetThreads,
     /// Like get-threads, for puts.
     PutThreads,
@@ -66,8 +69,8 @@ struct Case {
     row: Row,
     label: &'static str,
     scenario: Scenario,
-    /// Two pairs: the load generator's connections and pipeline depth, then the library's threads and futures per
-    /// thread.
+    /// Two pairs: the load generator's connections and pipeline depth, then the library's threads
+    /// and futures per thread.
     shapes: [(usize, usize); 2],
     goal: Goal,
 }

@@ -1,8 +1,9 @@
-//! The benchmark commands behind `make pair WHAT=...`. They compare alternatives in [`paired`] rounds: each round
-//! measures every alternative, so that changes in the host's speed affect all of them alike.
+//! The benchmark commands behind `make pair WHAT=...`. They compare alternatives in [`paired`]
+//! rounds: each round measures every alternative, so that changes in the host's speed affect all of
+//! them alike.
 //!
-//! Each command prints a table, and returns the number of violated correctness guarantees. A missed performance goal
-//! appears in the table, but is not counted.
+//! Each command prints a table, and returns the number of violated correctness guarantees. A missed
+//! performance goal appears in the table, but is not counted.
 
 pub(super) mod builds;
 pub(super) mod http;

@@ -1,4 +1,5 @@
-//! `tercet-bench near`: runs the same load with and without near caches in paired rounds, and reports the ratios.
+//! `tercet-bench near`: runs the same load with and without near caches in paired rounds, and
+//! reports the ratios.
 
 use crate::chaos::kills;
 use crate::cli::bench::{cluster_config, data_dir};
@@ -12,9 +13,11 @@ use clap::Args;
 use paired::{Comparison, Goal, Spread};
 use std::time::Duration;
 
-/// The throughput goals, as (maximum writes per 1,000 operations, minimum speedup from near caches).
+/// The throughput goals, as (maximum writes per 1,000 operations, minimum speedup from near
+/// caches).
 const GOALS: [(u32, f64); 4] = [(1, 20.0), (10, 2.5), (50, 1.0), (1_000, 0.95)];
-/// The highest acceptable ratio of the failover write pause with near caches to the pause without them.
+/// The highest acceptable ratio of the failover write pause with near caches to the pause without
+/// them.
 const FAILOVER_GOAL: Goal = Goal::LatencyAtMost(1.5);
 
 #[derive(Args, Debug)]
@@ -40,8 +43,8 @@ pub(in crate::cli) struct NearArguments {
     /// The duration of one measurement in milliseconds. A warm-up of half that time precedes it.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     millis: u64,
-    /// The number of failover rounds. Each kills a leader once with near caches and once without; 0 = measure only
-    /// throughput.
+    /// The number of failover rounds. Each kills a leader once with near caches and once without; 0
+    /// = measure only throughput.
     #[arg(long, default_value_t = 7)]
     kills: u32,
 }
@@ -71,8 +74,8 @@ pub(in crate::cli) fn near(arguments: &NearArguments) -> Result<u64, Failure> {
     Ok(violations)
 }
 
-/// Measures each workload with and without near caches, adds the comparison to `table`, and prints the hit rate.
-/// Returns the number of violations that the load generator's checks found.
+/// Measures each workload with and without near caches, adds the comparison to `table`, and prints
+/// the hit rate. Returns the number of violations that the load generator's checks found.
 fn throughput(
     arguments: &NearArguments,
     cluster: &Cluster,

@@ -1,5 +1,5 @@
-//! `tercet-bench python` compares the Python package with redis-py on Valkey. One `worker.py` process takes all
-//! samples.
+//! `tercet-bench python` compares the Python package with redis-py on Valkey. One `worker.py`
+//! process takes all samples.
 
 use super::systems::{Port, Systems, SystemsArguments, nodes};
 use super::{Sampler, seconds};
@@ -13,8 +13,8 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-/// The operations that `worker.py` measures, each with the lowest acceptable ratio of Tercet's throughput to
-/// redis-py's.
+/// The operations that `worker.py` measures, each with the lowest acceptable ratio of Tercet's
+/// throughput to redis-py's.
 const ROWS: [(&str, f64); 4] =
     [("get", 1.0), ("put", 1.0), ("lock pair", 1.0), ("near-cache hit", 50.0)];
 
@@ -22,7 +22,8 @@ const ROWS: [(&str, f64); 4] =
 pub(in crate::cli) struct PythonArguments {
     #[command(flatten)]
     systems: SystemsArguments,
-    /// A Python interpreter with tercet, redis and hiredis installed. `make pair WHAT=python` prepares one.
+    /// A Python interpreter with tercet, redis and hiredis installed. `make pair WHAT=python`
+    /// prepares one.
     #[arg(long, default_value = "python3", value_name = "PATH")]
     python: PathBuf,
     /// The size of the Tercet cluster, 1 or 3.
@@ -99,7 +100,8 @@ impl Worker {
         let mut output = BufReader::new(self.child.stdout.as_mut().expect("it is piped"));
         let mut line = String::new();
         let read = writeln!(input, "{request}").and_then(|()| output.read_line(&mut line));
-        // Check for Ctrl-C first. It also ends the worker, which would otherwise be reported as a failure.
+        // Check for Ctrl-C first. It also ends the worker, which would otherwise be reported as a
+        // failure.
         self.sampler.check_interrupt()?;
         let reply = read.ok().and_then(|_| serde_json::from_str(&line).ok());
         reply.ok_or(Failure::Compared("the Python worker failed; see its error above".into()))

@@ -1,6 +1,8 @@
-//! `tercet-bench redis`: the Redis port against Valkey. `valkey-benchmark` sends plain commands, and [`crate::scripts`] the others.
+//! `tercet-bench redis`: the Redis port against Valkey. `valkey-benchmark` sends plain commands,
+//! and [`crate::scripts`] the others.
 //!
-//! All clients connect to one node, which in a cluster of three does not lead database 0. An error reply fails the run.
+//! All clients connect to one node, which in a cluster of three does not lead database 0. An error
+//! reply fails the run.
 
 use super::program::{Program, find, version};
 use super::systems::{POLL_INTERVAL, Port, Systems, SystemsArguments, TIMEOUT, nodes};
@@ -36,8 +38,8 @@ pub(in crate::cli) struct RedisArguments {
     /// The layout of Tercet's databases: single or spread.
     #[arg(long, default_value = "single")]
     layout: KeyLayout,
-    /// The cases to measure: a command with its pipeline depth, a lock and its release on a connection each or on one
-    /// shared connection, or a rate limiter's script.
+    /// The cases to measure: a command with its pipeline depth, a lock and its release on a
+    /// connection each or on one shared connection, or a rate limiter's script.
     #[arg(long, value_delimiter = ',', value_parser = ROWS, default_values = ROWS)]
     rows: Vec<String>,
     /// The node counts of the Tercet clusters to measure.
@@ -161,7 +163,8 @@ impl Rig {
         Ok(vec![rate, p50, p99, server, client])
     }
 
-    /// `valkey-benchmark` takes a request count rather than a duration, so the count is estimated from `rate`.
+    /// `valkey-benchmark` takes a request count rather than a duration, so the count is estimated
+    /// from `rate`.
     fn run_commands(
         &mut self,
         row: &str,
@@ -176,9 +179,9 @@ impl Rig {
         let flags = format!(
             "--csv -h 127.0.0.1 -p {port} -c {CLIENTS} -r {KEYS} -d {bytes} -t {command} -P {depth} -n {requests}"
         );
-        // `cpu` returns the CPU time of the servers and of `valkey-benchmark`. The latter is read as the total of this
-        // process's children that have exited. The servers are children too, but are not in that total because they
-        // still run.
+        // `cpu` returns the CPU time of the servers and of `valkey-benchmark`. The latter is read
+        // as the total of this process's children that have exited. The servers are children too,
+        // but are not in that total because they still run.
         let cpu =
             || [self.systems.cpu_seconds(side), Usage::of(std::process::id()).children_cpu_seconds];
         let (before, log) = (cpu(), self.systems.dir().join("benchmark.log"));
@@ -199,7 +202,8 @@ impl Rig {
                 benchmark.failure(&format!("failed or timed out in {row} on {}", name(side)))
             );
         };
-        // Cap the rate, because `valkey-benchmark` prints "inf" for a run shorter than a millisecond.
+        // Cap the rate, because `valkey-benchmark` prints "inf" for a run shorter than a
+        // millisecond.
         *rate = per_second.min(requests * 1e3);
         let [server, client] = [0, 1].map(|at| (after[at] - before[at]) * 1e6 / requests);
         Ok(vec![*rate, p50, p99, server, client])

@@ -1,5 +1,6 @@
-//! Starts the servers for a comparison: one Valkey that syncs every write, and one or more Tercet clusters. All of them
-//! run for the whole comparison, on loopback, with their data under one directory.
+//! Starts the servers for a comparison: one Valkey that syncs every write, and one or more Tercet
+//! clusters. All of them run for the whole comparison, on loopback, with their data under one
+//! directory.
 
 use super::program::{Program, find, version};
 use crate::cli::Failure;
@@ -39,7 +40,8 @@ pub(super) struct SystemsArguments {
     node_flag: Vec<String>,
 }
 
-/// The running servers. A `side` argument selects among them: 0 is Valkey, and `n` is `clusters[n - 1]`.
+/// The running servers. A `side` argument selects among them: 0 is Valkey, and `n` is
+/// `clusters[n - 1]`.
 pub(super) struct Systems {
     pub clusters: Vec<Cluster>,
     pub valkey_address: SocketAddr,
@@ -65,7 +67,8 @@ pub(super) fn nodes(text: &str) -> Result<u32, &'static str> {
 }
 
 impl Systems {
-    /// Starts Valkey and a Tercet cluster of each size, and waits until the clusters reach the highest feature level.
+    /// Starts Valkey and a Tercet cluster of each size, and waits until the clusters reach the
+    /// highest feature level.
     pub fn start(
         arguments: &SystemsArguments,
         sizes: &[u32],
@@ -118,8 +121,8 @@ impl Systems {
         &self.dir.0
     }
 
-    /// Returns the CPU time of the servers on one side of the comparison. For Valkey, this includes the child processes
-    /// that rewrote its log.
+    /// Returns the CPU time of the servers on one side of the comparison. For Valkey, this includes
+    /// the child processes that rewrote its log.
     pub fn cpu_seconds(&self, side: usize) -> f64 {
         if side > 0 {
             return super::cpu_seconds(&self.clusters[side - 1]);
@@ -128,7 +131,8 @@ impl Systems {
         valkey.cpu_seconds + valkey.children_cpu_seconds
     }
 
-    /// Waits until the background work of the previous sample ends, but no longer than [`QUIET_WAIT_MAX`].
+    /// Waits until the background work of the previous sample ends, but no longer than
+    /// [`QUIET_WAIT_MAX`].
     pub fn wait_until_quiet(&self) {
         let total = || (0..=self.clusters.len()).map(|side| self.cpu_seconds(side)).sum::<f64>();
         let begun = Instant::now();

@@ -1,13 +1,14 @@
 //! `tercet-bench tls`: measures the cost of security.
 //!
-//! One cluster without security and one with TLS and tokens run side by side. The load generator loads them in turns.
-//! On the secure cluster, the generator is a tenant whose rights are limited to a prefix, so the results include the
-//! cost of permission checks.
+//! One cluster without security and one with TLS and tokens run side by side. The load generator
+//! loads them in turns. On the secure cluster, the generator is a tenant whose rights are limited
+//! to a prefix, so the results include the cost of permission checks.
 //!
-//! Two clusters of the same build can differ in speed for as long as they run, so both are restarted for each round.
+//! Two clusters of the same build can differ in speed for as long as they run, so both are
+//! restarted for each round.
 //!
-//! The noisy-neighbour rows use only the secure cluster. They compare a tenant's latency alone with its latency while
-//! another tenant sends far more than its quota to the same engine.
+//! The noisy-neighbour rows use only the secure cluster. They compare a tenant's latency alone with
+//! its latency while another tenant sends far more than its quota to the same engine.
 
 use super::{NODES_CPU, Sampler, cpu_seconds, rounds};
 use crate::cli::bench::{cluster_config, data_dir};
@@ -41,7 +42,8 @@ pub(in crate::cli) struct TlsArguments {
     /// The number of times that each benchmark is run, each time on new clusters.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..))]
     rounds: u32,
-    /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as long.
+    /// The length of each measurement, in seconds. Each is preceded by a warm-up that is half as
+    /// long.
     #[arg(long, default_value_t = 1.0, value_name = "T")]
     seconds: f64,
     /// The number of keys.
@@ -57,8 +59,8 @@ enum Row {
     Gets,
     /// The median latency of puts, with one request in flight.
     PutOne,
-    /// The median latency of puts and of gets with one request in flight, while another tenant sends 100 times its
-    /// quota.
+    /// The median latency of puts and of gets with one request in flight, while another tenant
+    /// sends 100 times its quota.
     Noisy,
 }
 
@@ -86,7 +88,8 @@ const CASES: [Case; 5] = {
 struct Round<'a> {
     arguments: &'a TlsArguments,
     sampler: &'a Sampler,
-    /// The plain TCP cluster and the TLS cluster, each with the addresses and credentials that the generator uses.
+    /// The plain TCP cluster and the TLS cluster, each with the addresses and credentials that the
+    /// generator uses.
     sides: [(Cluster, Servers); 2],
     noisy: Servers,
 }

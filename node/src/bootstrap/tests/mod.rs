@@ -214,8 +214,9 @@ fn a_lone_node_bootstraps_a_cluster_once() {
 #[test]
 fn a_lone_node_whose_id_another_cluster_calls_does_not_bootstrap() {
     let (m, peers) = hosts();
-    // `call` sends a roll call in which another cluster says that it expects node `to` at this address. It runs before
-    // the node starts, so the frame waits in the listen backlog and arrives in time even on a slow host.
+    // `call` sends a roll call in which another cluster says that it expects node `to` at this
+    // address. It runs before the node starts, so the frame waits in the listen backlog and arrives
+    // in time even on a slow host.
     let call = |to| {
         let call = RollCall { cluster: [5; 16], from: 2, to };
         let mut frame = Vec::new();
@@ -301,8 +302,8 @@ fn a_wiped_node_neither_joins_nor_bootstraps_even_with_the_lowest_id() {
     m[0].wipe();
     let wiped = m[0].start(1, &peers);
     assert!(announce(&m[0], &bootstrapped[1], &[]).is_err());
-    // Restart nodes 2 and 3, so that the wiped node reaches all its peers. They answer that they already belong to a
-    // cluster, so it must keep waiting instead of bootstrapping a new one.
+    // Restart nodes 2 and 3, so that the wiped node reaches all its peers. They answer that they
+    // already belong to a cluster, so it must keep waiting instead of bootstrapping a new one.
     let others = vec![m[1].start(2, &peers), m[2].start(3, &peers)];
     assert_eq!(all(others)[0].cluster, bootstrapped[0].cluster);
     pause();
@@ -371,7 +372,8 @@ fn an_added_node_joins_through_a_member_and_restarts_without_peers() {
     assert_eq!(joined.initial_members, bootstrapped[0].initial_members);
     assert_eq!(joined.nodes, nodes);
     assert_eq!(joined.known_nodes().unwrap().nodes().count(), 4);
-    // On restart the node contacts the members that it knows, whatever --peers lists, and starts even if they are down.
+    // On restart the node contacts the members that it knows, whatever --peers lists, and starts
+    // even if they are down.
     assert_eq!(all(vec![fourth.start(4, &PeerAddresses::new())])[0], joined);
     let more = PeerAddresses::from_iter([(NodeId(4), address), (NodeId(5), "127.0.0.1:1".into())]);
     assert_eq!(all(vec![fourth.start(4, &more)])[0].cluster, joined.cluster);
@@ -392,8 +394,8 @@ fn a_removed_node_reports_its_removal() {
     let error = wire::message::Error { code, retry_ms: 0, node: 0, engine: 0, text };
     let mut out = Vec::new();
     wire::frame(&mut out, &Header::new(wire::message::Error::KIND, 0), |b| error.encode(b));
-    // Answer node 3 with `WrongCluster` from node 1's address. A restarting node waits only briefly for its peers and
-    // may miss the answer, so try up to 20 starts.
+    // Answer node 3 with `WrongCluster` from node 1's address. A restarting node waits only briefly
+    // for its peers and may miss the answer, so try up to 20 starts.
     let refused = (0..20).find_map(|_| {
         let third = m[2].start(3, &peers);
         let (mut stream, _) = m[0].listener.accept().unwrap();
@@ -413,8 +415,9 @@ fn a_wiped_node_joins_only_after_its_new_incarnation_is_registered() {
     let hello = ask_identity(&m[0]);
     assert_ne!(hello.incarnation, bootstrapped[0].incarnation.0);
 
-    // Announce the cluster to the wiped node, as node 3 would. The wiped node must refuse a member list that has its
-    // old incarnation or an unrelated one, and accept the list that has its new incarnation.
+    // Announce the cluster to the wiped node, as node 3 would. The wiped node must refuse a member
+    // list that has its old incarnation or an unrelated one, and accept the list that has its new
+    // incarnation.
     let from_three = |nodes: &[u8]| announce(&m[0], &bootstrapped[2], nodes);
     assert!(from_three(&nodes(&bootstrapped[2], &[])).is_err());
     let other = [(1, Incarnation([5; 16]), m[0].address())];
@@ -430,8 +433,9 @@ fn a_wiped_node_joins_only_after_its_new_incarnation_is_registered() {
     assert_ne!(taken_in.incarnation, bootstrapped[0].incarnation);
 }
 
-/// Starts node 3 up to `times` times, and returns the error of the first start that fails, if any. One attempt may not
-/// suffice, because a restarting node waits only briefly for its peers' answers.
+/// Starts node 3 up to `times` times, and returns the error of the first start that fails, if any.
+/// One attempt may not suffice, because a restarting node waits only briefly for its peers'
+/// answers.
 fn refused(third: &Host, peers: &PeerAddresses, times: usize) -> Option<String> {
     (0..times).find_map(|_| Some(third.start(3, peers).join().unwrap().err()?.to_string()))
 }
@@ -472,8 +476,8 @@ fn error_reply(host: &Host, bytes: &[u8]) -> (u64, u16, String) {
     let mut stream = TcpStream::connect(host.address()).unwrap();
     stream.write_all(bytes).unwrap();
     let mut received = Vec::new();
-    // Ignore a read error. If the node closes the connection without reading all of `bytes`, the close arrives as a TCP
-    // reset.
+    // Ignore a read error. If the node closes the connection without reading all of `bytes`, the
+    // close arrives as a TCP reset.
     let _ = stream.read_to_end(&mut received);
     let frame = wire::split(&received, 4096).unwrap().unwrap();
     let error = wire::message::Error::decode(frame.body).unwrap();

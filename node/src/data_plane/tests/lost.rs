@@ -97,8 +97,8 @@ fn a_torn_wal_batch_is_erased_when_its_engine_starts() {
     // Forge the first page of a torn WAL batch at the start of the second segment.
     let mut torn = std::fs::read(used).unwrap()[..PAGE].to_vec();
     torn[32] = 2;
-    // Write only the forged page, so that the file stays sparse and the WAL does not start appending to it. The check
-    // below can then expect all zeros once the page is erased.
+    // Write only the forged page, so that the file stays sparse and the WAL does not start
+    // appending to it. The check below can then expect all zeros once the page is erased.
     let file = std::fs::File::options().write(true).open(&free).unwrap();
     std::os::unix::fs::FileExt::write_all_at(&file, &torn, 0).unwrap();
     fixture.start(0, 1).stop();

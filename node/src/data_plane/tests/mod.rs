@@ -187,7 +187,8 @@ fn serve_control(
 
 impl Node {
     fn stop(self) {
-        // Stop `serve_control` before the data threads. It exits on a status reply with the ticket `u64::MAX`.
+        // Stop `serve_control` before the data threads. It exits on a status reply with the ticket
+        // `u64::MAX`.
         for thread in 0..self.plane.threads() {
             assert!(self.plane.send(thread, ToCore::Status { ticket: u64::MAX }).is_ok());
         }
@@ -566,8 +567,8 @@ fn a_node_joins_a_running_cluster_and_is_forgotten_by_it() {
         let (incarnation, address) = (incarnation.0, address.as_bytes());
         NodeAdd { incarnation, node: id, engines: 2, replaces: 0, address }.encode(body);
     });
-    // Connect to each member as the new node. Every member, not only the leader, must now answer with the member list
-    // (`Nodes`) and the bootstrap record (`Birth`).
+    // Connect to each member as the new node. Every member, not only the leader, must now answer
+    // with the member list (`Nodes`) and the bootstrap record (`Birth`).
     for node in 0..3 {
         let member_list = wait::until_ok(&format!("node {node} knows the new node"), || {
             let mut joiner = Client::connect(fixture.address(node));
@@ -667,8 +668,8 @@ fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
     let fixture = TestCluster::new(2, 1);
     let stranger = fixture.listeners[0].try_clone().unwrap();
     let two = fixture.start(1, 1);
-    // Node 1 is not running yet. Accept node 2's connection in its place, answer the hello with the wrong kind of
-    // frame, and hang up.
+    // Node 1 is not running yet. Accept node 2's connection in its place, answer the hello with the
+    // wrong kind of frame, and hang up.
     let (socket, _) = stranger.accept().unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut stranger = Client { socket, request: 0 };
@@ -676,8 +677,8 @@ fn a_peer_whose_address_answered_something_odd_once_is_dialed_again() {
     stranger.send(Done::KIND, 0, |body| Done { token: 1, index: 1 }.encode(body));
     assert_eq!(stranger.closing_error(), Code::BadMessage);
     drop(stranger);
-    // Open and close client connections, so that node 2 reuses the failed connection's index in its connection table.
-    // That reuse must not stop node 2 from dialling node 1 again.
+    // Open and close client connections, so that node 2 reuses the failed connection's index in its
+    // connection table. That reuse must not stop node 2 from dialling node 1 again.
     for _ in 0..3 {
         drop(fixture.client(1, 0));
     }
@@ -699,8 +700,8 @@ fn a_peer_can_connect_at_the_client_limit() {
     let mut refused = Client::connect(fixture.address(0));
     refused.send_hello(CLUSTER, 0);
     assert_eq!(refused.closing_error(), Code::Busy);
-    // Node 2 must establish its link to node 1, although 20 connections send no hello and refused clients keep
-    // retrying.
+    // Node 2 must establish its link to node 1, although 20 connections send no hello and refused
+    // clients keep retrying.
     let silent: Vec<Client> = (0..20).map(|_| Client::connect(fixture.address(0))).collect();
 
     let two = fixture.start(1, 1);
@@ -738,8 +739,8 @@ fn pipelined_large_reads_are_all_answered_and_do_not_block_other_clients() {
     for _ in 0..GETS {
         greedy.send(CacheGet::KIND, shard, |body| CacheGet { key }.encode(body));
     }
-    // `greedy` does not read its replies yet. The node must keep serving `other`, and must limit the output that it
-    // queues for `greedy` instead of disconnecting it.
+    // `greedy` does not read its replies yet. The node must keep serving `other`, and must limit
+    // the output that it queues for `greedy` instead of disconnecting it.
     for _ in 0..20 {
         assert_eq!(get(&mut other, key), large);
     }

@@ -1,5 +1,5 @@
-//! Tests startup with intact data that this version cannot use. The node refuses the data and never rebuilds it, even
-//! if peers have a copy.
+//! Tests startup with intact data that this version cannot use. The node refuses the data and never
+//! rebuilds it, even if peers have a copy.
 
 use super::*;
 use crate::storage::data_dir::{DataDir, Manifest};
@@ -73,8 +73,8 @@ impl StoredMember {
         file.write_all_at(wal.in_flight(), write.offset).unwrap();
     }
 
-    /// Starts the node, and returns the error with which startup fails. Asserts that no file was moved and no repair
-    /// began.
+    /// Starts the node, and returns the error with which startup fails. Asserts that no file was
+    /// moved and no repair began.
     fn refusal(&self) -> String {
         let (post, _inbox) = mailbox(CONTROL_MAILBOX_MAX).unwrap();
         let engine_dir = self.engine_dir();

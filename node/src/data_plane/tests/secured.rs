@@ -1,4 +1,5 @@
-//! Tests of the data plane with TLS: clients, peer links, each security mode, and failing connections.
+//! Tests of the data plane with TLS: clients, peer links, each security mode, and failing
+//! connections.
 
 use super::*;
 use crate::data_plane::counters::{Count, Counters};
@@ -222,7 +223,8 @@ fn a_slow_oversized_or_damaged_stream_ends_only_its_own_connection() {
     node.stop();
 }
 
-/// Waves of clients connect to a shard's leader. Each wave exceeds the limit on connections that have not sent a hello.
+/// Waves of clients connect to a shard's leader. Each wave exceeds the limit on connections that
+/// have not sent a hello.
 #[test]
 fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
     const WAVES: usize = 10;
@@ -239,7 +241,8 @@ fn a_wave_of_reconnects_makes_progress_and_breaks_no_link() {
         let mut wave = Vec::from_iter(
             (0..CLIENTS).map(|_| TlsClient::connect(&connector, fixture.address(leader)).0),
         );
-        // Drop the clients whose connections the node has already evicted. A real client would retry.
+        // Drop the clients whose connections the node has already evicted. A real client would
+        // retry.
         wave.retain_mut(|client| client.flush().is_ok());
         served += wave.iter_mut().filter_map(|client| client.handshake().ok()).count();
     }
@@ -263,8 +266,8 @@ fn a_burst_of_handshakes_is_spread_over_iterations_and_a_peer_goes_first() {
         socket.write_all(&hello).unwrap();
         Stream::new(session, socket)
     };
-    // Connect before the node starts. The connections wait in the enlarged listen backlog, so the node finds them all
-    // at once.
+    // Connect before the node starts. The connections wait in the enlarged listen backlog, so the
+    // node finds them all at once.
     rustix::net::listen(&fixture.listeners[0], 1024).unwrap();
     let connector = cluster.connector();
     let mut clients: Vec<_> = (0..BURST).map(|_| start(&connector)).collect();
@@ -282,7 +285,8 @@ fn a_burst_of_handshakes_is_spread_over_iterations_and_a_peer_goes_first() {
     last.peek(&mut [0]).unwrap();
     assert!(total(&node, |it| &it.turns) >= 10, "no iteration ran more than its budget");
 
-    // On a slow host, the node gives up on some clients before this thread has finished their handshakes.
+    // On a slow host, the node gives up on some clients before this thread has finished their
+    // handshakes.
     clients.iter_mut().for_each(|client| drop(client.handshake()));
     let ended =
         || [total(&node, |it| &it.tls_handshakes), total(&node, |it| &it.tls_handshakes_failed)];

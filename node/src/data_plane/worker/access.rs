@@ -1,5 +1,5 @@
-//! The security checks of a data thread: it limits the time spent on TLS handshakes, handles TLS failures, and verifies
-//! client credentials.
+//! The security checks of a data thread: it limits the time spent on TLS handshakes, handles TLS
+//! failures, and verifies client credentials.
 
 use super::sockets::ClientHello;
 use super::{Broken, Worker};
@@ -13,11 +13,11 @@ use tls::{ErrorKind, Handshake, Remote, Security, Verified};
 use wire::Code;
 use wire::auth::{Credential, Verb};
 
-/// The time that one loop iteration may spend on TLS handshakes. It is checked between calls of `advance_handshake`, so
-/// the last call may overrun it.
+/// The time that one loop iteration may spend on TLS handshakes. It is checked between calls of
+/// `advance_handshake`, so the last call may overrun it.
 const HANDSHAKE_BUDGET: Duration = Duration::from_millis(1);
-/// The placeholder TLS server name for connections to peers. It is never verified, because a peer is identified by the
-/// node id in its certificate.
+/// The placeholder TLS server name for connections to peers. It is never verified, because a peer
+/// is identified by the node id in its certificate.
 const PEER_HOST: &str = "tercet.internal";
 
 impl Worker {
@@ -25,8 +25,8 @@ impl Worker {
         self.common.plan.security.as_deref()
     }
 
-    /// Advances queued TLS handshakes until `HANDSHAKE_BUDGET` is used up. If any remain, the next loop iteration
-    /// starts without sleeping.
+    /// Advances queued TLS handshakes until `HANDSHAKE_BUDGET` is used up. If any remain, the next
+    /// loop iteration starts without sleeping.
     pub(super) fn advance_handshakes(&mut self, now: Time) -> Result<(), Broken> {
         let waiting = self.net.handshakes_waiting();
         if waiting == 0 {
@@ -46,9 +46,9 @@ impl Worker {
         Ok(())
     }
 
-    /// Starts TLS on a connection that this node has dialled to a peer. Does nothing if this node runs without
-    /// security, or if the link is falling back to plain text because the peer answered the previous attempt without
-    /// TLS.
+    /// Starts TLS on a connection that this node has dialled to a peer. Does nothing if this node
+    /// runs without security, or if the link is falling back to plain text because the peer
+    /// answered the previous attempt without TLS.
     pub(super) fn secure_dialed(&mut self, index: u32, link: usize) {
         if let Some(security) = &self.common.plan.security
             && !self.links.take_fallback(link)
@@ -58,7 +58,8 @@ impl Worker {
         }
     }
 
-    /// Handles the failure of a connection's TLS session: sends the TLS alert, and closes the connection.
+    /// Handles the failure of a connection's TLS session: sends the TLS alert, and closes the
+    /// connection.
     pub(super) fn on_tls_failed(&mut self, now: Time, index: u32) -> io::Result<()> {
         let error = self.net.session(index).and_then(|session| session.error().cloned());
         let error = error.expect("the session has just failed");
@@ -112,8 +113,8 @@ impl Worker {
         self.net.refuse(now, index, refusal.code, &refusal.text);
     }
 
-    /// Verifies a connection's credential. `presented` is the credentials field of its hello. A node without security
-    /// treats every client as anonymous.
+    /// Verifies a connection's credential. `presented` is the credentials field of its hello. A
+    /// node without security treats every client as anonymous.
     pub(super) fn credential(&self, index: u32, presented: &[u8]) -> Result<Verified, Refusal> {
         let Some(security) = self.security() else { return Ok(Credential::Anonymous.into()) };
         let session = self.net.session(index);
@@ -139,7 +140,8 @@ impl Worker {
         }
     }
 
-    /// Checks that a connection may ask this node to probe an address. Only nodes and administrators may.
+    /// Checks that a connection may ask this node to probe an address. Only nodes and
+    /// administrators may.
     pub(super) fn admit_reach(&self, index: u32, presented: &[u8]) -> Result<(), Refusal> {
         if presented.is_empty() && matches!(self.net.remote(index), Some(Remote::Node(_))) {
             return Ok(());
@@ -156,8 +158,8 @@ impl Worker {
         Err(Refusal { code: Code::NotAllowed, text })
     }
 
-    /// Closes the client connections that the engine at index `local` has asked to close. Their last replies are
-    /// already queued.
+    /// Closes the client connections that the engine at index `local` has asked to close. Their
+    /// last replies are already queued.
     pub(super) fn close_clients(&mut self, now: Time, local: usize) {
         for conn in std::mem::take(&mut self.engines[local].effects.closes) {
             if self.net.is(conn)

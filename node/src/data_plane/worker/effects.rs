@@ -20,15 +20,17 @@ use engine::machine::Slice;
 use engine::time::Time;
 use wire::limits::PEER_FRAME_BYTES_MAX;
 
-/// The background work that follows an iteration of this length: about a third of it, and a few milliseconds at most. With
-/// a fixed slice, a saturated thread would take minutes for a snapshot, and keep every row that changes meanwhile.
+/// The background work that follows an iteration of this length: about a third of it, and a few
+/// milliseconds at most. With a fixed slice, a saturated thread would take minutes for a snapshot,
+/// and keep every row that changes meanwhile.
 fn slice_after(iteration: std::time::Duration) -> Slice {
     let times = (iteration.as_micros() / 300).clamp(1, 16) as usize;
     Slice { rows: times * Slice::SHORT.rows, bytes: times * Slice::SHORT.bytes }
 }
 
 impl Worker {
-    /// Ends each engine's batch of inputs, and performs its effects in the order that `Effects` requires.
+    /// Ends each engine's batch of inputs, and performs its effects in the order that `Effects`
+    /// requires.
     pub(super) fn end_turn(&mut self, now: Time) -> Result<(), Broken> {
         for at in 0..self.engines.len() {
             let hosted = &mut self.engines[at];
@@ -57,10 +59,12 @@ impl Worker {
         Ok(())
     }
 
-    /// Lets each engine do one bounded step of background work, such as creating a snapshot. This runs after the
-    /// iteration's replies are queued. The resulting effects are performed by the next iteration, which starts at once.
+    /// Lets each engine do one bounded step of background work, such as creating a snapshot. This
+    /// runs after the iteration's replies are queued. The resulting effects are performed by the
+    /// next iteration, which starts at once.
     ///
-    /// No work is done while more than `SNAPSHOT_UNWRITTEN_BYTES_MAX` snapshot bytes wait to be written to disk.
+    /// No work is done while more than `SNAPSHOT_UNWRITTEN_BYTES_MAX` snapshot bytes wait to be
+    /// written to disk.
     pub(super) fn work(&mut self, now: Time) {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
@@ -84,7 +88,8 @@ impl Worker {
         }
     }
 
-    /// Tells the engines when the total output queued for clients exceeds its limit, and when it has drained.
+    /// Tells the engines when the total output queued for clients exceeds its limit, and when it
+    /// has drained.
     fn report_backpressure(&mut self, now: Time) {
         let Some(change) = self.net.backpressure_change() else { return };
         for hosted in &mut self.engines {
@@ -156,16 +161,18 @@ impl Worker {
         Ok(())
     }
 
-    /// Passes the timing records of slow and traced requests to the control plane. Their replies have just been queued.
-    /// The end time is read from the clock here, so that it includes the work of this loop iteration.
+    /// Passes the timing records of slow and traced requests to the control plane. Their replies
+    /// have just been queued. The end time is read from the clock here, so that it includes the
+    /// work of this loop iteration.
     fn forward_timings(&mut self, at: usize) {
         let (hosted, waiting, now) = (&mut self.engines[at], &self.common.timings, clock::now());
         for mut timing in hosted.effects.timings.drain(..) {
             timing.ended = now;
             self.counters.requests_slow.add(timing.is_slow.into());
             let spans = spans_of(&timing);
-            // After a stall, every request counts as slow and produces a timing. Queue the timing of an untraced
-            // request (`spans` is 0) only while `waiting` is less than half full, to keep room for traced requests.
+            // After a stall, every request counts as slow and produces a timing. Queue the timing
+            // of an untraced request (`spans` is 0) only while `waiting` is less than half full, to
+            // keep room for traced requests.
             let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
             if may_wait && waiting.push((hosted.index, timing)).is_err() {
                 self.counters.spans_dropped.add(spans);
@@ -208,8 +215,8 @@ impl Worker {
             }
         }
         for (thread, post) in self.common.posts.iter().enumerate() {
-            // If the mailbox is full, drop the update. It is only a hint about a shard's leader, so losing it costs a
-            // client one more redirect.
+            // If the mailbox is full, drop the update. It is only a hint about a shard's leader, so
+            // losing it costs a client one more redirect.
             if thread != self.thread && post.send(ToCore::Update(update.clone())).is_err() {
                 let shard = match update {
                     EngineUpdate::Leader { group, .. } => {
@@ -227,13 +234,14 @@ impl Worker {
         }
     }
 
-    /// Delivers a frame to another engine of this node. If the mailbox is full the frame is dropped, as on a network.
+    /// Delivers a frame to another engine of this node. If the mailbox is full the frame is
+    /// dropped, as on a network.
     pub(super) fn send_to_engine(&mut self, now: Time, engine: u32, frame: Vec<u8>) {
         let thread = thread_of(engine, self.common.plan.threads);
         if thread != self.thread {
-            // `allowance` limits the bytes of cross-engine frames in the target thread's mailbox. Drop the frame if it
-            // would exceed that limit, or if the mailbox is full. The sending engine retransmits any frame that must
-            // arrive.
+            // `allowance` limits the bytes of cross-engine frames in the target thread's mailbox.
+            // Drop the frame if it would exceed that limit, or if the mailbox is full. The sending
+            // engine retransmits any frame that must arrive.
             let (allowance, bytes) = (&self.common.across[thread], frame.len());
             if allowance.take(bytes)
                 && self.common.posts[thread].send(ToCore::Across { engine, frame }).is_err()

@@ -1,7 +1,9 @@
-//! The interface to a *front*: code that serves another protocol on a data thread, and is a client of the engines.
+//! The interface to a *front*: code that serves another protocol on a data thread, and is a client
+//! of the engines.
 //!
-//! A front adopts sockets that another thread has opened. It reaches its own thread's engines through local connections, which
-//! pass the same frames as a socket would, so the engines apply their usual checks.
+//! A front adopts sockets that another thread has opened. It reaches its own thread's engines
+//! through local connections, which pass the same frames as a socket would, so the engines apply
+//! their usual checks.
 
 use super::hosted::Hosted;
 use super::{Broken, Worker};
@@ -20,7 +22,8 @@ use wire::limits::FRAME_BYTES_MAX;
 pub trait Front {
     /// Handles bytes from a stream, or whole frames from a local connection.
     fn on_input(&mut self, now: Time, conn: ConnId, bytes: &[u8]);
-    /// Handles the end of a connection's input. The front must close the connection or give it back, unless it is closed.
+    /// Handles the end of a connection's input. The front must close the connection or give it
+    /// back, unless it is closed.
     fn on_ended(&mut self, now: Time, conn: ConnId);
     /// Runs before the engines end their turn. Requests that it sends now are part of that turn.
     fn before_engines(&mut self, io: &mut FrontIo<'_>);
@@ -37,7 +40,8 @@ pub type MakeFront = dyn Fn(usize) -> Box<dyn Front> + Send + Sync;
 pub struct FrontIo<'a> {
     /// The time of this iteration.
     pub now: Time,
-    /// True if the thread was woken through its mailbox, as [`DataPlane::ring`](crate::data_plane::DataPlane::ring) does.
+    /// True if the thread was woken through its mailbox, as
+    /// [`DataPlane::ring`](crate::data_plane::DataPlane::ring) does.
     pub was_rung: bool,
     net: &'a mut Net,
     ring: &'a mut Ring,
@@ -76,7 +80,8 @@ impl FrontIo<'_> {
         Some(conn)
     }
 
-    /// Sends `bytes`, and leaves the buffer empty. For a local connection, they must be whole frames.
+    /// Sends `bytes`, and leaves the buffer empty. For a local connection, they must be whole
+    /// frames.
     #[inline]
     pub fn send(&mut self, conn: ConnId, bytes: &mut Vec<u8>) {
         match self.net.role(conn.index) {
@@ -116,7 +121,8 @@ impl FrontIo<'_> {
         }
     }
 
-    /// Pauses a stream, and returns its socket once its output is sent. The socket is `None` if the stream was closed.
+    /// Pauses a stream, and returns its socket once its output is sent. The socket is `None` if the
+    /// stream was closed.
     pub fn give_back(&mut self, conn: ConnId) -> Poll<Option<Socket>> {
         if !self.net.is(conn) {
             return Poll::Ready(None);

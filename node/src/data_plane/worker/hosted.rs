@@ -1,5 +1,5 @@
-//! `Hosted` is one engine as a data thread owns it, together with its pending effects and WAL files. This module starts
-//! its WAL writes, and sends its requests to the control plane.
+//! `Hosted` is one engine as a data thread owns it, together with its pending effects and WAL
+//! files. This module starts its WAL writes, and sends its requests to the control plane.
 
 use super::open::{self, Opened};
 use crate::data_plane::counters::Counters;
@@ -20,7 +20,8 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-/// New log and telemetry events (`Note`) are dropped while `Control::backlog` has at least this many messages.
+/// New log and telemetry events (`Note`) are dropped while `Control::backlog` has at least this
+/// many messages.
 const BACKLOG_NOTES_MAX: usize = 1024;
 /// New audit events are dropped while `Control::backlog` has at least this many messages.
 const BACKLOG_AUDIT_MAX: usize = 8192;
@@ -34,7 +35,8 @@ pub(super) struct Hosted {
     write_began: Time,
     /// The time at which `feed_wall_clock` next passes the wall-clock time to the engine.
     wall_clock_at: Time,
-    /// The slot and retry time of each segment that could not be opened because no file descriptor was free.
+    /// The slot and retry time of each segment that could not be opened because no file descriptor
+    /// was free.
     unopened: Vec<(u32, Time)>,
 }
 
@@ -78,8 +80,9 @@ impl Hosted {
         counters.write_bytes.record(write.length as u64);
         self.write_began = now;
         let bytes = self.engine.in_flight();
-        // SAFETY: the engine keeps these bytes in place and unchanged until `Input::Synced`. Only `on_written` sends
-        // that, after the completion. A stopping thread cancels its I/O before it drops its engines.
+        // SAFETY: the engine keeps these bytes in place and unchanged until `Input::Synced`. Only
+        // `on_written` sends that, after the completion. A stopping thread cancels its I/O before
+        // it drops its engines.
         unsafe { self.wal.start(ring, &write, bytes, token) }
     }
 
@@ -97,8 +100,8 @@ impl Hosted {
         Ok(())
     }
 
-    /// Starts the next step of closing the WAL. `synced` is the position of the write that has just completed, if any.
-    /// The WAL is closed once it is no longer busy.
+    /// Starts the next step of closing the WAL. `synced` is the position of the write that has just
+    /// completed, if any. The WAL is closed once it is no longer busy.
     pub fn close_wal(
         &mut self,
         synced: Option<Position>,
@@ -106,7 +109,8 @@ impl Hosted {
         token: u64,
     ) -> Result<(), Fatal> {
         match self.engine.close(synced) {
-            // SAFETY: as in `start_write`. The bytes stay until the next step, which follows the completion.
+            // SAFETY: as in `start_write`. The bytes stay until the next step, which follows the
+            // completion.
             Closing::Write(write) => unsafe {
                 self.wal.start(ring, &write, self.engine.in_flight(), token)
             },
@@ -126,7 +130,8 @@ impl Hosted {
         }
     }
 
-    /// Opens a newly prepared segment, and tells the engine. If no descriptor is free, the open is retried later.
+    /// Opens a newly prepared segment, and tells the engine. If no descriptor is free, the open is
+    /// retried later.
     pub fn on_segment(&mut self, now: Time, slot: u32) -> Result<(), Fatal> {
         match self.wal.reopen(slot) {
             Ok(()) => self.on(now, Input::SegmentReady { slot }),
@@ -160,8 +165,8 @@ impl Hosted {
         unopened.chain([self.engine.wake_at()]).min().unwrap_or(Time::MAX)
     }
 
-    /// Sends the control plane the effects that it must perform, such as saving snapshots. Calls `learned` with each
-    /// update for the node's other engines.
+    /// Sends the control plane the effects that it must perform, such as saving snapshots. Calls
+    /// `learned` with each update for the node's other engines.
     pub fn forward_effects(
         &mut self,
         control: &mut Control,
@@ -214,13 +219,14 @@ impl Hosted {
 /// The maximum number of probes and roll calls that one thread has queued for the control plane.
 const PROBES_QUEUED_MAX: usize = 4;
 
-/// Sends messages to the control plane, and keeps a backlog of those that do not fit the control plane's mailbox.
+/// Sends messages to the control plane, and keeps a backlog of those that do not fit the control
+/// plane's mailbox.
 pub(super) struct Control {
     post: Post<ToControl>,
     backlog: VecDeque<ToControl>,
     notes_dropped: u64,
-    /// Counts the queued probes and roll calls. Each of them holds a clone of this `Arc`, so the reference count is
-    /// their number plus one.
+    /// Counts the queued probes and roll calls. Each of them holds a clone of this `Arc`, so the
+    /// reference count is their number plus one.
     probe_permits: Arc<()>,
 }
 
@@ -234,19 +240,20 @@ impl Control {
         }
     }
 
-    /// Returns a permit to pass one address probe (`Reach`) or `RollCall` to the control plane, or `None` if
-    /// `PROBES_QUEUED_MAX` are already queued. Their number is limited because each keeps its caller's socket open.
+    /// Returns a permit to pass one address probe (`Reach`) or `RollCall` to the control plane, or
+    /// `None` if `PROBES_QUEUED_MAX` are already queued. Their number is limited because each keeps
+    /// its caller's socket open.
     pub fn probe_permit(&self) -> Option<Arc<()>> {
         (Arc::strong_count(&self.probe_permits) <= PROBES_QUEUED_MAX)
             .then(|| self.probe_permits.clone())
     }
 
-    /// Sends a message to the control plane. Appends it to `backlog` instead if the mailbox is full, or if earlier
-    /// messages are still waiting.
+    /// Sends a message to the control plane. Appends it to `backlog` instead if the mailbox is
+    /// full, or if earlier messages are still waiting.
     ///
-    /// `backlog` needs no size check here. Each request from an engine concerns one of its WAL segments, Raft groups or
-    /// in-memory snapshots. An engine has a bounded number of those, so it has a bounded number of outstanding
-    /// requests.
+    /// `backlog` needs no size check here. Each request from an engine concerns one of its WAL
+    /// segments, Raft groups or in-memory snapshots. An engine has a bounded number of those, so it
+    /// has a bounded number of outstanding requests.
     pub fn send(&mut self, message: ToControl) {
         if !self.backlog.is_empty() {
             self.backlog.push_back(message);

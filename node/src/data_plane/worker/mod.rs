@@ -5,20 +5,23 @@
 //! Each iteration of the loop:
 //!
 //! 1. collects the ring's completed I/O operations, and reads the clock;
-//! 2. gives waiting TLS handshakes a time slice, passes the inputs to the engines and the [front], and calls the engines' `end_turn`;
+//! 2. gives waiting TLS handshakes a time slice, passes the inputs to the engines and the [front],
+//!    and calls the engines' `end_turn`;
 //! 3. performs the effects that the engines returned, starting with the WAL write;
 //! 4. gives the engines a time slice for long-running work;
 //! 5. blocks in the ring until something completes or an engine's timer is due.
 //!
-//! An engine handles all inputs of one iteration as a batch, which results in one WAL write, one message per peer, and
-//! one send per connection.
+//! An engine handles all inputs of one iteration as a batch, which results in one WAL write, one
+//! message per peer, and one send per connection.
 //!
 //! # Invariants
 //!
-//! - The clock is read after the inputs are collected, so no input gets a time earlier than its arrival.
-//! - Each engine has at most one WAL write in flight, and that write's buffer is not touched until it completes.
-//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only log events (`Note`)
-//!   and audit events may be dropped, and the drops are counted.
+//! - The clock is read after the inputs are collected, so no input gets a time earlier than its
+//!   arrival.
+//! - Each engine has at most one WAL write in flight, and that write's buffer is not touched until
+//!   it completes.
+//! - A message that does not fit the control plane's mailbox is kept for the next iteration. Only
+//!   log events (`Note`) and audit events may be dropped, and the drops are counted.
 
 mod access;
 mod effects;
@@ -69,7 +72,8 @@ pub(super) struct WorkerSetup {
 /// The reason why [`Worker::run`] returned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Pause {
-    /// The mailbox's eventfd (the doorbell) was signalled. The caller yields to its executor, and calls `run` again.
+    /// The mailbox's eventfd (the doorbell) was signalled. The caller yields to its executor, and
+    /// calls `run` again.
     Rung,
     /// The thread has finished stopping.
     Stopped,
@@ -77,7 +81,8 @@ pub(super) enum Pause {
 
 /// A data thread.
 pub(super) struct Worker {
-    // Declared first so that it is dropped first: its operations refer to memory in the other fields.
+    // Declared first so that it is dropped first: its operations refer to memory in the other
+    // fields.
     ring: Ring,
     thread: usize,
     common: Arc<Common>,
@@ -105,9 +110,11 @@ pub(super) struct Worker {
     descriptor_shortage: sockets::Shortage,
     slot_shortage: sockets::Shortage,
     learned: Vec<EngineUpdate>,
-    /// Buffers that split an engine's outgoing frames among its links to one peer, indexed by the peer's engine number.
+    /// Buffers that split an engine's outgoing frames among its links to one peer, indexed by the
+    /// peer's engine number.
     routed: Vec<Vec<u8>>,
-    /// For each other data thread, the member list that `broadcast_members` has yet to put into its mailbox, if any.
+    /// For each other data thread, the member list that `broadcast_members` has yet to put into its
+    /// mailbox, if any.
     unsent_members: Vec<Option<Arc<[u8]>>>,
     /// The deadline for stopping, once a stop has been requested.
     stop_by: Option<Time>,
@@ -131,8 +138,8 @@ impl Worker {
         let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
         let mut ring = Ring::new(CORE_SIZES)?;
         if let (Some(cpus), Writer::Mapped) = (&plan.cpus, plan.writer) {
-            // The mapped WAL writer syncs on a worker thread. Pin that worker to the event loop's CPU, because running
-            // it on another CPU costs a third of the throughput.
+            // The mapped WAL writer syncs on a worker thread. Pin that worker to the event loop's
+            // CPU, because running it on another CPU costs a third of the throughput.
             ring.pin_workers_to(cpus[thread]).map_err(ring_failed)?;
         }
         let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
@@ -170,7 +177,8 @@ impl Worker {
         Ok(core)
     }
 
-    /// Runs the event loop until the thread's doorbell (its wake-up signal) rings, or the thread has stopped.
+    /// Runs the event loop until the thread's doorbell (its wake-up signal) rings, or the thread
+    /// has stopped.
     pub fn run(&mut self) -> Result<Pause, Broken> {
         loop {
             let (park, inline, timeout) = self.turn()?;
@@ -191,7 +199,8 @@ impl Worker {
         let mut completions = std::mem::take(&mut self.completions);
         completions.clear();
         self.ring.drain(&mut completions);
-        // Read the clock after draining the completions, so that no input is timestamped before its arrival.
+        // Read the clock after draining the completions, so that no input is timestamped before its
+        // arrival.
         let now = clock::now();
         for completion in &completions {
             self.on_completion(now, completion)?;
@@ -365,8 +374,9 @@ impl Worker {
         (!syncing && self.net.is_quiet()) || clock::now() >= stop_by
     }
 
-    /// Closes each engine's WAL, so that the next start can tell damage to its end from a torn write. The engines get no
-    /// further input. This waits for the disk without a limit: the server's watchdog ends a stop that hangs.
+    /// Closes each engine's WAL, so that the next start can tell damage to its end from a torn
+    /// write. The engines get no further input. This waits for the disk without a limit: the
+    /// server's watchdog ends a stop that hangs.
     fn close_wals(&mut self) -> Result<(), Broken> {
         for (at, hosted) in self.engines.iter_mut().enumerate().filter(|(_, it)| !it.wal.is_busy())
         {
@@ -429,8 +439,8 @@ impl Worker {
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        // Cancel all I/O before the fields are dropped, because operations in flight point into the buffers of the
-        // engines and connections.
+        // Cancel all I/O before the fields are dropped, because operations in flight point into the
+        // buffers of the engines and connections.
         self.ring.cancel_all(STOP_MAX);
     }
 }

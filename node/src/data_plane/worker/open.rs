@@ -27,7 +27,8 @@ pub(super) struct Opened {
     pub wal: Wal,
 }
 
-/// Opens an engine. If its WAL is damaged and repair is allowed, resets its data and opens an empty engine.
+/// Opens an engine. If its WAL is damaged and repair is allowed, resets its data and opens an empty
+/// engine.
 pub(super) fn open(plan: &Plan, index: u32) -> Result<Opened, StartError> {
     let opening = Opening { plan, index, dir: segments::engine_dir(&plan.data_dir, index) };
     loop {
@@ -55,8 +56,9 @@ struct Segments {
 impl Opening<'_> {
     /// Opens the engine without repairing it.
     ///
-    /// Also saves the high-water mark, which records how far the WAL is known to be durable. The mark can safely
-    /// include everything that recovery found, because the segments were synced before they were read.
+    /// Also saves the high-water mark, which records how far the WAL is known to be durable. The
+    /// mark can safely include everything that recovery found, because the segments were synced
+    /// before they were read.
     fn open_as_is(&self) -> Result<Opened, StartError> {
         let Opening { plan, index, ref dir } = *self;
         let marks = high_water::load(&plan.data_dir, index)
@@ -108,7 +110,8 @@ impl Opening<'_> {
             let damaged = |offset, what| self.damaged(WalError::Damaged { slot, offset, what });
             let length = fs::metadata(&path).map_err(self.failed("listing WAL segments"))?.len();
             if length < self.plan.segment_bytes {
-                // Only a high-water mark can show that the newest segment is not among the short ones.
+                // Only a high-water mark can show that the newest segment is not among the short
+                // ones.
                 if marks.allow_new() {
                     return Err(damaged(length, "the file was cut short"));
                 }
@@ -246,13 +249,14 @@ fn slices(maps: &[(u32, Mmap)]) -> Vec<(u32, &[u8])> {
     maps.iter().map(|(slot, map)| (*slot, &map[..])).collect()
 }
 
-/// Gives a newly opened engine the wall-clock time and the clock readings in its `stamp` file. The engine compares them
-/// to compute how long it was down.
+/// Gives a newly opened engine the wall-clock time and the clock readings in its `stamp` file. The
+/// engine compares them to compute how long it was down.
 fn feed_start(engine: &mut Engine, dir: &Path, effects: &mut Effects) {
     let boot = stamps::boot_id();
     let stamp = &stamps::load(dir);
 
-    // Read the wall clock first, so that a delay between the two reads can only shorten the measured outage.
+    // Read the wall clock first, so that a delay between the two reads can only shorten the
+    // measured outage.
     let unix_ms = clock::unix_ms();
     let now = clock::now();
     engine.on(now, Input::Calendar { unix_ms }, effects);

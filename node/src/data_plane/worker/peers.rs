@@ -45,8 +45,8 @@ impl Worker {
         // SAFETY: takes no pointers.
         let fd = unsafe { libc::socket(domain, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
         if fd < 0 {
-            // Creating the socket fails, for example, for an IPv6 address on a host without IPv6. Try the peer's next
-            // address.
+            // Creating the socket fails, for example, for an IPv6 address on a host without IPv6.
+            // Try the peer's next address.
             self.common.addresses.mark_stale(self.links.get(link).peer, to);
             return Ok(None);
         }
@@ -54,8 +54,8 @@ impl Worker {
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         let index = self.net.insert(now, fd, Role::Dialing { link });
         let (address, length) = self.links.on_dial(link, self.net.id(index), to);
-        // SAFETY: `address` points into a box that the link owns. Only the next dial attempt overwrites it, and that
-        // attempt starts after this one has completed or was cancelled.
+        // SAFETY: `address` points into a box that the link owns. Only the next dial attempt
+        // overwrites it, and that attempt starts after this one has completed or was cancelled.
         unsafe { self.net.connect(&mut self.ring, index, address, length)? };
         Ok(Some(index))
     }
@@ -78,8 +78,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Records that the peer was not found at the address that `link` dialled last. The next attempt uses the peer's
-    /// next address, and its host name is resolved again.
+    /// Records that the peer was not found at the address that `link` dialled last. The next
+    /// attempt uses the peer's next address, and its host name is resolved again.
     pub(super) fn mark_address_stale(&self, link: usize) {
         if let Some((peer, tried)) = self.links.tried(link) {
             self.common.addresses.mark_stale(peer, tried);
@@ -99,8 +99,9 @@ impl Worker {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
-        // `link` serves only to avoid repeated log lines: a link remembers why its last hello was refused. An incoming
-        // connection belongs to no link yet, so use the first engine's link to the same peer.
+        // `link` serves only to avoid repeated log lines: a link remembers why its last hello was
+        // refused. An incoming connection belongs to no link yet, so use the first engine's link to
+        // the same peer.
         let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
         match (self.identity.check_hello(hello), dialed) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
@@ -172,8 +173,9 @@ impl Worker {
         used: usize,
     ) -> io::Result<()> {
         let Some(engine) = self.identity.dialled_engine(header, hello) else {
-            // The hello selects none of this node's engines, as when the peer assumes an outdated engine count for this
-            // node. Reply with this node's hello, which has the current count, and close. The peer then dials again.
+            // The hello selects none of this node's engines, as when the peer assumes an outdated
+            // engine count for this node. Reply with this node's hello, which has the current
+            // count, and close. The peer then dials again.
             self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
             self.net.close_gracefully(now, index);
             return Ok(());
@@ -192,8 +194,8 @@ impl Worker {
         self.resume(now, index, used)
     }
 
-    /// Passes a peer's `RollCall` message and its socket to the control plane. If the control plane already has too
-    /// many queued, closes the connection instead, and the peer retries.
+    /// Passes a peer's `RollCall` message and its socket to the control plane. If the control plane
+    /// already has too many queued, closes the connection instead, and the peer retries.
     pub(super) fn on_roll_call(&mut self, now: Time, index: u32, call: RollCall) -> io::Result<()> {
         let Some(permit) = self.control.probe_permit() else { return self.close_now(now, index) };
         let (caller, _) = self.net.detach(now, index);
@@ -201,7 +203,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Makes connection `index` the link's current connection, and closes the link's previous connection.
+    /// Makes connection `index` the link's current connection, and closes the link's previous
+    /// connection.
     fn link_up(&mut self, now: Time, index: u32, link: usize) -> io::Result<()> {
         let Link { local, peer, engine, .. } = *self.links.get(link);
         if self.links.are_all_up(link) {
@@ -221,8 +224,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Applies a member list to this thread's engines and links, if it is newer. `from` is the local index of the
-    /// engine that reported it, or `None` if it came from another thread.
+    /// Applies a member list to this thread's engines and links, if it is newer. `from` is the
+    /// local index of the engine that reported it, or `None` if it came from another thread.
     pub(super) fn on_members(
         &mut self,
         now: Time,
@@ -267,8 +270,8 @@ impl Worker {
             if !self.net.is(gone.conn) {
                 continue;
             }
-            // Close an established connection gracefully, so that its queued output is still sent. That output may
-            // include the member list that tells the peer of its removal.
+            // Close an established connection gracefully, so that its queued output is still sent.
+            // That output may include the member list that tells the peer of its removal.
             match self.net.role(gone.conn.index) {
                 Role::Dialing { .. } => self.net.close(now, &mut self.ring, gone.conn.index)?,
                 _ => self.net.close_gracefully(now, gone.conn.index),
@@ -277,8 +280,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Sends any pending member list to the other data threads. A member list must not be lost, so if a thread's
-    /// mailbox is full, the list is kept for the next iteration.
+    /// Sends any pending member list to the other data threads. A member list must not be lost, so
+    /// if a thread's mailbox is full, the list is kept for the next iteration.
     pub(super) fn broadcast_members(&mut self) {
         for (post, unsent_members) in self.common.posts.iter().zip(&mut self.unsent_members) {
             if let Some(nodes) = unsent_members.take()

@@ -1,4 +1,5 @@
-//! A thread's socket events: accepting, the handshake, moving a connection to another thread, receiving and closing.
+//! A thread's socket events: accepting, the handshake, moving a connection to another thread,
+//! receiving and closing.
 
 use super::hosted::Hosted;
 use super::{Broken, Worker};
@@ -23,13 +24,13 @@ use wire::peer::{PeerHello, Pulse, Reach, RollCall};
 use wire::text::Readable;
 use wire::{Code, Header, WireError};
 
-/// The maximum number of accepted sockets that one iteration registers. The work needs a bound, because each socket may
-/// evict another connection and a whole listen backlog can arrive at once.
+/// The maximum number of accepted sockets that one iteration registers. The work needs a bound,
+/// because each socket may evict another connection and a whole listen backlog can arrive at once.
 const TAKEN_IN_MAX: usize = 32;
 /// The maximum number of accepted sockets that wait to be registered in a later iteration.
 const ACCEPTED_MAX: usize = 4096;
-/// A shortage of file descriptors or client connections is logged only when it begins. It counts as over once it has
-/// not recurred for this long, and the next shortage is then logged again.
+/// A shortage of file descriptors or client connections is logged only when it begins. It counts as
+/// over once it has not recurred for this long, and the next shortage is then logged again.
 const SHORTAGE_OVER_AFTER: Duration = Duration::from_secs(60);
 /// The error text for a client that is refused at the connection limit.
 const FULL: &str =
@@ -42,7 +43,8 @@ const UNFINISHED: &str =
 /// The error text for a client that is disconnected because incomplete frames use too much memory.
 const CROWDING: &str =
     "incomplete frames from this node's clients use too much memory; the request was not executed";
-/// The error text for a client that is disconnected because the reloaded security files no longer trust its credential.
+/// The error text for a client that is disconnected because the reloaded security files no longer
+/// trust its credential.
 const TRUST_WITHDRAWN: &str = "the node no longer trusts this connection's initial admin token, JWT key or client CA. Get a new credential";
 
 /// Tracks a resource shortage, so that one continuous shortage is logged only once.
@@ -52,7 +54,8 @@ pub(super) struct Shortage {
 }
 
 impl Shortage {
-    /// Records that the resource ran out. Returns true if this starts a new shortage rather than continuing one.
+    /// Records that the resource ran out. Returns true if this starts a new shortage rather than
+    /// continuing one.
     fn begins(&mut self, now: Time) -> bool {
         self.last_seen_at.replace(now).is_none_or(|at| now.since(at) > SHORTAGE_OVER_AFTER)
     }
@@ -67,8 +70,8 @@ pub(super) struct ClientHello {
     pub request: u64,
     /// The negotiated protocol version.
     pub version: u8,
-    /// The client's name. `None` if the client is an operator's tool, which asks for the node's status or administers
-    /// the cluster.
+    /// The client's name. `None` if the client is an operator's tool, which asks for the node's
+    /// status or administers the cluster.
     pub name: Option<String>,
     pub credential: Verified,
     pub session: SessionId,
@@ -79,8 +82,8 @@ enum Greeting {
     Client(ClientHello),
     /// A client whose engine runs on another thread, with that thread's index.
     Elsewhere(usize),
-    /// The first half of a [`Reach`] request to a node with security: the `Hello` with the caller's credential has
-    /// arrived, but the `Reach` frame itself has not.
+    /// The first half of a [`Reach`] request to a node with security: the `Hello` with the caller's
+    /// credential has arrived, but the `Reach` frame itself has not.
     Incomplete,
     Peer(Header, PeerHello),
     /// A request to find out which node listens at an address.
@@ -107,7 +110,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Registers up to `TAKEN_IN_MAX` accepted sockets. If any remain, the next iteration starts at once.
+    /// Registers up to `TAKEN_IN_MAX` accepted sockets. If any remain, the next iteration starts at
+    /// once.
     pub(super) fn take_accepted(&mut self, now: Time) -> io::Result<()> {
         if self.stop_by.is_some() {
             self.accepted.clear();
@@ -134,8 +138,9 @@ impl Worker {
         self.on_greeting(now, index)
     }
 
-    /// Registers a new connection. A single limit applies to the connections that have not sent a hello plus those that
-    /// are closing. If that limit is reached, the oldest such connection is closed to make room.
+    /// Registers a new connection. A single limit applies to the connections that have not sent a
+    /// hello plus those that are closing. If that limit is reached, the oldest such connection is
+    /// closed to make room.
     fn add_newcomer(&mut self, now: Time, fd: OwnedFd) -> io::Result<u32> {
         while let Some(oldest) = self.net.newcomer_to_evict() {
             self.counters.connections_refused.add(1);
@@ -290,8 +295,8 @@ impl Worker {
         false
     }
 
-    /// Classifies a connection's first frame. The body of a `PeerHello` or `RollCall` is parsed only after
-    /// `gate::admit_peer` has accepted the connection as a peer's.
+    /// Classifies a connection's first frame. The body of a `PeerHello` or `RollCall` is parsed
+    /// only after `gate::admit_peer` has accepted the connection as a peer's.
     fn read_greeting(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, Refusal> {
         let dialed = matches!(self.net.role(index), Role::Dialed { .. });
         let admit_peer = || gate::admit_peer(self.security(), self.net.remote(index));
@@ -348,9 +353,9 @@ impl Worker {
         })
     }
 
-    /// Checks the protocol version, cluster id, engine number and credential in a client's hello. If the engine runs on
-    /// another thread, returns `Greeting::Elsewhere` and leaves the credential to that thread, so that it is verified
-    /// only once.
+    /// Checks the protocol version, cluster id, engine number and credential in a client's hello.
+    /// If the engine runs on another thread, returns `Greeting::Elsewhere` and leaves the
+    /// credential to that thread, so that it is verified only once.
     fn validate_hello(
         &self,
         index: u32,
@@ -402,7 +407,8 @@ impl Worker {
         }
     }
 
-    /// Processes the input that arrived after the connection's hello frame. `used` is the hello's length in bytes.
+    /// Processes the input that arrived after the connection's hello frame. `used` is the hello's
+    /// length in bytes.
     pub(super) fn resume(&mut self, now: Time, index: u32, used: usize) -> io::Result<()> {
         let role = self.net.role(index);
         let conn = self.net.id(index);
@@ -430,7 +436,8 @@ impl Worker {
                 self.front.iter_mut().for_each(|front| front.on_ended(now, conn));
             }
             Role::Dialing { link } | Role::Dialed { link } => {
-                // The connection ended before the link was established, so try the peer's next address.
+                // The connection ended before the link was established, so try the peer's next
+                // address.
                 self.mark_address_stale(link);
                 self.links.on_down(now, link, conn);
             }
@@ -495,7 +502,8 @@ impl Worker {
         self.close_now(now, index)
     }
 
-    /// Notifies the engine when a client's output buffer, which was full, has room again after a send.
+    /// Notifies the engine when a client's output buffer, which was full, has room again after a
+    /// send.
     pub(super) fn report_drained(&mut self, now: Time, index: u32) {
         if let Role::Client { local } = self.net.role(index)
             && self.net.has_room(index)

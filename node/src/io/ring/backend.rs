@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// The lowest locked-memory limit with which glommio starts, in KiB.
 const MEMLOCK_KIB_MIN: u64 = 512;
-/// An upper bound on the locked memory that a data thread needs, in KiB, on kernels that count rings against
-/// `RLIMIT_MEMLOCK`.
+/// An upper bound on the locked memory that a data thread needs, in KiB, on kernels that count
+/// rings against `RLIMIT_MEMLOCK`.
 const THREAD_MEMLOCK_KIB: u64 = 1024;
 /// The time to allow for the kernel to free closed rings. The kernel frees them in the background.
 const RING_TEARDOWN: Duration = Duration::from_millis(200);
@@ -43,8 +43,8 @@ pub struct Chosen {
     pub why: String,
 }
 
-/// Chooses the backend for a process with `threads` data threads: `asked` if given, otherwise io_uring if it works,
-/// otherwise epoll. Later calls return the first choice.
+/// Chooses the backend for a process with `threads` data threads: `asked` if given, otherwise
+/// io_uring if it works, otherwise epoll. Later calls return the first choice.
 ///
 /// # Errors
 /// When io_uring is asked for and does not work.
@@ -56,8 +56,9 @@ pub fn choose(asked: Option<Backend>, threads: u32) -> Result<&'static Chosen, R
     Ok(CHOSEN.get_or_init(|| chosen))
 }
 
-/// Returns the backend of this process. If `choose` was never called, as in a test or the benchmark, the environment
-/// variable `TERCET_IO` selects it. Nodes started by such a process read the same variable.
+/// Returns the backend of this process. If `choose` was never called, as in a test or the
+/// benchmark, the environment variable `TERCET_IO` selects it. Nodes started by such a process read
+/// the same variable.
 ///
 /// # Errors
 /// As [`choose`].
@@ -88,17 +89,18 @@ fn probe_uring(threads: u32) -> Result<(), RingError> {
     if limit_kib < MEMLOCK_KIB_MIN {
         return Err(RingError::Memlock { limit_kib });
     }
-    // Try all three io_uring system calls (setup, register and enter), because a seccomp profile may refuse any of
-    // them.
+    // Try all three io_uring system calls (setup, register and enter), because a seccomp profile
+    // may refuse any of them.
     let mut ring = Ring::with(Backend::Uring, SMALL_SIZES)?;
     let buffers = BufferRing::new(&ring, 0, 1, 1).map_err(RingError::of)?;
     let entered = ring.wait(super::Park::Block, 0, Duration::ZERO);
     drop((ring, buffers));
     entered.map_err(RingError::of)?;
     if limit_kib < u64::from(threads) * THREAD_MEMLOCK_KIB {
-        // The locked-memory limit may be too low, but whether rings count against it depends on the kernel and on the
-        // process's capabilities. Find out by creating one ring per thread. Create 50 % more, to stand in for the
-        // memory that glommio's rings and the receive buffers will lock.
+        // The locked-memory limit may be too low, but whether rings count against it depends on the
+        // kernel and on the process's capabilities. Find out by creating one ring per thread.
+        // Create 50 % more, to stand in for the memory that glommio's rings and the receive buffers
+        // will lock.
         let rings =
             (0..threads + threads.div_ceil(2)).map(|_| Ring::with(Backend::Uring, CORE_SIZES));
         drop(rings.collect::<Result<Vec<Ring>, RingError>>()?);

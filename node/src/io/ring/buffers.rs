@@ -1,9 +1,9 @@
-//! A pool of receive buffers, which io_uring calls provided buffers. A `Ring` takes a buffer from the pool only when
-//! data arrives, so an idle connection needs no buffer of its own.
+//! A pool of receive buffers, which io_uring calls provided buffers. A `Ring` takes a buffer from
+//! the pool only when data arrives, so an idle connection needs no buffer of its own.
 //!
-//! With epoll, the free buffers are in a list. With io_uring, they are in `entries`, a circular queue that is shared
-//! with the kernel. The queue's tail index is stored in the last two bytes of its first entry. `memory` contains the
-//! buffers themselves.
+//! With epoll, the free buffers are in a list. With io_uring, they are in `entries`, a circular
+//! queue that is shared with the kernel. The queue's tail index is stored in the last two bytes of
+//! its first entry. `memory` contains the buffers themselves.
 //!
 //! ```text
 //!  entries  count x 16 bytes  address u64 | length u32 | buffer u16 | tail u16 (of the first alone)
@@ -20,11 +20,11 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 /// A pool of receive buffers (io_uring's provided buffers), all of one size.
 ///
-/// The [`Ring`] may write to any free buffer. Once a completion names a buffer, the caller owns that buffer until it
-/// calls [`BufferRing::give_back`].
+/// The [`Ring`] may write to any free buffer. Once a completion names a buffer, the caller owns
+/// that buffer until it calls [`BufferRing::give_back`].
 ///
-/// The pool must outlive the `Ring` that it was made for. Keep both in one struct, and declare the `Ring` first, so
-/// that it is dropped first.
+/// The pool must outlive the `Ring` that it was made for. Keep both in one struct, and declare the
+/// `Ring` first, so that it is dropped first.
 pub struct BufferRing {
     pub(super) pool: Rc<Pool>,
     /// The ring of free buffers that is shared with the kernel. Only the io_uring backend has one.
@@ -36,8 +36,8 @@ pub struct BufferRing {
 pub(super) struct Pool {
     memory: MmapRaw,
     pub size: usize,
-    /// The free buffers of the epoll backend. The most recently freed buffer is reused first, because it is still in
-    /// the CPU's cache.
+    /// The free buffers of the epoll backend. The most recently freed buffer is reused first,
+    /// because it is still in the CPU's cache.
     pub free: RefCell<Vec<u16>>,
 }
 
@@ -56,7 +56,8 @@ impl Pool {
 }
 
 impl BufferRing {
-    /// Creates `count` (a power of two) buffers of `size` bytes, and provides them all to the I/O ring.
+    /// Creates `count` (a power of two) buffers of `size` bytes, and provides them all to the I/O
+    /// ring.
     ///
     /// # Errors
     /// If memory cannot be allocated, or the buffer group id `group` is already registered.
@@ -68,8 +69,9 @@ impl BufferRing {
         if let Driver::Uring(uring) = &ring.0 {
             let entries = MmapMut::map_anon(usize::from(count) * size_of::<BufRingEntry>())?;
             let (submitter, address) = (uring.ring.submitter(), entries.as_ptr() as u64);
-            // SAFETY: `entries` is page-aligned, has room for `count` entries, and lives as long as the `BufferRing`.
-            // The documentation of `BufferRing` requires the caller to drop `ring` first.
+            // SAFETY: `entries` is page-aligned, has room for `count` entries, and lives as long as
+            // the `BufferRing`. The documentation of `BufferRing` requires the caller to drop
+            // `ring` first.
             unsafe { submitter.register_buf_ring_with_flags(address, count, group, 0)? };
             buffers.shared = Some(SharedRing { entries, count, tail: 0 });
         }
@@ -87,8 +89,9 @@ impl BufferRing {
         let start = self.pool.address(completion.buffer()?);
         let length = usize::try_from(completion.result).ok()?;
         assert!(length <= self.pool.size, "a completion fills one buffer");
-        // SAFETY: the range lies within the pool's memory. The ring does not write to this buffer until `give_back` is
-        // called. That needs `&mut self`, so it cannot happen while the slice is borrowed.
+        // SAFETY: the range lies within the pool's memory. The ring does not write to this buffer
+        // until `give_back` is called. That needs `&mut self`, so it cannot happen while the slice
+        // is borrowed.
         Some(unsafe { std::slice::from_raw_parts(start, length) })
     }
 
@@ -106,9 +109,9 @@ impl BufferRing {
         let length = u32::try_from(self.pool.size).expect("buffers are small");
         let (entries, at) = (entries.as_mut_ptr().cast::<BufRingEntry>(), *tail & (*count - 1));
         *tail = tail.wrapping_add(1);
-        // SAFETY: `at` is below `count`, so `entry` is inside the page-aligned mapping `entries`. The kernel reads
-        // `entry` only after the store to `shared_tail`. `shared_tail` lies inside the first entry, is aligned to two
-        // bytes, and is written only by this thread.
+        // SAFETY: `at` is below `count`, so `entry` is inside the page-aligned mapping `entries`.
+        // The kernel reads `entry` only after the store to `shared_tail`. `shared_tail` lies inside
+        // the first entry, is aligned to two bytes, and is written only by this thread.
         unsafe {
             let entry = &mut *entries.add(at.into());
             entry.set_addr(self.pool.address(buffer) as u64);

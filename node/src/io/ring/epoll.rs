@@ -1,20 +1,21 @@
-//! The epoll backend of a [`Ring`](super::Ring), for hosts that refuse io_uring. It needs nothing newer than Linux
-//! 5.10.
+//! The epoll backend of a [`Ring`](super::Ring), for hosts that refuse io_uring. It needs nothing
+//! newer than Linux 5.10.
 //!
 //! # How it works
 //!
-//! A send or a connect is tried when it is submitted. Any operation that cannot complete at once is recorded under its
-//! descriptor. When epoll reports that descriptor as ready, the operation runs as a non-blocking system call, and its
-//! result becomes the completion that io_uring would have posted. File writes and syncs run on the threads of
-//! [`FileWorkers`].
+//! A send or a connect is tried when it is submitted. Any operation that cannot complete at once is
+//! recorded under its descriptor. When epoll reports that descriptor as ready, the operation runs
+//! as a non-blocking system call, and its result becomes the completion that io_uring would have
+//! posted. File writes and syncs run on the threads of [`FileWorkers`].
 //!
-//! Each ready socket gets one bounded read per wait, so that no socket can starve the others. epoll is level-triggered,
-//! so it reports a socket again if input is left.
+//! Each ready socket gets one bounded read per wait, so that no socket can starve the others. epoll
+//! is level-triggered, so it reports a socket again if input is left.
 //!
 //! # Invariants
 //!
-//! - A descriptor is registered with epoll exactly while it has a pending operation. After its last completion the
-//!   caller may therefore close it, or pass it to another thread, without telling the ring.
+//! - A descriptor is registered with epoll exactly while it has a pending operation. After its last
+//!   completion the caller may therefore close it, or pass it to another thread, without telling
+//!   the ring.
 
 use super::buffers::Pool;
 use super::file_workers::{FileOp, FileWorkers};
@@ -30,7 +31,8 @@ use std::time::{Duration, Instant};
 
 /// The maximum number of ready descriptors that one wait serves.
 const EVENTS_MAX: usize = 1024;
-/// The maximum number of buffers that one read fills. A longer `iovec` list would make the kernel allocate.
+/// The maximum number of buffers that one read fills. A longer `iovec` list would make the kernel
+/// allocate.
 const READ_BUFFERS_MAX: usize = 8;
 /// The maximum number of connections that one wait accepts.
 const ACCEPTS_MAX: usize = 64;
@@ -79,7 +81,8 @@ impl Epoll {
     }
 
     pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
-        // The accept must not block, because another thread may take the connection after epoll has reported it.
+        // The accept must not block, because another thread may take the connection after epoll has
+        // reported it.
         check(set_nonblocking(listener))?;
         self.add_input(listener, Input::Accept, token)
     }
@@ -138,7 +141,8 @@ impl Epoll {
     }
 
     pub fn fdatasync(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
-        // SAFETY: a sync refers to no memory, and is harmless even if the descriptor now refers to another file.
+        // SAFETY: a sync refers to no memory, and is harmless even if the descriptor now refers to
+        // another file.
         unsafe { self.files.submit(fd, FileOp::Sync, token) };
         Ok(())
     }
@@ -178,8 +182,9 @@ impl Epoll {
             }
             std::thread::yield_now();
         }
-        // Block with `poll` on the epoll descriptor, because that allows a timeout below a millisecond. `epoll_wait`
-        // takes only whole milliseconds, and `epoll_pwait2` needs Linux 5.11.
+        // Block with `poll` on the epoll descriptor, because that allows a timeout below a
+        // millisecond. `epoll_wait` takes only whole milliseconds, and `epoll_pwait2` needs Linux
+        // 5.11.
         let timeout = Timespec::try_from(block_max(inline, timeout)).ok();
         self.stats.enters += 1;
         self.stats.sleeps += 1;
@@ -250,8 +255,8 @@ impl Epoll {
         self.register(fd);
     }
 
-    /// Updates a descriptor's epoll registration to match its pending operations. If the update fails, those operations
-    /// complete with the error.
+    /// Updates a descriptor's epoll registration to match its pending operations. If the update
+    /// fails, those operations complete with the error.
     fn register(&mut self, fd: RawFd) {
         let pending = self.pending.get_mut(&fd).expect("its operations have just changed");
         let wanted = pending.wanted();
@@ -267,8 +272,8 @@ impl Epoll {
         }
     }
 
-    /// Completes all pending operations of `fd` with `result`, and unregisters `fd`. Returns the number of operations
-    /// completed.
+    /// Completes all pending operations of `fd` with `result`, and unregisters `fd`. Returns the
+    /// number of operations completed.
     fn fail(&mut self, fd: RawFd, result: i32) -> i32 {
         let Some(Pending { input, output, .. }) = self.pending.get(&fd) else { return 0 };
         let tokens = [input.as_ref().map(|it| it.1), output.as_ref().map(|it| it.1)];
@@ -293,8 +298,8 @@ impl Pending {
 }
 
 impl Input {
-    /// Runs the operation on a ready descriptor. `ready` is the number of ready descriptors still to be served,
-    /// including this one. Returns true if the operation stays armed.
+    /// Runs the operation on a ready descriptor. `ready` is the number of ready descriptors still
+    /// to be served, including this one. Returns true if the operation stays armed.
     fn run(&self, fd: RawFd, token: u64, ready: usize, done: &mut Vec<Completion>) -> bool {
         let last = match self {
             Input::Accept => accept(fd, token, done),
@@ -311,8 +316,9 @@ impl Input {
     }
 }
 
-/// Accepts up to `ACCEPTS_MAX` connections, and posts a completion for each. Returns `-EAGAIN` if the backlog is empty
-/// or that limit is reached, and otherwise the negated errno of the failed accept.
+/// Accepts up to `ACCEPTS_MAX` connections, and posts a completion for each. Returns `-EAGAIN` if
+/// the backlog is empty or that limit is reached, and otherwise the negated errno of the failed
+/// accept.
 fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
     for _ in 0..ACCEPTS_MAX {
         // SAFETY: both pointers are null, so the call accesses no memory.
@@ -327,12 +333,13 @@ fn accept(listener: RawFd, token: u64, done: &mut Vec<Completion>) -> i32 {
     -EAGAIN
 }
 
-/// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the receive stays pending
-/// for more data.
+/// Reads once from a socket, and posts a completion for each filled buffer. Returns true if the
+/// receive stays pending for more data.
 ///
-/// For a multishot receive, `sharers` is the number of ready descriptors that are still to be served, including `fd`.
-/// The free buffers are divided by that number, so that this read leaves some for the other sockets. If `sharers` is
-/// `None`, the receive is single-shot and uses one buffer.
+/// For a multishot receive, `sharers` is the number of ready descriptors that are still to be
+/// served, including `fd`. The free buffers are divided by that number, so that this read leaves
+/// some for the other sockets. If `sharers` is `None`, the receive is single-shot and uses one
+/// buffer.
 fn receive(
     fd: RawFd,
     token: u64,
@@ -351,7 +358,8 @@ fn receive(
     (header.msg_iov, header.msg_iovlen) = (parts.as_mut_ptr(), share as _);
     let result = match free.is_empty() {
         true => -libc::ENOBUFS,
-        // SAFETY: the first `share` parts are free buffers of the pool, to which nothing else refers.
+        // SAFETY: the first `share` parts are free buffers of the pool, to which nothing else
+        // refers.
         false => retrying(|| unsafe { libc::recvmsg(fd, &raw mut header, MSG_DONTWAIT) }),
     };
     if result <= 0 {
@@ -371,7 +379,8 @@ impl Output {
         match self {
             Output::Send { bytes, sent } => {
                 let (rest, left) = (bytes.cast::<u8>().wrapping_add(*sent), bytes.len() - *sent);
-                // SAFETY: the submitter keeps the bytes in place until the completion, and `sent` is within them.
+                // SAFETY: the submitter keeps the bytes in place until the completion, and `sent`
+                // is within them.
                 let send =
                     || unsafe { libc::send(fd, rest.cast(), left, MSG_DONTWAIT | MSG_NOSIGNAL) };
                 let result = retrying(send);
@@ -391,7 +400,8 @@ impl Output {
     }
 }
 
-/// Makes a system call, and retries if a signal interrupts it. Returns the call's result, or the negated error number.
+/// Makes a system call, and retries if a signal interrupts it. Returns the call's result, or the
+/// negated error number.
 pub(super) fn retrying(mut call: impl FnMut() -> isize) -> i32 {
     loop {
         let result = call();

@@ -1,8 +1,8 @@
 //! Threads that write and sync files for the epoll backend, because epoll cannot wait for a disk.
 //!
-//! There is one thread for each operation in flight, so that one engine's sync does not delay another's. Each engine
-//! has at most one operation in flight, so there are never more threads than engines. The threads inherit the CPU
-//! affinity of the ring's thread.
+//! There is one thread for each operation in flight, so that one engine's sync does not delay
+//! another's. Each engine has at most one operation in flight, so there are never more threads than
+//! engines. The threads inherit the CPU affinity of the ring's thread.
 
 use super::Completion;
 use super::epoll::retrying;
@@ -20,7 +20,8 @@ pub(super) enum FileOp {
     Sync,
 }
 
-// SAFETY: the submitter keeps the bytes in place and unchanged until the completion, and a worker only reads them.
+// SAFETY: the submitter keeps the bytes in place and unchanged until the completion, and a worker
+// only reads them.
 unsafe impl Send for FileOp {}
 
 pub(super) struct FileWorkers {
@@ -66,7 +67,8 @@ impl FileWorkers {
 
     /// Moves the results that are ready to `into`.
     pub fn collect(&mut self, into: &mut Vec<Completion>) {
-        // Reset the eventfd before draining, so that a result that arrives afterwards signals it again.
+        // Reset the eventfd before draining, so that a result that arrives afterwards signals it
+        // again.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
         for completion in self.results.1.try_iter() {
             self.in_flight -= 1;
@@ -96,8 +98,8 @@ impl FileWorkers {
 
 impl Drop for FileWorkers {
     fn drop(&mut self) {
-        // Wait for the operations in flight, so that no worker writes to a descriptor that has since been closed and
-        // reused.
+        // Wait for the operations in flight, so that no worker writes to a descriptor that has
+        // since been closed and reused.
         self.finish(&mut Vec::new());
     }
 }

@@ -1,30 +1,33 @@
-//! A thread's asynchronous I/O. The thread submits operations to a [`Ring`], and later collects (drains) their
-//! completions.
+//! A thread's asynchronous I/O. The thread submits operations to a [`Ring`], and later collects
+//! (drains) their completions.
 //!
-//! A `Ring` has one of two backends, io_uring and epoll, which yield the same completions. A process chooses its
-//! [`backend`] once.
+//! A `Ring` has one of two backends, io_uring and epoll, which yield the same completions. A
+//! process chooses its [`backend`] once.
 //!
 //! # How it works
 //!
-//! An operation starts at the latest with the next [`Ring::wait`]. Completions are drained into a reused vector.
+//! An operation starts at the latest with the next [`Ring::wait`]. Completions are drained into a
+//! reused vector.
 //!
-//! **Parking** ([`Park`]). If the event loop's last iteration had work, the thread polls for up to [`WATCH_MAX`] before
-//! it blocks, and yields the CPU between polls. Not having to be woken saves a third of a loopback round trip. An idle
-//! thread does not poll: after an iteration without work, it blocks at once.
+//! **Parking** ([`Park`]). If the event loop's last iteration had work, the thread polls for up to
+//! [`WATCH_MAX`] before it blocks, and yields the CPU between polls. Not having to be woken saves a
+//! third of a loopback round trip. An idle thread does not poll: after an iteration without work,
+//! it blocks at once.
 //!
-//! **Inline completions.** A send to a socket with free buffer space completes as soon as it is submitted. That
-//! completion would end the wait although no new input has arrived. The caller therefore tells `wait` how many such
-//! completions to expect, and `wait` waits for one more than that.
+//! **Inline completions.** A send to a socket with free buffer space completes as soon as it is
+//! submitted. That completion would end the wait although no new input has arrived. The caller
+//! therefore tells `wait` how many such completions to expect, and `wait` waits for one more than
+//! that.
 //!
 //! # Invariants
 //!
-//! - The descriptor and the memory that an operation refers to stay valid and unchanged until its last completion is
-//!   drained.
-//! - A descriptor has at most one input operation (accept, receive, eventfd read) and one output operation (send,
-//!   connect) at a time.
+//! - The descriptor and the memory that an operation refers to stay valid and unchanged until its
+//!   last completion is drained.
+//! - A descriptor has at most one input operation (accept, receive, eventfd read) and one output
+//!   operation (send, connect) at a time.
 //! - A ring is used only by the thread that created it.
-//! - A failed operation reports its error in its completion. A method returns an error only if the ring itself is
-//!   broken.
+//! - A failed operation reports its error in its completion. A method returns an error only if the
+//!   ring itself is broken.
 
 pub mod backend;
 mod buffers;
@@ -67,7 +70,8 @@ pub struct Sizes {
 
 /// The queue sizes of a data thread's ring.
 pub const CORE_SIZES: Sizes = Sizes { submissions: 2048, completions: 16_384 };
-/// The queue sizes of a ring with few operations in flight, as in startup checks, benchmarks and tests.
+/// The queue sizes of a ring with few operations in flight, as in startup checks, benchmarks and
+/// tests.
 pub const SMALL_SIZES: Sizes = Sizes { submissions: 64, completions: 256 };
 
 /// The result of a submitted operation.
@@ -86,8 +90,8 @@ impl Completion {
         Completion { token, result, flags: 0 }
     }
 
-    /// Creates a completion. `buffer` is the id of the receive buffer that was filled, if any. `more` is true if the
-    /// operation continues, and will post further completions.
+    /// Creates a completion. `buffer` is the id of the receive buffer that was filled, if any.
+    /// `more` is true if the operation continues, and will post further completions.
     fn new(token: u64, result: i32, buffer: Option<u16>, more: bool) -> Completion {
         let buffer = buffer.map_or(0, |buffer| u32::from(buffer) << BUFFER_SHIFT | FLAG_BUFFER);
         Completion { token, result, flags: buffer | if more { FLAG_MORE } else { 0 } }
@@ -107,7 +111,8 @@ impl Completion {
 /// The strategy with which a thread waits for completions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Park {
-    /// Block at once. Used when the last loop iteration had no work, or when the thread waits only for the disk.
+    /// Block at once. Used when the last loop iteration had no work, or when the thread waits only
+    /// for the disk.
     Block,
     /// Poll the ring for at most [`WATCH_MAX`], then block.
     Watch,
@@ -157,14 +162,14 @@ impl Ring {
         }))
     }
 
-    /// Accepts connections on a listening socket repeatedly. The operation ends with the first completion for which
-    /// [`Completion::more`] is false.
+    /// Accepts connections on a listening socket repeatedly. The operation ends with the first
+    /// completion for which [`Completion::more`] is false.
     pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
         dispatch!(self, it => it.accept_multi(listener, token))
     }
 
-    /// Receives repeatedly into `buffers`. The operation ends with the first completion for which [`Completion::more`]
-    /// is false.
+    /// Receives repeatedly into `buffers`. The operation ends with the first completion for which
+    /// [`Completion::more`] is false.
     pub fn recv_multi(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
         dispatch!(self, it => it.recv_multi(fd, buffers, token))
     }
@@ -180,14 +185,16 @@ impl Ring {
     /// `bytes` must stay in place and unchanged until the completion is drained.
     #[inline]
     pub unsafe fn send(&mut self, fd: RawFd, bytes: &[u8], token: u64) -> io::Result<()> {
-        // SAFETY: the backend has the same safety contract as this function, and the caller upholds it.
+        // SAFETY: the backend has the same safety contract as this function, and the caller upholds
+        // it.
         unsafe { dispatch!(self, it => it.send(fd, bytes, token)) }
     }
 
     /// Connects a socket.
     ///
     /// # Safety
-    /// `address` must be a socket address of `length` bytes that stays in place until the completion is drained.
+    /// `address` must be a socket address of `length` bytes that stays in place until the
+    /// completion is drained.
     pub unsafe fn connect(
         &mut self,
         fd: RawFd,
@@ -195,7 +202,8 @@ impl Ring {
         length: libc::socklen_t,
         token: u64,
     ) -> io::Result<()> {
-        // SAFETY: the backend has the same safety contract as this function, and the caller upholds it.
+        // SAFETY: the backend has the same safety contract as this function, and the caller upholds
+        // it.
         unsafe { dispatch!(self, it => it.connect(fd, address, length, token)) }
     }
 
@@ -215,7 +223,8 @@ impl Ring {
         offset: u64,
         token: u64,
     ) -> io::Result<()> {
-        // SAFETY: the backend has the same safety contract as this function, and the caller upholds it.
+        // SAFETY: the backend has the same safety contract as this function, and the caller upholds
+        // it.
         unsafe { dispatch!(self, it => it.write_durably(fd, bytes, offset, token)) }
     }
 
@@ -229,7 +238,8 @@ impl Ring {
         dispatch!(self, it => it.cancel(fd, token))
     }
 
-    /// Cancels only the receive on a socket, which was submitted with the token `receive`. It completes with `ECANCELED`.
+    /// Cancels only the receive on a socket, which was submitted with the token `receive`. It
+    /// completes with `ECANCELED`.
     pub fn cancel_receive(&mut self, fd: RawFd, receive: u64, token: u64) -> io::Result<()> {
         match &mut self.0 {
             Driver::Uring(it) => it.cancel_one(receive, token),
@@ -239,8 +249,9 @@ impl Ring {
 
     /// Cancels all operations and waits for them, so that their memory may be freed.
     ///
-    /// With io_uring, the wait ends after `wait_max`. That is safe even if a direct write is unfinished, because the
-    /// kernel has pinned the write's memory. With epoll, the wait lasts until all file operations have finished.
+    /// With io_uring, the wait ends after `wait_max`. That is safe even if a direct write is
+    /// unfinished, because the kernel has pinned the write's memory. With epoll, the wait lasts
+    /// until all file operations have finished.
     pub fn cancel_all(&mut self, wait_max: Duration) {
         match &mut self.0 {
             Driver::Uring(it) => it.cancel_all(wait_max),
@@ -248,8 +259,8 @@ impl Ring {
         }
     }
 
-    /// Pins the worker threads that run blocking operations, such as a sync, to `cpu`. The calling thread must already
-    /// be pinned to that CPU.
+    /// Pins the worker threads that run blocking operations, such as a sync, to `cpu`. The calling
+    /// thread must already be pinned to that CPU.
     pub fn pin_workers_to(&self, cpu: usize) -> io::Result<()> {
         match &self.0 {
             Driver::Uring(it) => it.pin_workers_to(cpu),
@@ -260,8 +271,9 @@ impl Ring {
 
     /// Starts the submitted operations, and waits until one completes or `timeout` has passed.
     ///
-    /// `inline` is the number of sends that are expected to complete during submission. Their completions alone do not
-    /// end the wait. If `inline` is not zero, the call blocks for at most `INLINE_MAX`.
+    /// `inline` is the number of sends that are expected to complete during submission. Their
+    /// completions alone do not end the wait. If `inline` is not zero, the call blocks for at most
+    /// `INLINE_MAX`.
     pub fn wait(&mut self, park: Park, inline: u32, timeout: Duration) -> io::Result<()> {
         dispatch!(self, it => it.wait(park, inline, timeout))
     }
@@ -280,9 +292,9 @@ impl Ring {
     }
 }
 
-/// Returns how long a wait may block. `inline` is the number of sends that are expected to complete during submission.
-/// Their completions do not end the wait, so it is limited to `INLINE_MAX` if there are any. Otherwise they could stay
-/// unhandled for the whole `timeout`.
+/// Returns how long a wait may block. `inline` is the number of sends that are expected to complete
+/// during submission. Their completions do not end the wait, so it is limited to `INLINE_MAX` if
+/// there are any. Otherwise they could stay unhandled for the whole `timeout`.
 fn block_max(inline: u32, timeout: Duration) -> Duration {
     if inline > 0 { timeout.min(INLINE_MAX) } else { timeout }
 }

@@ -151,7 +151,8 @@ fn after_a_single_receive_the_socket_can_move_to_another_ring() {
 fn a_connect_reports_success_and_refusal() {
     for mut ring in rings() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        // Bind `closed` without listening, so that it refuses connections and no other test can take its port.
+        // Bind `closed` without listening, so that it refuses connections and no other test can
+        // take its port.
         let socket = || {
             rustix::net::socket(
                 rustix::net::AddressFamily::INET,

@@ -1,12 +1,13 @@
 //! The io_uring backend of a [`Ring`](super::Ring).
 //!
-//! Operations are queued, and the next wait submits them in one `io_uring_enter` call. With the flags `SINGLE_ISSUER`
-//! and `DEFER_TASKRUN`, the kernel processes completions only on this thread, and only inside that call. It sets the
-//! `TASKRUN` flag in shared memory when it has some to process, so polling needs no system call. `ETIME`, `EINTR` and
-//! `EBUSY` are normal results of a wait.
+//! Operations are queued, and the next wait submits them in one `io_uring_enter` call. With the
+//! flags `SINGLE_ISSUER` and `DEFER_TASKRUN`, the kernel processes completions only on this thread,
+//! and only inside that call. It sets the `TASKRUN` flag in shared memory when it has some to
+//! process, so polling needs no system call. `ETIME`, `EINTR` and `EBUSY` are normal results of a
+//! wait.
 //!
-//! Not used: submission polling (it occupies a core), registered files (no measured gain), and receive bundles (they
-//! need Linux 6.10).
+//! Not used: submission polling (it occupies a core), registered files (no measured gain), and
+//! receive bundles (they need Linux 6.10).
 //!
 //! Sources: io_uring_enter(2), io_uring_setup(2); Axboe, Efficient IO with io_uring, 2019.
 
@@ -31,7 +32,8 @@ static EVENT_COUNT: AtomicU64 = AtomicU64::new(0);
 /// An io_uring that belongs to one thread.
 pub(super) struct Uring {
     pub(super) ring: IoUring,
-    /// The ring's descriptor for `io_uring_enter`, or its registered index, which the kernel looks up faster.
+    /// The ring's descriptor for `io_uring_enter`, or its registered index, which the kernel looks
+    /// up faster.
     enter_fd: RawFd,
     enter_flags: u32,
     stats: RingStats,
@@ -70,12 +72,14 @@ impl Uring {
         let raw = ring.as_raw_fd();
         let mut update =
             ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::from(raw.cast_unsigned()) };
-        // SAFETY: `update` is a valid io_uring_rsrc_update during the call, and the count passed is 1.
+        // SAFETY: `update` is a valid io_uring_rsrc_update during the call, and the count passed
+        // is 1.
         let registered = unsafe {
             let update: *mut ResourceUpdate = &raw mut update;
             libc::syscall(libc::SYS_io_uring_register, raw, REGISTER_RING_FDS, update, 1u32)
         };
-        // If registration fails, the plain descriptor works too, and is a few nanoseconds slower per call.
+        // If registration fails, the plain descriptor works too, and is a few nanoseconds slower
+        // per call.
         let (enter_fd, mut enter_flags) = if registered == 1 {
             (update.offset.cast_signed(), ENTER_REGISTERED_RING)
         } else {
@@ -93,8 +97,8 @@ impl Uring {
     /// When the queue is full and the kernel accepts nothing.
     ///
     /// # Safety
-    /// Until the last completion of `entry` is drained, its memory and descriptors must stay valid, and memory that the
-    /// kernel writes must not be read.
+    /// Until the last completion of `entry` is drained, its memory and descriptors must stay valid,
+    /// and memory that the kernel writes must not be read.
     unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         // SAFETY: the caller keeps the entry's memory and descriptors valid.
         if unsafe { self.ring.submission().push(entry) }.is_ok() {
@@ -108,13 +112,15 @@ impl Uring {
 
     pub fn accept_multi(&mut self, listener: RawFd, token: u64) -> io::Result<()> {
         let entry = opcode::AcceptMulti::new(Fd(listener)).flags(libc::SOCK_CLOEXEC).build();
-        // SAFETY: the entry refers to no memory, and a stale descriptor only causes an error completion.
+        // SAFETY: the entry refers to no memory, and a stale descriptor only causes an error
+        // completion.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
     pub fn recv_multi(&mut self, fd: RawFd, buffers: &BufferRing, token: u64) -> io::Result<()> {
         let entry = opcode::RecvMulti::new(Fd(fd), buffers.group()).build();
-        // SAFETY: the kernel writes only to a buffer from `buffers`, and those live as long as the ring.
+        // SAFETY: the kernel writes only to a buffer from `buffers`, and those live as long as the
+        // ring.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -123,7 +129,8 @@ impl Uring {
             .buf_group(buffers.group())
             .build()
             .flags(squeue::Flags::BUFFER_SELECT);
-        // SAFETY: the kernel writes only to a buffer from `buffers`, and those live as long as the ring.
+        // SAFETY: the kernel writes only to a buffer from `buffers`, and those live as long as the
+        // ring.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -141,7 +148,8 @@ impl Uring {
         length: libc::socklen_t,
         token: u64,
     ) -> io::Result<()> {
-        // SAFETY: the caller keeps the socket address valid and unmoved until the connect completes.
+        // SAFETY: the caller keeps the socket address valid and unmoved until the connect
+        // completes.
         unsafe {
             self.push(&opcode::Connect::new(Fd(fd), address, length).build().user_data(token))
         }
@@ -149,7 +157,8 @@ impl Uring {
 
     pub fn read_event(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         let entry = opcode::Read::new(Fd(fd), EVENT_COUNT.as_ptr().cast(), 8).build();
-        // SAFETY: the read's buffer, `EVENT_COUNT`, is static, and only the kernel ever accesses it.
+        // SAFETY: the read's buffer, `EVENT_COUNT`, is static, and only the kernel ever accesses
+        // it.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -161,14 +170,16 @@ impl Uring {
         token: u64,
     ) -> io::Result<()> {
         let entry = opcode::Write::new(Fd(fd), bytes.as_ptr(), length(bytes)).offset(offset);
-        // SAFETY: the caller keeps the bytes valid and at the same address until the write completes.
+        // SAFETY: the caller keeps the bytes valid and at the same address until the write
+        // completes.
         unsafe { self.push(&entry.rw_flags(libc::RWF_DSYNC).build().user_data(token)) }
     }
 
     pub fn fdatasync(&mut self, fd: RawFd, token: u64) -> io::Result<()> {
         let flags = io_uring::types::FsyncFlags::DATASYNC;
         let entry = opcode::Fsync::new(Fd(fd)).flags(flags).build();
-        // SAFETY: the entry refers to no memory, and a stale descriptor only causes an error completion.
+        // SAFETY: the entry refers to no memory, and a stale descriptor only causes an error
+        // completion.
         unsafe { self.push(&entry.user_data(token)) }
     }
 
@@ -184,7 +195,8 @@ impl Uring {
     }
 
     pub fn cancel_all(&mut self, wait_max: Duration) {
-        // Errors are ignored. They mean that there was nothing to cancel, or that the disk took longer than `wait_max`.
+        // Errors are ignored. They mean that there was nothing to cancel, or that the disk took
+        // longer than `wait_max`.
         let _ = self.enter(0, None);
         let wait_max = Timespec::from(wait_max);
         let _ = self.ring.submitter().register_sync_cancel(Some(wait_max), CancelBuilder::any());
@@ -259,8 +271,8 @@ impl Uring {
             timespec: timespec.as_ref().map_or(0, |t| std::ptr::from_ref(t) as u64),
         };
         self.stats.enters += 1;
-        // SAFETY: `arg` and its timespec live until the call returns. The callers of `push` keep the memory of the
-        // queued entries valid.
+        // SAFETY: `arg` and its timespec live until the call returns. The callers of `push` keep
+        // the memory of the queued entries valid.
         let rc = unsafe {
             libc::syscall(
                 libc::SYS_io_uring_enter,

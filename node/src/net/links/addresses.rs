@@ -1,9 +1,10 @@
-//! The peers' addresses. A resolver thread looks up host names, and data threads only read the results.
+//! The peers' addresses. A resolver thread looks up host names, and data threads only read the
+//! results.
 //!
-//! A peer has up to two `host:port` names: the one from `--peers`, which is tried first, and the one in the cluster's
-//! member list. A name can resolve to several IP addresses. If a data thread fails to reach a peer, it calls
-//! `mark_stale`. The next attempt then uses the next IP address, and the resolver thread looks the name up again. A
-//! numeric address needs no lookup.
+//! A peer has up to two `host:port` names: the one from `--peers`, which is tried first, and the
+//! one in the cluster's member list. A name can resolve to several IP addresses. If a data thread
+//! fails to reach a peer, it calls `mark_stale`. The next attempt then uses the next IP address,
+//! and the resolver thread looks the name up again. A numeric address needs no lookup.
 
 use crossbeam::atomic::AtomicCell;
 use engine::ids::NodeId;
@@ -104,8 +105,9 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Creates the address book, and resolves every host name once. A failed lookup is not an error. `configured` has
-    /// the addresses from `--peers`, which are tried first. `peers` has the addresses from the cluster's member list.
+    /// Creates the address book, and resolves every host name once. A failed lookup is not an
+    /// error. `configured` has the addresses from `--peers`, which are tried first. `peers` has the
+    /// addresses from the cluster's member list.
     ///
     /// # Errors
     /// When the resolver's thread can't be started.
@@ -151,8 +153,8 @@ impl AddressBook {
         entries.iter().find(|entry| entry.node == peer)?.addresses().first().copied()
     }
 
-    /// Records that `peer` was not found at the address `tried`. The peer's host name is resolved again, and the next
-    /// attempt uses the peer's next address.
+    /// Records that `peer` was not found at the address `tried`. The peer's host name is resolved
+    /// again, and the next attempt uses the peer's next address.
     pub fn mark_stale(&self, peer: NodeId, tried: SocketAddr) {
         let entries = self.shared.read();
         let Some(entry) = entries.iter().find(|entry| entry.node == peer) else { return };
@@ -255,7 +257,8 @@ mod tests {
         for port in [1, 2, 1] {
             let tried = book.get(NodeId(2)).unwrap();
             assert_eq!(tried.port(), port);
-            // Report the same failure twice, as two threads might. The book must advance by only one address.
+            // Report the same failure twice, as two threads might. The book must advance by only
+            // one address.
             book.mark_stale(NodeId(2), tried);
             book.mark_stale(NodeId(2), tried);
         }

@@ -1,31 +1,36 @@
-//! Links to the other nodes (peers). A link is a TCP connection between one of this node's engines and one of a peer's.
+//! Links to the other nodes (peers). A link is a TCP connection between one of this node's engines
+//! and one of a peer's.
 //!
-//! If a peer has as many engines as this node, engine k is linked to the peer's engine k. Otherwise an engine may have
-//! links to several of the peer's engines ([`Pairing`]). An engine treats a peer as up only while all of its links to
-//! that peer are up.
+//! If a peer has as many engines as this node, engine k is linked to the peer's engine k. Otherwise
+//! an engine may have links to several of the peer's engines ([`Pairing`]). An engine treats a peer
+//! as up only while all of its links to that peer are up.
 //!
 //! # How it works
 //!
-//! Only the node with the higher id dials, so two nodes never open the same link at once. It retries with a backoff
-//! that grows from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], reduced by a random jitter of up to half. An attempt times out
-//! after [`DIAL_MAX`](super::DIAL_MAX), and a silent link is redialled. Links are therefore back within 2 seconds of
-//! the end of a network outage, however long it was.
+//! Only the node with the higher id dials, so two nodes never open the same link at once. It
+//! retries with a backoff that grows from [`BACKOFF_MIN`] to [`BACKOFF_MAX`], reduced by a random
+//! jitter of up to half. An attempt times out after [`DIAL_MAX`](super::DIAL_MAX), and a silent
+//! link is redialled. Links are therefore back within 2 seconds of the end of a network outage,
+//! however long it was.
 //!
-//! Both sides first send a [`PeerHello`](wire::peer::PeerHello), and validate the other's cluster, node id, engine and
-//! incarnation (the random id of its data directory). A node whose disk was wiped has a new incarnation and is refused,
-//! because it has forgotten its votes. If a peer dials a link that is already up, the new connection replaces the old
-//! one, because the peer has either restarted or seen the old one fail.
+//! Both sides first send a [`PeerHello`](wire::peer::PeerHello), and validate the other's cluster,
+//! node id, engine and incarnation (the random id of its data directory). A node whose disk was
+//! wiped has a new incarnation and is refused, because it has forgotten its votes. If a peer dials
+//! a link that is already up, the new connection replaces the old one, because the peer has either
+//! restarted or seen the old one fail.
 //!
-//! A peer is assumed to have this node's engine count until its hello gives another ([`Links::resize`]). The count in
-//! the member list cannot be used, because the list is updated only after the peer has reported its new count, and that
-//! report needs working links.
+//! A peer is assumed to have this node's engine count until its hello gives another
+//! ([`Links::resize`]). The count in the member list cannot be used, because the list is updated
+//! only after the peer has reported its new count, and that report needs working links.
 //!
-//! Links are updated when the member list changes ([`Identity::update_members`], [`Links::follow`]). A new member gets
-//! links, and a removed one loses them. If a member's incarnation in the list changes, its links are closed until it
-//! connects with the new incarnation.
+//! Links are updated when the member list changes ([`Identity::update_members`],
+//! [`Links::follow`]). A new member gets links, and a removed one loses them. If a member's
+//! incarnation in the list changes, its links are closed until it connects with the new
+//! incarnation.
 //!
-//! A node that missed the bootstrap, or was just added, does not know that it is a member. It is sent the member list
-//! ([`Nodes`](wire::peer::Nodes)) and the bootstrap record ([`Birth`](wire::peer::Birth)).
+//! A node that missed the bootstrap, or was just added, does not know that it is a member. It is
+//! sent the member list ([`Nodes`](wire::peer::Nodes)) and the bootstrap record
+//! ([`Birth`](wire::peer::Birth)).
 //!
 //! # Invariants
 //!
@@ -74,7 +79,8 @@ pub struct Link {
     /// The connection, which may still be connecting.
     conn: Option<ConnId>,
     is_up: bool,
-    /// True if the next attempt must not use TLS, because the peer answered the last handshake in plain text.
+    /// True if the next attempt must not use TLS, because the peer answered the last handshake in
+    /// plain text.
     falls_back: bool,
     backoff: Duration,
     retry_at: Time,
@@ -107,8 +113,8 @@ pub struct Gone {
     pub local: usize,
     /// The peer at the other end of the connection.
     pub peer: NodeId,
-    /// True if all of the engine's links to the peer were up before this removal, so the engine must be told that the
-    /// peer is down.
+    /// True if all of the engine's links to the peer were up before this removal, so the engine
+    /// must be told that the peer is down.
     pub was_up: bool,
 }
 
@@ -117,13 +123,15 @@ pub struct Links {
     node: NodeId,
     /// The node's number of engines.
     engine_count: u32,
-    /// The node-wide number of each engine on this thread, indexed by the engine's position within the thread.
+    /// The node-wide number of each engine on this thread, indexed by the engine's position within
+    /// the thread.
     engines: Vec<u32>,
     links: Vec<Link>,
     /// The RNG for backoff jitter, seeded on first use.
     rng: Option<Random>,
-    /// The socket addresses of removed links whose entries in `links` were reused. They stay allocated because a
-    /// removed link may have had a connect in flight, for which the kernel still reads the address.
+    /// The socket addresses of removed links whose entries in `links` were reused. They stay
+    /// allocated because a removed link may have had a connect in flight, for which the kernel
+    /// still reads the address.
     #[expect(clippy::vec_box, reason = "the kernel may still read them where they are")]
     retired: Vec<Box<Address>>,
     /// True if a link has gone up or down since the last [`Links::take_linked`].
@@ -131,8 +139,9 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the links from this thread's engines to every peer. `engines` has the node-wide number of each engine on
-    /// this thread, and `engine_count` is the number of engines in the whole node.
+    /// Creates the links from this thread's engines to every peer. `engines` has the node-wide
+    /// number of each engine on this thread, and `engine_count` is the number of engines in the
+    /// whole node.
     pub fn new(
         node: NodeId,
         engines: &[u32],
@@ -147,8 +156,8 @@ impl Links {
         links
     }
 
-    /// Replaces the set of peers. Returns the connections to peers that were removed or have a new incarnation. The
-    /// caller must close them.
+    /// Replaces the set of peers. Returns the connections to peers that were removed or have a new
+    /// incarnation. The caller must close them.
     pub fn follow(&mut self, peers: impl Iterator<Item = (NodeId, Incarnation)>) -> Vec<Gone> {
         let peers: BTreeMap<NodeId, Incarnation> = peers.collect();
         let gone = self.remove(|link| peers.get(&link.peer) != Some(&link.incarnation));
@@ -162,9 +171,9 @@ impl Links {
         gone
     }
 
-    /// Records that the peer of `link` has `peer_engines` engines. If that count has changed, all links between this
-    /// link's engine and the peer are replaced. Returns the connections of the replaced links, which the caller must
-    /// close.
+    /// Records that the peer of `link` has `peer_engines` engines. If that count has changed, all
+    /// links between this link's engine and the peer are replaced. Returns the connections of the
+    /// replaced links, which the caller must close.
     pub fn resize(&mut self, link: usize, peer_engines: u32) -> Vec<Gone> {
         let Link { local, peer, incarnation, pairing, .. } = self.links[link];
         if pairing.peer_engines() == peer_engines {
@@ -207,7 +216,8 @@ impl Links {
     ) {
         let at = self.links.iter().position(|link| !link.is_live);
         if let Some(at) = at {
-            // The kernel may still read the old link's socket address, so keep that allocation alive.
+            // The kernel may still read the old link's socket address, so keep that allocation
+            // alive.
             self.retired.push(std::mem::take(&mut self.links[at].address));
         }
         let address = Box::default();
@@ -272,8 +282,8 @@ impl Links {
         self.live().filter(|link| link.is_up).count()
     }
 
-    /// Returns the peers to which engine 0 has a link that is up. Returns `None` if engine 0 runs on another thread, or
-    /// if no link has gone up or down since the last call.
+    /// Returns the peers to which engine 0 has a link that is up. Returns `None` if engine 0 runs
+    /// on another thread, or if no link has gone up or down since the last call.
     pub fn take_linked(&mut self) -> Option<BTreeSet<NodeId>> {
         if !std::mem::take(&mut self.changed) || !self.engines.contains(&0) {
             return None;
@@ -294,8 +304,8 @@ impl Links {
         idle.map(|link| link.retry_at).min().unwrap_or(Time::MAX)
     }
 
-    /// Records the start of a connection attempt. Returns `to` as a `sockaddr` whose memory stays valid until the next
-    /// attempt.
+    /// Records the start of a connection attempt. Returns `to` as a `sockaddr` whose memory stays
+    /// valid until the next attempt.
     pub fn on_dial(
         &mut self,
         link: usize,
@@ -324,7 +334,8 @@ impl Links {
         link.backoff = (link.backoff * 2).min(BACKOFF_MAX);
     }
 
-    /// Schedules an immediate attempt without TLS, after the peer has answered a handshake in plain text.
+    /// Schedules an immediate attempt without TLS, after the peer has answered a handshake in plain
+    /// text.
     pub fn fall_back(&mut self, now: Time, link: usize, conn: ConnId) {
         let link = &mut self.links[link];
         if link.conn == Some(conn) {
@@ -332,19 +343,21 @@ impl Links {
         }
     }
 
-    /// Returns true if this attempt must not use TLS, and clears the flag so that the next attempt tries TLS again.
+    /// Returns true if this attempt must not use TLS, and clears the flag so that the next attempt
+    /// tries TLS again.
     pub fn take_fallback(&mut self, link: usize) -> bool {
         std::mem::take(&mut self.links[link].falls_back)
     }
 
-    /// A jitter factor in `1..=256`, so that nodes that lost a peer together do not all redial at once.
+    /// A jitter factor in `1..=256`, so that nodes that lost a peer together do not all redial at
+    /// once.
     fn jitter(&mut self) -> u32 {
         let rng = self.rng.get_or_insert_with(|| Random::new(random_seed()));
         rng.u32(1..=256)
     }
 
-    /// Marks the link as up, using the connection `conn`. Returns the link's previous connection if `conn` replaces
-    /// one.
+    /// Marks the link as up, using the connection `conn`. Returns the link's previous connection if
+    /// `conn` replaces one.
     pub fn on_up(&mut self, link: usize, conn: ConnId) -> Option<ConnId> {
         self.changed = true;
         let link = &mut self.links[link];
@@ -354,11 +367,12 @@ impl Links {
         link.conn.replace(conn).filter(|old| *old != conn)
     }
 
-    /// Records that `link` has lost the connection `conn`, and schedules a retry. The engine's other links to the same
-    /// peer stay open.
+    /// Records that `link` has lost the connection `conn`, and schedules a retry. The engine's
+    /// other links to the same peer stay open.
     ///
-    /// Returns true if all of the engine's links to that peer were up until now, which means that the peer has just
-    /// gone down. Does nothing and returns false if `conn` is no longer the link's connection.
+    /// Returns true if all of the engine's links to that peer were up until now, which means that
+    /// the peer has just gone down. Does nothing and returns false if `conn` is no longer the
+    /// link's connection.
     pub fn on_down(&mut self, now: Time, link: usize, conn: ConnId) -> bool {
         if self.links[link].conn != Some(conn) {
             return false;
@@ -370,8 +384,8 @@ impl Links {
         was_up
     }
 
-    /// Records why the link's handshake was refused, by this node or by the peer. Returns true if the reason differs
-    /// from the previous one, and so should be logged.
+    /// Records why the link's handshake was refused, by this node or by the peer. Returns true if
+    /// the reason differs from the previous one, and so should be logged.
     pub fn is_new_refusal(&mut self, link: usize, refusal: &str) -> bool {
         let last_refusal = &mut self.links[link].last_refusal;
         if last_refusal == refusal {

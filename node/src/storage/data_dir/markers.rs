@@ -1,8 +1,8 @@
-//! The marker files of a data directory. `ORIGIN` records how the cluster was created, `SECURITY` the node's last
-//! security mode, and `STOPPED` why the node must not start.
+//! The marker files of a data directory. `ORIGIN` records how the cluster was created, `SECURITY`
+//! the node's last security mode, and `STOPPED` why the node must not start.
 //!
-//! They are separate from the manifest because older versions refuse a manifest with unknown keys, and because an operator
-//! removes `STOPPED` by hand. Each is one line of words:
+//! They are separate from the manifest because older versions refuse a manifest with unknown keys,
+//! and because an operator removes `STOPPED` by hand. Each is one line of words:
 //!
 //! ```text
 //! ORIGIN    implicit | restored-from CLUSTER
@@ -10,8 +10,8 @@
 //! STOPPED   id-taken CLUSTER CALLER | superseded CLUSTER MEMBER | copied
 //! ```
 //!
-//! `CLUSTER` is a cluster id, and `CALLER` and `MEMBER` are node ids. The enums `Origin` and `Halt` explain the values
-//! of `ORIGIN` and `STOPPED`.
+//! `CLUSTER` is a cluster id, and `CALLER` and `MEMBER` are node ids. The enums `Origin` and `Halt`
+//! explain the values of `ORIGIN` and `STOPPED`.
 
 use super::{DataDir, DirError, Manifest, refuse, unhex};
 use crate::storage::files::sync_dir;
@@ -24,8 +24,8 @@ pub(super) const SECURITY: &str = "SECURITY";
 const STOPPED: &str = "STOPPED";
 
 impl DataDir {
-    /// Reads the file `ORIGIN`, which records how the cluster was created. An unreadable file is logged and treated as
-    /// missing, which only disables the checks that depend on the origin.
+    /// Reads the file `ORIGIN`, which records how the cluster was created. An unreadable file is
+    /// logged and treated as missing, which only disables the checks that depend on the origin.
     pub fn origin(&self) -> Origin {
         let parse = |words: &[&str]| match words {
             ["implicit"] => Some(Origin::Implicit),
@@ -52,8 +52,8 @@ impl DataDir {
         self.write_marker(ORIGIN, line)
     }
 
-    /// Reads the security mode from the file `SECURITY`, or returns `None` if the file is missing. The text is not
-    /// validated, so the caller must handle a damaged value.
+    /// Reads the security mode from the file `SECURITY`, or returns `None` if the file is missing.
+    /// The text is not validated, so the caller must handle a damaged value.
     ///
     /// # Errors
     /// [`DirError::Io`] or [`DirError::Permission`] if the file exists and cannot be read.
@@ -97,7 +97,8 @@ impl DataDir {
     /// Durably records why the node must stay stopped, or removes that record if `halt` is `None`.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`] if the marker file cannot be written or removed.
+    /// [`DirError::Io`] or [`DirError::Permission`] if the marker file cannot be written or
+    /// removed.
     pub fn write_halt(&self, halt: Option<Halt>) -> Result<(), DirError> {
         let line = halt.map(|halt| match halt {
             Halt::IdTaken { cluster, caller } => format!("id-taken {cluster} {caller}"),

@@ -13,12 +13,13 @@
 //! DIR/regroup-N/            N new engines, while the node changes its number of engines (`regroup`)
 //! ```
 //!
-//! The manifest is written with cluster id 0 when the directory is created. It is rewritten with the cluster and its initial
-//! members when the node joins ([`crate::bootstrap`]), and again at every membership change. A restarted node contacts the
-//! members in its manifest, and learns of later changes from them.
+//! The manifest is written with cluster id 0 when the directory is created. It is rewritten with
+//! the cluster and its initial members when the node joins ([`crate::bootstrap`]), and again at
+//! every membership change. A restarted node contacts the members in its manifest, and learns of
+//! later changes from them.
 //!
-//! The manifest also has the node's incarnation, a random id that is drawn when the directory is created. Peers use it
-//! to tell a node that kept its data from one whose disk was wiped.
+//! The manifest also has the node's incarnation, a random id that is drawn when the directory is
+//! created. Peers use it to tell a node that kept its data from one whose disk was wiped.
 //!
 //! A lost manifest is not rebuilt from the WALs. The node is replaced instead.
 //!
@@ -26,7 +27,8 @@
 //!
 //! - Only the holder of `LOCK` reads or writes the directory.
 //! - The manifest is replaced atomically, and is durable before anything acts on it.
-//! - Unknown files are not touched, except that a change of the engine count replaces whole engine directories.
+//! - Unknown files are not touched, except that a change of the engine count replaces whole engine
+//!   directories.
 
 mod markers;
 mod regroup;
@@ -70,12 +72,13 @@ pub struct Manifest {
     pub node: NodeId,
     /// The directory's incarnation.
     pub incarnation: Incarnation,
-    /// The number of engines. Only [`DataDir::regroup`] changes it once the node belongs to a cluster.
+    /// The number of engines. Only [`DataDir::regroup`] changes it once the node belongs to a
+    /// cluster.
     pub engines: u32,
     /// The cluster's number of shards.
     pub shards: u32,
-    /// The cache's memory budget for one shard. It must be the same on all nodes: eviction is part of applying the log,
-    /// so replicas with different budgets would diverge.
+    /// The cache's memory budget for one shard. It must be the same on all nodes: eviction is part
+    /// of applying the log, so replicas with different budgets would diverge.
     pub cache_bytes_max: u64,
     /// The size of a WAL segment. It never changes.
     pub segment_bytes: u64,
@@ -83,14 +86,15 @@ pub struct Manifest {
     pub writer: Writer,
     /// The report of the benchmark that chose `writer`.
     pub writer_why: String,
-    /// The cluster's initial members; empty until the node joins. A member whose address is unknown has an empty
-    /// address.
+    /// The cluster's initial members; empty until the node joins. A member whose address is unknown
+    /// has an empty address.
     pub initial_members: Vec<InitialMember>,
-    /// The last known member list, as a snapshot of the meta shard ([`engine::machine::meta`]). If it is empty, the
-    /// members are the initial ones.
+    /// The last known member list, as a snapshot of the meta shard ([`engine::machine::meta`]). If
+    /// it is empty, the members are the initial ones.
     pub nodes: Vec<u8>,
-    /// The engines that were reset to an empty WAL after damage, in ascending order. They must not create their initial
-    /// Raft groups again, because they have forgotten their votes and could vote twice in one term.
+    /// The engines that were reset to an empty WAL after damage, in ascending order. They must not
+    /// create their initial Raft groups again, because they have forgotten their votes and could
+    /// vote twice in one term.
     pub renewed: Vec<u32>,
 }
 
@@ -301,7 +305,8 @@ pub enum DirError {
         /// The cluster's number of shards.
         shards: u32,
     },
-    /// The node must stay stopped. The string is the E136, E137 or E138 message from [`DataDir::explain_halt`].
+    /// The node must stay stopped. The string is the E136, E137 or E138 message from
+    /// [`DataDir::explain_halt`].
     #[error("{0}")]
     Halted(String),
     /// Any other I/O error.
@@ -420,8 +425,9 @@ impl DataDir {
             DecodeError::Damaged(why) => self.damaged(&why),
             DecodeError::NewerFormat(got) => DirError::NewerFormat { path: self.path.clone(), got },
         })?;
-        // Refuse a manifest without a cluster if engine data exists. Engines are created only after the node joins, so
-        // such a manifest is a stale copy. With it, the node would bootstrap a new cluster over another cluster's data.
+        // Refuse a manifest without a cluster if engine data exists. Engines are created only after
+        // the node joins, so such a manifest is a stale copy. With it, the node would bootstrap a
+        // new cluster over another cluster's data.
         if !manifest.has_cluster() && self.holds_engines()? {
             return Err(DirError::OldManifest { path: self.path.clone() });
         }
@@ -431,8 +437,8 @@ impl DataDir {
     /// Replaces the manifest. The new manifest is durable once this returns.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`] if writing fails. The directory then has either the old manifest or
-    /// the new one, never a partial one.
+    /// [`DirError::Io`] or [`DirError::Permission`] if writing fails. The directory then has either
+    /// the old manifest or the new one, never a partial one.
     pub fn write(&self, manifest: &Manifest) -> Result<(), DirError> {
         self.replace(manifest).map_err(|e| refuse(&self.path, &e, "writing MANIFEST"))
     }
@@ -457,12 +463,13 @@ impl DataDir {
         sync_dir(&self.path)
     }
 
-    /// Creates the marker file `RESTORING`, and removes the files of an earlier, interrupted restore. A node that finds
-    /// the marker but no manifest refuses to start. [`DataDir::end_restore`] removes the marker.
+    /// Creates the marker file `RESTORING`, and removes the files of an earlier, interrupted
+    /// restore. A node that finds the marker but no manifest refuses to start.
+    /// [`DataDir::end_restore`] removes the marker.
     ///
     /// # Errors
-    /// [`DirError::NotEmpty`] if the directory has any other files; [`DirError::Io`] or [`DirError::Permission`] if a
-    /// file operation fails.
+    /// [`DirError::NotEmpty`] if the directory has any other files; [`DirError::Io`] or
+    /// [`DirError::Permission`] if a file operation fails.
     pub fn begin_restore(&self) -> Result<(), DirError> {
         let names = self.names()?;
         let interrupted = names.iter().any(|name| name == RESTORING);
@@ -496,7 +503,8 @@ impl DataDir {
     /// Removes the restore marker. Call this after the manifest is written.
     ///
     /// # Errors
-    /// [`DirError::Io`] or [`DirError::Permission`] if the removal or its sync fails. The directory is still usable.
+    /// [`DirError::Io`] or [`DirError::Permission`] if the removal or its sync fails. The directory
+    /// is still usable.
     pub fn end_restore(&self) -> Result<(), DirError> {
         let removed = std::fs::remove_file(self.path.join(RESTORING));
         let ended = removed.and_then(|()| sync_dir(&self.path));
@@ -528,7 +536,8 @@ fn acquire(path: &Path, lock: &mut File) -> Result<(), DirError> {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let mut pid = String::new();
-            // The holder's process id only improves the error message, so a failure to read it is ignored.
+            // The holder's process id only improves the error message, so a failure to read it is
+            // ignored.
             let pid = lock.read_to_string(&mut pid).ok().and_then(|_| pid.trim().parse().ok());
             Err(DirError::InUse { path: path.to_owned(), pid })
         }

@@ -1,22 +1,23 @@
-//! Regrouping: changing the number of engines in a data directory to N, which redistributes the Raft groups among the
-//! engines' WALs. This module does the file I/O for the logic in [`regroup`].
+//! Regrouping: changing the number of engines in a data directory to N, which redistributes the
+//! Raft groups among the engines' WALs. This module does the file I/O for the logic in [`regroup`].
 //!
-//! 1. [`DataDir::regroup`] does a dry run of rewriting the WALs. That finds damage, and measures the required disk
-//!    space.
-//! 2. It builds the N new engines in the staging directory `DIR/regroup-N/`, and syncs them. Their snapshot and page
-//!    files are hard links to those of the old engines.
+//! 1. [`DataDir::regroup`] does a dry run of rewriting the WALs. That finds damage, and measures
+//!    the required disk space.
+//! 2. It builds the N new engines in the staging directory `DIR/regroup-N/`, and syncs them. Their
+//!    snapshot and page files are hard links to those of the old engines.
 //! 3. It replaces the manifest with one that has N engines. This is the commit point.
-//! 4. [`DataDir::finish_regroup`] moves each staged engine to `DIR/engine-KK`, and removes the staging directory.
+//! 4. [`DataDir::finish_regroup`] moves each staged engine to `DIR/engine-KK`, and removes the
+//!    staging directory.
 //!
-//! A crash can leave `regroup-N` behind. If the manifest has N engines, the change was committed, so step 4 is
-//! repeated. Otherwise the staging directory is removed.
+//! A crash can leave `regroup-N` behind. If the manifest has N engines, the change was committed,
+//! so step 4 is repeated. Otherwise the staging directory is removed.
 //!
 //! # Invariants
 //!
-//! - N differs from the old count, and no staging directory exists when step 2 begins. A manifest with N engines
-//!   therefore proves that `regroup-N` was committed.
-//! - While `DIR/regroup-N/engine-KK` exists, it has not been moved yet. `DIR/engine-KK` is then still the old engine's
-//!   directory, which step 4 may remove.
+//! - N differs from the old count, and no staging directory exists when step 2 begins. A manifest
+//!   with N engines therefore proves that `regroup-N` was committed.
+//! - While `DIR/regroup-N/engine-KK` exists, it has not been moved yet. `DIR/engine-KK` is then
+//!   still the old engine's directory, which step 4 may remove.
 
 use super::{DataDir, DirError, Manifest, refuse};
 use crate::host::{clock, environment};
@@ -40,7 +41,8 @@ use wire::topology::engine_of_group;
 /// The start of a staging directory's name.
 const STAGING: &str = "regroup-";
 
-/// The reason why a data directory's number of engines cannot be changed. The directory is left unmodified.
+/// The reason why a data directory's number of engines cannot be changed. The directory is left
+/// unmodified.
 #[derive(Debug, thiserror::Error)]
 pub enum RegroupRefusal {
     /// The WALs cannot be rewritten.
@@ -73,13 +75,14 @@ struct Source {
 }
 
 impl DataDir {
-    /// Changes the number of engines from `manifest.engines` to `record.engines`. Returns the new manifest, or a
-    /// refusal that leaves the directory unmodified. Call [`DataDir::finish_regroup`] first, in case an earlier change
-    /// was interrupted.
+    /// Changes the number of engines from `manifest.engines` to `record.engines`. Returns the new
+    /// manifest, or a refusal that leaves the directory unmodified. Call
+    /// [`DataDir::finish_regroup`] first, in case an earlier change was interrupted.
     ///
     /// # Errors
-    /// [`DirError`] if writing the new manifest fails, or if the staged files cannot be moved or removed. The node must
-    /// not start then. At the next start, `finish_regroup` completes or discards the change.
+    /// [`DirError`] if writing the new manifest fails, or if the staged files cannot be moved or
+    /// removed. The node must not start then. At the next start, `finish_regroup` completes or
+    /// discards the change.
     pub fn regroup(
         &self,
         manifest: &Manifest,
@@ -97,12 +100,12 @@ impl DataDir {
         Ok(Ok(regrouped))
     }
 
-    /// Completes a change of the engine count if the manifest has committed it, and discards any uncommitted change.
-    /// Call this before reading the engines' files.
+    /// Completes a change of the engine count if the manifest has committed it, and discards any
+    /// uncommitted change. Call this before reading the engines' files.
     ///
     /// # Errors
-    /// [`DirError::Permission`] if access to a file is denied, and [`DirError::Io`] if a file operation fails for
-    /// another reason.
+    /// [`DirError::Permission`] if access to a file is denied, and [`DirError::Io`] if a file
+    /// operation fails for another reason.
     pub fn finish_regroup(&self, manifest: &Manifest) -> Result<(), DirError> {
         let count = |name: &String| name.strip_prefix(STAGING)?.parse::<u32>().ok();
         for engines in self.names()?.iter().filter_map(count) {
@@ -119,7 +122,8 @@ impl DataDir {
         Ok(())
     }
 
-    /// Returns the directory of each engine, without completing an interrupted change of the engine count.
+    /// Returns the directory of each engine, without completing an interrupted change of the engine
+    /// count.
     ///
     /// # Errors
     /// An I/O error if the staging directory cannot be read.
@@ -185,8 +189,8 @@ impl DataDir {
         Ok(sync_dir(&self.path)?)
     }
 
-    /// Memory-maps an engine's WAL segments, and loads its high-water mark. A missing WAL is not an error, because an
-    /// engine has none before its first start or in the middle of a repair.
+    /// Memory-maps an engine's WAL segments, and loads its high-water mark. A missing WAL is not an
+    /// error, because an engine has none before its first start or in the middle of a repair.
     fn read_wal(&self, manifest: &Manifest, engine: u32) -> Result<Source, RegroupRefusal> {
         let (dir, device) = (engine_dir(&self.path, engine), fs::metadata(&self.path)?.dev());
         for path in [dir.join("wal"), snapshots::dir(&dir), pages::dir(&dir), dir.clone()] {
@@ -203,9 +207,9 @@ impl DataDir {
         Ok(Source { segments, high_water: high_water::load(&self.path, engine)? })
     }
 
-    /// Hard-links each snapshot or page file into the staging directory of the engine that will host the file's Raft
-    /// group. `old` and `engines` are the engine counts before and after the change. `kind` maps an engine's directory
-    /// to its snapshot or page subdirectory.
+    /// Hard-links each snapshot or page file into the staging directory of the engine that will
+    /// host the file's Raft group. `old` and `engines` are the engine counts before and after the
+    /// change. `kind` maps an engine's directory to its snapshot or page subdirectory.
     fn link_files(&self, old: u32, engines: u32, kind: fn(&Path) -> PathBuf) -> io::Result<()> {
         let staged = |engine| kind(&engine_dir(&self.staging(engines), engine));
         for from in 0..old {
@@ -231,8 +235,8 @@ impl DataDir {
         (0..).zip(new).try_for_each(|(engine, it)| stamps::save(&engine_dir(&staging, engine), &it))
     }
 
-    /// Moves the remaining staged engines into the data directory, and removes old engines numbered `engines` or
-    /// higher.
+    /// Moves the remaining staged engines into the data directory, and removes old engines numbered
+    /// `engines` or higher.
     fn install(&self, staging: &Path, engines: u32) -> io::Result<()> {
         let files =
             |root: &Path, engine| [engine_dir(root, engine), high_water::outer_path(root, engine)];
@@ -288,7 +292,8 @@ impl SegmentFiles<'_> {
     }
 }
 
-/// Returns the free disk space that a change of the engine count requires, in segments. It is the larger of:
+/// Returns the free disk space that a change of the engine count requires, in segments. It is the
+/// larger of:
 /// - the total size of the new `wals`, which are written while the old ones still exist;
 /// - `segments_max` for each added engine, because its WAL can later grow to that size.
 fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 {
@@ -297,7 +302,8 @@ fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 
     u64::max(staged, added * u64::from(segments_max))
 }
 
-/// Parses the Raft group number from the file name of a snapshot or page, such as `g7-1203.page` or `g7.diverged`.
+/// Parses the Raft group number from the file name of a snapshot or page, such as `g7-1203.page` or
+/// `g7.diverged`.
 fn group_of_file(name: &str) -> Option<u32> {
     name.strip_prefix('g')?.split_once(['-', '.'])?.0.parse().ok()
 }

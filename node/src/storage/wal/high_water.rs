@@ -1,13 +1,15 @@
-//! The two copies of a WAL's high-water mark ([`engine::wal::high_water_mark`]). The mark is a position that the WAL is
-//! known to have reached. It is stored outside the segments, so that recovery can detect a WAL that has lost its end.
+//! The two copies of a WAL's high-water mark ([`engine::wal::high_water_mark`]). The mark is a
+//! position that the WAL is known to have reached. It is stored outside the segments, so that
+//! recovery can detect a WAL that has lost its end.
 //!
 //! ```text
 //!  DIR/engine-00.witness       outside the engine's directory, so that it survives the loss of that directory
 //!      engine-00/wal/witness   inside, so that it goes along when a repair renames the directory
 //! ```
 //!
-//! A copy is created under a temporary name, and renamed once it is complete and synced. After that it is overwritten in
-//! place, and only while the other copy is intact. A crash therefore leaves at least one intact copy.
+//! A copy is created under a temporary name, and renamed once it is complete and synced. After that
+//! it is overwritten in place, and only while the other copy is intact. A crash therefore leaves at
+//! least one intact copy.
 
 use super::segments::engine_dir;
 use crate::storage::files::sync_dir;
@@ -32,7 +34,8 @@ impl Found {
         self.copies().into_iter().all(|copy| read([copy, None]).is_ok())
     }
 
-    /// True if the engine may start with a new, empty WAL: no high-water mark is stored, or its position is zero.
+    /// True if the engine may start with a new, empty WAL: no high-water mark is stored, or its
+    /// position is zero.
     pub fn allow_new(&self) -> bool {
         let stored = read(self.copies());
         stored.is_ok_and(|it| it.is_none_or(|mark| mark.position == Position::ZERO))
@@ -49,7 +52,8 @@ pub fn outer_path(data_dir: &Path, engine: u32) -> PathBuf {
     engine_dir(data_dir, engine).with_extension("witness")
 }
 
-/// Reads both copies of an engine's high-water mark. A copy whose read fails with `EIO` counts as damaged.
+/// Reads both copies of an engine's high-water mark. A copy whose read fails with `EIO` counts as
+/// damaged.
 ///
 /// # Errors
 /// Any other I/O error, except a missing file.
@@ -66,8 +70,8 @@ pub fn load(data_dir: &Path, engine: u32) -> io::Result<Found> {
     Ok(Found(found))
 }
 
-/// Replaces both copies of an engine's high-water mark, one after the other, and returns the files open for
-/// overwriting.
+/// Replaces both copies of an engine's high-water mark, one after the other, and returns the files
+/// open for overwriting.
 ///
 /// # Errors
 /// When the disk is full or broken.
@@ -90,8 +94,8 @@ fn make(path: &Path, mark: HighWaterMark) -> io::Result<File> {
     Ok(file)
 }
 
-/// Removes the copy of the high-water mark that is outside the engine's directory, for a repair. The inner copy needs
-/// no removal, because the repair moves the whole directory away.
+/// Removes the copy of the high-water mark that is outside the engine's directory, for a repair.
+/// The inner copy needs no removal, because the repair moves the whole directory away.
 ///
 /// # Errors
 /// Any error from the operating system.

@@ -1,7 +1,8 @@
 //! The mapped writer's copy of a batch into the page cache.
 //!
-//! Under a memory limit, the kernel evicts a segment's pages. A store to such a page would first read it from the disk,
-//! and block the data thread. Writing the whole page with `pwrite` reads nothing.
+//! Under a memory limit, the kernel evicts a segment's pages. A store to such a page would first
+//! read it from the disk, and block the data thread. Writing the whole page with `pwrite` reads
+//! nothing.
 
 use super::PAGE_BYTES;
 use memmap2::MmapRaw;
@@ -19,8 +20,8 @@ pub(super) fn store(file: &File, map: &MmapRaw, offset: usize, bytes: &[u8]) -> 
     let size = CHECKED_PAGES * PAGE_BYTES;
     for (offset, bytes) in placed(offset, size).zip(bytes.chunks(size)) {
         if is_cached(map, offset, bytes.len()) {
-            // SAFETY: the destination lies inside `map`, as asserted above, and nothing else in this process refers to
-            // `map`, so it does not overlap `bytes`.
+            // SAFETY: the destination lies inside `map`, as asserted above, and nothing else in
+            // this process refers to `map`, so it does not overlap `bytes`.
             unsafe {
                 map.as_mut_ptr().add(offset).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len())
             };

@@ -1,4 +1,5 @@
-//! The WAL on disk: segment files, and two ways to write them durably (the direct and the mapped `Writer`).
+//! The WAL on disk: segment files, and two ways to write them durably (the direct and the mapped
+//! `Writer`).
 //!
 //! ```text
 //!  DIR/engine-00/wal/0000.seg   a segment; all zeros when it is new
@@ -8,34 +9,40 @@
 //!
 //! # How it works
 //!
-//! A segment is allocated, zeroed and synced in advance ([`segments`]), so a write changes no file system metadata.
-//! [`Wal::start`] submits a write, and [`Wal::on_completion`] reports what became durable. At most one write is in flight.
+//! A segment is allocated, zeroed and synced in advance ([`segments`]), so a write changes no file
+//! system metadata. [`Wal::start`] submits a write, and [`Wal::on_completion`] reports what became
+//! durable. At most one write is in flight.
 //!
-//! - **Direct**: one ring write with `RWF_DSYNC` on an `O_DIRECT` descriptor, straight from the engine's buffer if that is
-//!   aligned. It is the fastest where the file system supports it, since it needs no kernel worker and no page fault.
-//! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. It works everywhere. Linux caches a
-//!   file in units called folios, and changing one byte of a mapping dirties a whole folio. With large folios, each sync
-//!   would write a megabyte. To get 4 KiB folios, the segment is zeroed with small writes, and mapped with `MADV_RANDOM`.
+//! - **Direct**: one ring write with `RWF_DSYNC` on an `O_DIRECT` descriptor, straight from the
+//!   engine's buffer if that is aligned. It is the fastest where the file system supports it, since
+//!   it needs no kernel worker and no page fault.
+//! - **Mapped**: a copy into the mapped file, then `fdatasync` through the ring. It works
+//!   everywhere. Linux caches a file in units called folios, and changing one byte of a mapping
+//!   dirties a whole folio. With large folios, each sync would write a megabyte. To get 4 KiB
+//!   folios, the segment is zeroed with small writes, and mapped with `MADV_RANDOM`.
 //!
-//! A new WAL's first two segments are not allocated in advance. They are sparse ([`segments::ensure_sparse`]), so a
-//! write to them may have to allocate blocks. Both `RWF_DSYNC` and `fdatasync` make that allocation durable. The mapped
-//! writer uses `pwrite` on a sparse segment, because on a full disk a store to the mapping would raise SIGBUS.
+//! A new WAL's first two segments are not allocated in advance. They are sparse
+//! ([`segments::ensure_sparse`]), so a write to them may have to allocate blocks. Both `RWF_DSYNC`
+//! and `fdatasync` make that allocation durable. The mapped writer uses `pwrite` on a sparse
+//! segment, because on a full disk a store to the mapping would raise SIGBUS.
 //!
 //! [`trial`](trial::trial) selects the faster writer for a directory.
 //!
-//! A write may carry a high-water mark: a position that the WAL is known to have reached, stored in two files. After
-//! the write is synced, the mark is written and synced to the first file, and then to the second. Only then is the
-//! write reported as durable.
+//! A write may carry a high-water mark: a position that the WAL is known to have reached, stored in
+//! two files. After the write is synced, the mark is written and synced to the first file, and then
+//! to the second. Only then is the write reported as durable.
 //!
-//! Recovery reads a segment with `pread` before it maps it, so an unreadable sector is reported as damage
-//! ([`segments::map`]). The mapped writer can still hit an unreadable sector, if a page is evicted just before it
-//! stores to it. SIGBUS then ends the process, and the next start reports the damage.
+//! Recovery reads a segment with `pread` before it maps it, so an unreadable sector is reported as
+//! damage ([`segments::map`]). The mapped writer can still hit an unreadable sector, if a page is
+//! evicted just before it stores to it. SIGBUS then ends the process, and the next start reports
+//! the damage.
 //!
 //! # Invariants
 //!
-//! - Whatever is reported as durable was synced. A short write, an error or an unexpected completion is [`Fatal`], and the
-//!   writer stays failed. A failed sync is never retried, because the kernel may have dropped the dirty pages and marked them
-//!   clean (Rebello et al., Can Applications Recover from fsync Failures?, 2020). For the same reason, recovery evicts a
+//! - Whatever is reported as durable was synced. A short write, an error or an unexpected
+//!   completion is [`Fatal`], and the writer stays failed. A failed sync is never retried, because
+//!   the kernel may have dropped the dirty pages and marked them clean (Rebello et al., Can
+//!   Applications Recover from fsync Failures?, 2020). For the same reason, recovery evicts a
 //!   segment from the page cache before it reads it.
 //! - A segment gets its final name only when it is all zeros on disk.
 
@@ -63,7 +70,8 @@ use std::path::{Path, PathBuf};
 
 /// The alignment of the offset and length of every write.
 pub const PAGE_BYTES: usize = 4096;
-/// The maximum number of segments per engine. A segment's file name has only four digits for its slot number.
+/// The maximum number of segments per engine. A segment's file name has only four digits for its
+/// slot number.
 pub const SLOTS_MAX: u32 = 10_000;
 
 /// A method of writing the WAL durably.
@@ -99,7 +107,8 @@ impl fmt::Display for Writer {
 /// A segment that is open for writing.
 struct Segment {
     file: File,
-    /// The file's memory mapping. It exists only if the writer is [`Writer::Mapped`] and the file is not sparse.
+    /// The file's memory mapping. It exists only if the writer is [`Writer::Mapped`] and the file
+    /// is not sparse.
     map: Option<MmapRaw>,
     is_sparse: bool,
 }
@@ -108,8 +117,8 @@ struct Segment {
 #[derive(Clone, Copy)]
 struct InFlight {
     position: Position,
-    /// The result with which the next completion reports success: the byte count for a direct write, or 0 for an
-    /// `fdatasync`.
+    /// The result with which the next completion reports success: the byte count for a direct
+    /// write, or 0 for an `fdatasync`.
     expected: i32,
     /// The slot of the segment that is being written.
     slot: u32,
@@ -130,7 +139,8 @@ pub struct Wal {
     in_flight: Option<InFlight>,
     /// The files of the high-water mark. A benchmark's WAL has none.
     high_water_files: Option<[File; HIGH_WATER_MARK_COPIES]>,
-    /// An aligned buffer into which unaligned data is copied for an `O_DIRECT` write. Allocated on first use.
+    /// An aligned buffer into which unaligned data is copied for an `O_DIRECT` write. Allocated on
+    /// first use.
     staging: Option<MmapMut>,
     failed: Option<Fatal>,
 }
@@ -139,7 +149,8 @@ impl Wal {
     /// Opens every segment of an engine for writing.
     ///
     /// # Errors
-    /// When the directory can't be read, a segment can't be opened, or a segment's size is not `segment_bytes`.
+    /// When the directory can't be read, a segment can't be opened, or a segment's size is not
+    /// `segment_bytes`.
     pub fn open(engine_dir: &Path, writer: Writer, segment_bytes: u64) -> io::Result<Wal> {
         let mut wal = Wal {
             engine_dir: engine_dir.to_path_buf(),
@@ -157,7 +168,8 @@ impl Wal {
         Ok(wal)
     }
 
-    /// Opens the segment file numbered `slot`. Call it again after the segment was zeroed for reuse.
+    /// Opens the segment file numbered `slot`. Call it again after the segment was zeroed for
+    /// reuse.
     ///
     /// # Errors
     /// When the segment can't be opened, or is too short.
@@ -194,7 +206,8 @@ impl Wal {
         self.high_water_files = Some(high_water_files);
     }
 
-    /// Writes and syncs the high-water mark of an orderly stop, one copy after the other. This blocks.
+    /// Writes and syncs the high-water mark of an orderly stop, one copy after the other. This
+    /// blocks.
     ///
     /// # Errors
     /// [`Fatal`] if a copy cannot be written.
@@ -254,8 +267,9 @@ impl Wal {
         }
     }
 
-    /// Handles a completion of the write in flight, and returns the position that is now durable. Returns `None` if the
-    /// high-water mark is still being written, in which case another completion follows.
+    /// Handles a completion of the write in flight, and returns the position that is now durable.
+    /// Returns `None` if the high-water mark is still being written, in which case another
+    /// completion follows.
     ///
     /// # Errors
     /// [`Fatal`] if the write failed. No part of it may be assumed durable.
@@ -274,7 +288,8 @@ impl Wal {
             let files =
                 self.high_water_files.as_ref().expect("the high-water mark's files are set");
             let file = &files[in_flight.copies];
-            // Write one copy of the high-water mark at a time, so that a torn write leaves the other copy intact.
+            // Write one copy of the high-water mark at a time, so that a torn write leaves the
+            // other copy intact.
             let kept = file.write_all_at(&high_water.to_bytes(), 0);
             return match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
                 Ok(()) => {
@@ -289,8 +304,8 @@ impl Wal {
         let error = if result < 0 {
             io::Error::from_raw_os_error(-result)
         } else if result < in_flight.expected && segment.is_some_and(|it| it.is_sparse) {
-            // Report a short write to a sparse segment as a full disk. If the kernel can allocate only some of the
-            // blocks, it shortens the write and returns no error.
+            // Report a short write to a sparse segment as a full disk. If the kernel can allocate
+            // only some of the blocks, it shortens the write and returns no error.
             io::Error::from_raw_os_error(libc::ENOSPC)
         } else {
             io::Error::other(format!("{result} of {} bytes were written", in_flight.expected))
@@ -303,7 +318,8 @@ impl Wal {
         self.in_flight.is_some()
     }
 
-    /// Submits the write. Returns the result value that its completion will carry if the write succeeds.
+    /// Submits the write. Returns the result value that its completion will carry if the write
+    /// succeeds.
     ///
     /// # Safety
     /// As [`Wal::start`].
@@ -340,8 +356,9 @@ impl Wal {
             &staging[..bytes.len()]
         };
         let length = u32::try_from(bytes.len()).expect("a WAL batch is below 4 GiB");
-        // SAFETY: `bytes` is either the caller's buffer or its aligned copy in `self.staging`. The caller keeps its
-        // buffer in place until the completion, and `self.staging` is not touched again before then.
+        // SAFETY: `bytes` is either the caller's buffer or its aligned copy in `self.staging`. The
+        // caller keeps its buffer in place until the completion, and `self.staging` is not touched
+        // again before then.
         unsafe { ring.write_durably(fd, bytes, write.offset, token)? };
         Ok(length.cast_signed())
     }

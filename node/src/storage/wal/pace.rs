@@ -1,7 +1,8 @@
 //! The speed at which a new segment is zero-filled.
 //!
-//! A WAL sync waits for the zeros that the disk has accepted before it, so a burst of them slows every write. Filling therefore
-//! follows the WAL: it is evenly spread, and only a little faster than the WAL uses its segments.
+//! A WAL sync waits for the zeros that the disk has accepted before it, so a burst of them slows
+//! every write. Filling therefore follows the WAL: it is evenly spread, and only a little faster
+//! than the WAL uses its segments.
 
 use super::PAGE_BYTES;
 use std::io;
@@ -11,7 +12,8 @@ use std::time::Duration;
 const PIECE_BYTES_MIN: u64 = 64 << 10;
 pub(super) const PIECE_BYTES_MAX: u64 = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(4);
-/// The number of pieces without a WAL write after which the WAL counts as idle, or as waiting for the segment.
+/// The number of pieces without a WAL write after which the WAL counts as idle, or as waiting for
+/// the segment.
 const IDLE_AFTER_PIECES: u32 = 8;
 
 /// The speed at which a segment is zero-filled.
@@ -23,13 +25,15 @@ pub enum Pace<'a> {
     Throttled {
         /// Returns the bytes that the WAL has written so far.
         written: &'a dyn Fn() -> u64,
-        /// Returns true if the WAL needs this segment next. It is then filled at full speed while the WAL writes nothing.
+        /// Returns true if the WAL needs this segment next. It is then filled at full speed while
+        /// the WAL writes nothing.
         is_urgent: &'a dyn Fn() -> bool,
     },
 }
 
 impl Pace<'_> {
-    /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of each.
+    /// Divides the range `0..bytes` into pieces, and calls `write` with the offset and length of
+    /// each.
     pub(super) fn fill(
         self,
         bytes: u64,

@@ -94,7 +94,8 @@ pub fn list_sparse(engine_dir: &Path) -> io::Result<Vec<u32>> {
     Ok(sparse)
 }
 
-/// Creates an engine's directory and its first segments, unless they exist. The segments are zero-filled.
+/// Creates an engine's directory and its first segments, unless they exist. The segments are
+/// zero-filled.
 ///
 /// # Errors
 /// When the disk is full or broken.
@@ -104,8 +105,8 @@ pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Resu
         .try_for_each(|slot| prepare(&path(engine_dir, slot), segment_bytes, writer, Pace::AtOnce))
 }
 
-/// Like [`ensure`], but creates the segments as sparse files. Disk blocks are allocated and zeroed only for the start
-/// of segment 0, where a new WAL begins.
+/// Like [`ensure`], but creates the segments as sparse files. Disk blocks are allocated and zeroed
+/// only for the start of segment 0, where a new WAL begins.
 ///
 /// # Errors
 /// When the disk is full or broken.
@@ -126,13 +127,14 @@ pub fn create_sparse(
     writer: Writer,
 ) -> io::Result<()> {
     create(&path(engine_dir, slot), |temporary, file| {
-        // Truncate first, because an interrupted `prepare` may have left old WAL batches in the file.
+        // Truncate first, because an interrupted `prepare` may have left old WAL batches in the
+        // file.
         file.set_len(0)?;
         file.set_len(segment_bytes)?;
         let filled = match (is_sparse(&file.metadata()?), slot) {
-            // Nothing was written to the file, yet `is_sparse` is false, so this file system does not report holes. The
-            // WAL writer will therefore assume that all of the file's blocks are allocated. Zero-fill the whole file to
-            // make that true.
+            // Nothing was written to the file, yet `is_sparse` is false, so this file system does
+            // not report holes. The WAL writer will therefore assume that all of the file's blocks
+            // are allocated. Zero-fill the whole file to make that true.
             (false, _) => segment_bytes,
             (true, 0) => start_bytes(segment_bytes),
             (true, _) => return Ok(()),
@@ -141,7 +143,8 @@ pub fn create_sparse(
     })
 }
 
-/// Creates an engine's directory, and returns the slots to create so that it has [`SEGMENTS_MIN`] segments.
+/// Creates an engine's directory, and returns the slots to create so that it has [`SEGMENTS_MIN`]
+/// segments.
 fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
     fs::create_dir_all(engine_dir.join("wal"))?;
     if let Some(above) = engine_dir.parent() {
@@ -154,8 +157,8 @@ fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
     Ok(free.take(missing).collect())
 }
 
-/// Creates a zero-filled segment at `path`, or recycles the existing one. The file gets its name only once it is
-/// synced, so a crash leaves no partial segment.
+/// Creates a zero-filled segment at `path`, or recycles the existing one. The file gets its name
+/// only once it is synced, so a crash leaves no partial segment.
 ///
 /// # Errors
 /// When the disk is full or broken. Only a temporary file remains.
@@ -168,8 +171,8 @@ pub fn prepare(path: &Path, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::R
     })
 }
 
-/// The disk space that is free or belongs to the WALs, in bytes, or `u64::MAX` if that is unknown. The data directory need
-/// not exist yet.
+/// The disk space that is free or belongs to the WALs, in bytes, or `u64::MAX` if that is unknown.
+/// The data directory need not exist yet.
 pub fn available_bytes(data_dir: &Path) -> u64 {
     let path = Path::new(".").join(data_dir);
     let free = path.ancestors().find(|it| it.exists()).and_then(disk_free_bytes);
@@ -184,7 +187,8 @@ pub fn allocated_bytes(data_dir: &Path, folders: &[&str]) -> u64 {
     folders.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks() * 512)).sum()
 }
 
-/// Removes the temporary files of segments whose creation was cut short, for example by a full disk.
+/// Removes the temporary files of segments whose creation was cut short, for example by a full
+/// disk.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -198,13 +202,14 @@ pub fn remove_unfinished(engine_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a segment atomically: calls `write` to fill a temporary file, then syncs that file and renames it to `path`.
+/// Creates a segment atomically: calls `write` to fill a temporary file, then syncs that file and
+/// renames it to `path`.
 fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io::Result<()> {
     let made = path.with_extension("tmp");
     let dir = path.parent().expect("a segment's path has a directory");
     match fs::rename(path, &made) {
-        // An old segment is being recycled. Sync its rename before overwriting it, so that a crash cannot leave a
-        // partly zeroed file under a segment's name.
+        // An old segment is being recycled. Sync its rename before overwriting it, so that a crash
+        // cannot leave a partly zeroed file under a segment's name.
         Ok(()) => File::open(dir)?.sync_all()?,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
@@ -216,24 +221,26 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
     File::open(dir)?.sync_all()
 }
 
-/// Memory-maps a segment for recovery. The whole file is first read with `pread`, which reports a bad sector as an
-/// error. Reading that sector through the mapping would raise SIGBUS, and crash the node at every start.
+/// Memory-maps a segment for recovery. The whole file is first read with `pread`, which reports a
+/// bad sector as an error. Reading that sector through the mapping would raise SIGBUS, and crash
+/// the node at every start.
 ///
 /// # Errors
 /// When the file can't be opened, read or mapped, or has fewer than `bytes` bytes.
 pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
-    // If the process was killed, its last writes may be only in the page cache. Sync them, because recovery treats
-    // everything that it reads as durable. Otherwise the node could acknowledge an entry or a vote that a power failure
-    // then erases.
+    // If the process was killed, its last writes may be only in the page cache. Sync them, because
+    // recovery treats everything that it reads as durable. Otherwise the node could acknowledge an
+    // entry or a vote that a power failure then erases.
     file.sync_data()?;
-    // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Read the disk instead.
+    // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Read
+    // the disk instead.
     drop_page_cache(&file);
     let used = read_through(&file, bytes)?;
     let length = usize::try_from(bytes).expect("a segment fits into memory");
-    // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing writes
-    // to it while recovery reads.
+    // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing
+    // writes to it while recovery reads.
     let map = unsafe { MmapOptions::new().len(length).map(&file)? };
     map.advise(Advice::Sequential)?;
     if is_sparse(&file.metadata()?) {
@@ -242,9 +249,9 @@ pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     Ok(map)
 }
 
-/// Replaces the all-zero tail of a file mapping, from offset `used` on, with anonymous memory, so that recovery can
-/// read the tail without touching the file. On tmpfs, reading a file's hole through a mapping allocates space for the
-/// hole, and raises SIGBUS if the file system is full.
+/// Replaces the all-zero tail of a file mapping, from offset `used` on, with anonymous memory, so
+/// that recovery can read the tail without touching the file. On tmpfs, reading a file's hole
+/// through a mapping allocates space for the hole, and raises SIGBUS if the file system is full.
 fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     let used = usize::try_from(used).expect("a segment fits into memory");
     let Some(zeros) = map.get(used.next_multiple_of(rustix::param::page_size())..) else {
@@ -255,16 +262,17 @@ fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     }
     let (at, length) = (zeros.as_ptr().cast_mut().cast(), zeros.len());
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
-    // SAFETY: the range is page-aligned and lies within `map`, which unmaps it when dropped. Its contents are zeros
-    // both before and after this call.
+    // SAFETY: the range is page-aligned and lies within `map`, which unmaps it when dropped. Its
+    // contents are zeros both before and after this call.
     match unsafe { libc::mmap(at, length, libc::PROT_READ, flags, -1, 0) } {
         libc::MAP_FAILED => Err(io::Error::last_os_error()),
         _ => Ok(()),
     }
 }
 
-/// Zeroes and syncs the first page of each torn (partly written) WAL batch. Otherwise later writes could happen to
-/// complete such a batch, and the next recovery would accept it. Call this after recovery, before any other write.
+/// Zeroes and syncs the first page of each torn (partly written) WAL batch. Otherwise later writes
+/// could happen to complete such a batch, and the next recovery would accept it. Call this after
+/// recovery, before any other write.
 ///
 /// # Errors
 /// Any I/O error. The WAL must then not be written.
@@ -277,7 +285,8 @@ pub fn erase(engine_dir: &Path, torn: &[Torn]) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads all of a file into the page cache, and returns the offset after its last byte that is not zero.
+/// Reads all of a file into the page cache, and returns the offset after its last byte that is not
+/// zero.
 pub(super) fn read_through(file: &File, bytes: u64) -> Result<u64, ReadError> {
     let zeros = vec![0; READ_BYTES as usize];
     let (mut piece, mut used) = (zeros.clone(), 0);
@@ -311,8 +320,9 @@ pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()>
     Err(io::Error::other(format!("{path} was cut short to {got} bytes, and is damaged")))
 }
 
-/// Evicts the pages that recovery has cached, once its mappings are dropped. They are in large folios, which the mapped
-/// writer would sync whole. A direct write would have a kernel worker drop them one by one.
+/// Evicts the pages that recovery has cached, once its mappings are dropped. They are in large
+/// folios, which the mapped writer would sync whole. A direct write would have a kernel worker drop
+/// them one by one.
 ///
 /// # Errors
 /// When a segment cannot be opened.
@@ -332,8 +342,8 @@ enum Zeroed {
     No,
 }
 
-/// Allocates and zero-fills the first `bytes` bytes of `file`. `path` is the file's path, which is needed to reopen it
-/// for direct I/O.
+/// Allocates and zero-fills the first `bytes` bytes of `file`. `path` is the file's path, which is
+/// needed to reopen it for direct I/O.
 fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
     allocate(file, bytes)?;
     if writer == Writer::Direct && zero_direct(path, bytes, pace)? == Zeroed::Yes {
@@ -342,7 +352,8 @@ fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) ->
     zero_buffered(file, bytes, pace)
 }
 
-/// Fills the file with zeros using direct I/O. Returns `Zeroed::No` if the file system does not support direct I/O.
+/// Fills the file with zeros using direct I/O. Returns `Zeroed::No` if the file system does not
+/// support direct I/O.
 fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     let file = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path);
     let file = match file {
@@ -357,8 +368,9 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
     }
 }
 
-/// Zero-fills the file through the page cache, where the pages then stay for the mapped writer. Writing one page at a
-/// time makes the kernel cache them in 4 KiB units (folios), so that a later sync writes only the pages that changed.
+/// Zero-fills the file through the page cache, where the pages then stay for the mapped writer.
+/// Writing one page at a time makes the kernel cache them in 4 KiB units (folios), so that a later
+/// sync writes only the pages that changed.
 fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     drop_page_cache(file);
     advise(file, libc::POSIX_FADV_RANDOM);
@@ -374,7 +386,8 @@ fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     // SAFETY: takes no pointers; the descriptor is open.
     if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } != 0 {
         let error = io::Error::last_os_error();
-        // Ignore a lack of `fallocate` support, because the zero-fill that follows also allocates the space.
+        // Ignore a lack of `fallocate` support, because the zero-fill that follows also allocates
+        // the space.
         if error.raw_os_error() != Some(libc::EOPNOTSUPP) {
             return Err(error);
         }

@@ -66,8 +66,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, bytes: &[u8]) -> Result
         .map(|durable| durable.expect("the write has no mark"))
 }
 
-/// Makes three writes to segment 0, and checks that the file contains them once they are reported as durable. The
-/// segment is created zero-filled unless it exists.
+/// Makes three writes to segment 0, and checks that the file contains them once they are reported
+/// as durable. The segment is created zero-filled unless it exists.
 fn what_is_reported_is_in_the_file(writer: Writer, dir: &Dir) {
     segments::ensure(&dir.0, SEGMENT, writer).unwrap();
     let mut ring = Ring::new(SMALL_SIZES).unwrap();
@@ -222,7 +222,8 @@ fn a_memory_file_system_has_a_writer() {
     let dir = Dir::at(shm, "shm");
     let (writer, report) = trial::trial(&dir.0).unwrap();
     assert!(report.mapped.is_ok(), "{report}");
-    // tmpfs is not known to sync direct writes, so the mapped writer must be selected even if it is slower.
+    // tmpfs is not known to sync direct writes, so the mapped writer must be selected even if it is
+    // slower.
     assert_eq!(writer, Writer::Mapped, "{report}");
     what_is_reported_is_in_the_file(writer, &dir);
 }
@@ -239,8 +240,8 @@ fn a_trial_names_both_writers_and_leaves_nothing() {
 
 #[test]
 fn what_the_disk_can_not_read_is_an_error_and_no_signal() {
-    // Use `/proc/self/mem` as a file with a bad sector. Nothing is mapped at address 0, so a read at offset 0 fails
-    // with `EIO`.
+    // Use `/proc/self/mem` as a file with a bad sector. Nothing is mapped at address 0, so a read
+    // at offset 0 fails with `EIO`.
     let bad = File::open("/proc/self/mem").unwrap();
     let error = segments::read_through(&bad, SEGMENT).unwrap_err();
     assert!(matches!(error, segments::ReadError::Lost { offset: 0 }), "{error:?}");
@@ -341,8 +342,8 @@ fn a_failed_write_latches() {
     }
 }
 
-/// The segment must be cached in 4 KiB folios (page cache units). A store dirties a whole folio, so with large folios
-/// the sync of one page would write a megabyte.
+/// The segment must be cached in 4 KiB folios (page cache units). A store dirties a whole folio, so
+/// with large folios the sync of one page would write a megabyte.
 #[test]
 fn a_small_sync_of_the_mapped_writer_writes_little() {
     fn written() -> u64 {
@@ -368,8 +369,8 @@ fn a_small_sync_of_the_mapped_writer_writes_little() {
         let write = write_at(number * PAGE_BYTES as u64, &bytes, number + 1);
         append(&mut wal, &mut ring, &write, &bytes).unwrap();
     }
-    // `written` counts the whole process, including concurrent tests, so the bound is far above 4096. It still detects
-    // the 1 MiB per sync that large folios would cause.
+    // `written` counts the whole process, including concurrent tests, so the bound is far
+    // above 4096. It still detects the 1 MiB per sync that large folios would cause.
     let each = (written() - before) / 100;
     assert!(each < 512 << 10, "{each} bytes were written for each sync of 4096");
 }
@@ -384,7 +385,8 @@ fn the_pages_that_recovery_cached_can_be_evicted() {
         // SAFETY: nothing is read through the map.
         let map = unsafe { memmap2::Mmap::map(&file).unwrap() };
         let mut pages = vec![0u8; map.len() / PAGE_BYTES];
-        // SAFETY: the map is page-aligned and `map.len()` bytes long, and `pages` has a byte for each page.
+        // SAFETY: the map is page-aligned and `map.len()` bytes long, and `pages` has a byte for
+        // each page.
         let rc =
             unsafe { libc::mincore(map.as_ptr().cast_mut().cast(), map.len(), pages.as_mut_ptr()) };
         assert_eq!(rc, 0);

@@ -1,13 +1,15 @@
-//! A short benchmark that selects the faster WAL writer. It runs once, in a newly created data directory.
+//! A short benchmark that selects the faster WAL writer. It runs once, in a newly created data
+//! directory.
 //!
-//! The direct writer uses `O_DIRECT` writes with the flag `RWF_DSYNC`. It is a candidate only on file systems that are
-//! known to honour that flag ([`is_known_to_sync`]). Other file systems get the mapped writer, which copies into a
-//! memory mapping and calls `fdatasync`, which every file system honours. A fixed list is needed for these reasons:
+//! The direct writer uses `O_DIRECT` writes with the flag `RWF_DSYNC`. It is a candidate only on
+//! file systems that are known to honour that flag ([`is_known_to_sync`]). Other file systems get
+//! the mapped writer, which copies into a memory mapping and calls `fdatasync`, which every file
+//! system honours. A fixed list is needed for these reasons:
 //!
-//! - Only `RWF_DSYNC` makes a direct write durable. On a file system that ignores the flag, the direct writer would win
-//!   the benchmark and be unsafe.
-//! - Timing cannot detect an ignored flag. On a disk with a power-protected cache, a real sync is as fast as a skipped
-//!   one.
+//! - Only `RWF_DSYNC` makes a direct write durable. On a file system that ignores the flag, the
+//!   direct writer would win the benchmark and be unsafe.
+//! - Timing cannot detect an ignored flag. On a disk with a power-protected cache, a real sync is
+//!   as fast as a skipped one.
 //! - Adding `fdatasync` to each direct write would cancel the direct writer's advantage.
 
 use super::{PAGE_BYTES, Wal, Writer, segments};
@@ -27,16 +29,19 @@ use tracing::warn;
 const ROUNDS: u32 = 9;
 /// The number of synced writes in one round.
 const SYNCS: u32 = 16;
-/// The time limit for all rounds of the trial. Each WAL writer runs at least one round, even past this limit.
+/// The time limit for all rounds of the trial. Each WAL writer runs at least one round, even past
+/// this limit.
 const TRIAL_MAX: Duration = Duration::from_millis(1200);
 /// The size of the trial's segment, in bytes.
 const SEGMENT_BYTES: u64 = 1 << 20;
 /// The timeout of one sync. A writer that exceeds it fails the trial.
 const SYNC_MAX: Duration = Duration::from_secs(5);
-/// The `statfs` magic numbers of ext4, XFS, F2FS and Btrfs, which make a direct write with `RWF_DSYNC` durable.
+/// The `statfs` magic numbers of ext4, XFS, F2FS and Btrfs, which make a direct write with
+/// `RWF_DSYNC` durable.
 ///
-/// In each of them, such a write reaches the kernel's `generic_write_sync`, which calls the file system's `fsync`. The
-/// first three get there through `iomap_dio_complete` or their own code, and Btrfs through `btrfs_do_write_iter`.
+/// In each of them, such a write reaches the kernel's `generic_write_sync`, which calls the file
+/// system's `fsync`. The first three get there through `iomap_dio_complete` or their own code, and
+/// Btrfs through `btrfs_do_write_iter`.
 const KNOWN_TO_SYNC: [u64; 4] = [0xef53, 0x5846_5342, 0xf2f5_2010, 0x9123_683e];
 
 const _: () = assert!((ROUNDS as u64) * (SYNCS as u64) * (PAGE_BYTES as u64) <= SEGMENT_BYTES);
@@ -63,7 +68,8 @@ impl fmt::Display for Report {
     }
 }
 
-/// Benchmarks both writers in `dir`, and selects the faster one. The trial's files are removed afterwards.
+/// Benchmarks both writers in `dir`, and selects the faster one. The trial's files are removed
+/// afterwards.
 ///
 /// # Errors
 /// When not even the mapped writer works: the disk is full or broken.
@@ -93,17 +99,20 @@ pub fn check_direct(dir: &Path) -> io::Result<()> {
     let path = dir.join("trial.direct");
     let opened =
         fs::File::options().append(true).create(true).custom_flags(libc::O_DIRECT).open(&path);
-    // Remove the file even if the open failed, because it may have been created before `O_DIRECT` was refused.
+    // Remove the file even if the open failed, because it may have been created before `O_DIRECT`
+    // was refused.
     let removed = fs::remove_file(&path);
     opened.and(removed)
 }
 
-/// True if the file system of `dir` is known to make a write with `RWF_DSYNC` durable before it returns.
+/// True if the file system of `dir` is known to make a write with `RWF_DSYNC` durable before it
+/// returns.
 ///
 /// # Errors
 /// Any error from the operating system.
 pub fn is_known_to_sync(dir: &Path) -> io::Result<bool> {
-    // The integer type of `f_type` depends on the architecture, hence `try_from`. The value is never negative.
+    // The integer type of `f_type` depends on the architecture, hence `try_from`. The value is
+    // never negative.
     let kind = rustix::fs::statfs(dir)?.f_type;
     Ok(u64::try_from(kind).is_ok_and(syncs))
 }
@@ -112,11 +121,12 @@ fn syncs(kind: u64) -> bool {
     KNOWN_TO_SYNC.contains(&kind)
 }
 
-/// Returns the WAL writer to use in `dir`. That is normally `stored`, the writer named in the manifest.
+/// Returns the WAL writer to use in `dir`. That is normally `stored`, the writer named in the
+/// manifest.
 ///
-/// An older build may have chosen the direct writer on a file system that is not known to sync direct writes. In that
-/// case this logs a warning and returns the mapped writer. If the operator has set `--wal direct` (`configured`), it
-/// logs a warning but keeps the direct writer.
+/// An older build may have chosen the direct writer on a file system that is not known to sync
+/// direct writes. In that case this logs a warning and returns the mapped writer. If the operator
+/// has set `--wal direct` (`configured`), it logs a warning but keeps the direct writer.
 pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     if stored == Writer::Mapped || is_known_to_sync(dir).unwrap_or(false) {
         return stored;
@@ -133,9 +143,9 @@ pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     Writer::Mapped
 }
 
-/// Chooses the direct writer unless it is more than 10 % slower than the mapped one. The choice is permanent, so
-/// measurement noise should not decide it. Close results go to the direct writer, because it does better under load
-/// than this benchmark of single syncs suggests.
+/// Chooses the direct writer unless it is more than 10 % slower than the mapped one. The choice is
+/// permanent, so measurement noise should not decide it. Close results go to the direct writer,
+/// because it does better under load than this benchmark of single syncs suggests.
 fn choose(mapped: Duration, direct: Duration) -> Writer {
     let clearly = direct.as_nanos() * 10 > mapped.as_nanos() * 11;
     if clearly { Writer::Mapped } else { Writer::Direct }
@@ -143,8 +153,9 @@ fn choose(mapped: Duration, direct: Duration) -> Writer {
 
 /// Measures the sync times of both writers, and returns them as `[mapped, direct]`.
 ///
-/// The writers take turns, one round each, so that other disk activity affects both. Each round yields a median sync
-/// time. A writer's result is the median over its rounds, which discards a disturbed round.
+/// The writers take turns, one round each, so that other disk activity affects both. Each round
+/// yields a median sync time. A writer's result is the median over its rounds, which discards a
+/// disturbed round.
 fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
     let began = Instant::now();
     let mut rounds = [Writer::Mapped, Writer::Direct].map(|writer| {
@@ -220,8 +231,8 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         position: Position(u64::from(number) + 1),
         high_water_mark: None,
     };
-    // SAFETY: `page` stays borrowed and unchanged until the write completes below. Each early return from the loop
-    // first calls `cancel_all`, after which `page` may be freed.
+    // SAFETY: `page` stays borrowed and unchanged until the write completes below. Each early
+    // return from the loop first calls `cancel_all`, after which `page` may be freed.
     unsafe { wal.start(ring, &write, page, 1) }.map_err(io::Error::other)?;
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);

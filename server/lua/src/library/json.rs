@@ -1,4 +1,5 @@
-//! The `cjson` library. A general JSON crate does not fit: Lua strings need not be UTF-8, and the output must match lua-cjson's.
+//! The `cjson` library. A general JSON crate does not fit: Lua strings need not be UTF-8, and the
+//! output must match lua-cjson's.
 
 use std::ops::RangeInclusive;
 
@@ -8,7 +9,8 @@ use super::{Call, Library, fail, type_name};
 use crate::convert::{entries, format_number, number};
 use crate::meter::{Buffer, Meter, VALUE_STEPS};
 
-/// The default limit on nesting depth. A script can lower the limit, but not raise it above this value.
+/// The default limit on nesting depth. A script can lower the limit, but not raise it above this
+/// value.
 const MAX_DEPTH: i64 = 1000;
 
 /// The `cjson` settings. They are reset before each script run.
@@ -76,8 +78,8 @@ pub(super) fn install(library: &Library) -> Result<()> {
     })
 }
 
-/// Defines a `cjson` configuration function, such as `encode_max_depth`. `update` stores any arguments of the call in
-/// the settings, and returns the resulting values to the script.
+/// Defines a `cjson` configuration function, such as `encode_max_depth`. `update` stores any
+/// arguments of the call in the settings, and returns the resulting values to the script.
 fn setting<R: mlua::IntoLuaMulti + 'static>(
     library: &Library,
     name: &'static str,
@@ -175,7 +177,8 @@ impl Encoder<'_> {
         self.out.push(b"\"")
     }
 
-    /// Returns a table's highest index if it is to be encoded as a JSON array, or 0 if as an object.
+    /// Returns a table's highest index if it is to be encoded as a JSON array, or 0 if as an
+    /// object.
     fn array_length(&self, table: &Table) -> Result<i64> {
         let (mut highest, mut count) = (0, 0_i64);
         for entry in entries(self.meter, table)? {
@@ -270,7 +273,8 @@ impl Decoder<'_> {
         found
     }
 
-    /// Builds the error for an unexpected token at the current offset, using lua-cjson's token names.
+    /// Builds the error for an unexpected token at the current offset, using lua-cjson's token
+    /// names.
     fn expected(&self, what: &str) -> Error {
         let found = match &self.text[self.at..] {
             [] => "T_END",

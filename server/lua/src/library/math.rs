@@ -1,17 +1,18 @@
-//! Replacements for `math.random` and `math.randomseed`. Lua's own versions use the C library's generator, whose state
-//! would be shared by all scripts in the process.
+//! Replacements for `math.random` and `math.randomseed`. Lua's own versions use the C library's
+//! generator, whose state would be shared by all scripts in the process.
 
 use mlua::Result;
 
 use super::{Call, Library, fail};
 
-/// The random number generator of POSIX `lrand48`. Redis uses it too, so the same seed gives the same numbers.
+/// The random number generator of POSIX `lrand48`. Redis uses it too, so the same seed gives the
+/// same numbers.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Random(u64);
 
 impl Random {
-    /// Creates the generator for one execution of a script. `run` counts the executions. It is hashed to get the seed,
-    /// because consecutive seeds give correlated first outputs.
+    /// Creates the generator for one execution of a script. `run` counts the executions. It is
+    /// hashed to get the seed, because consecutive seeds give correlated first outputs.
     pub(super) fn for_run(run: u32) -> Random {
         let mixed = u64::from(run).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Random(mixed ^ (mixed >> 29))

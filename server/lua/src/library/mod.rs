@@ -1,5 +1,6 @@
-//! The functions that scripts can call. This module has those that are written in Rust. The prelude, `prelude.lua`,
-//! wraps Lua's built-in functions and makes the global environment read-only.
+//! The functions that scripts can call. This module has those that are written in Rust. The
+//! prelude, `prelude.lua`, wraps Lua's built-in functions and makes the global environment
+//! read-only.
 
 mod bit;
 mod json;
@@ -52,8 +53,8 @@ impl Context {
     }
 }
 
-/// Installs every library, and runs `prelude.lua`. Returns the Lua entry function through which each script is run, and
-/// a compiler that binds scripts to the read-only global environment.
+/// Installs every library, and runs `prelude.lua`. Returns the Lua entry function through which
+/// each script is run, and a compiler that binds scripts to the read-only global environment.
 pub fn install(lua: &Lua, context: &Rc<Context>) -> Result<(Function, Compiler)> {
     let library = |name: &str| {
         let table =
@@ -115,7 +116,8 @@ impl Library<'_> {
     }
 }
 
-/// One call of a library function. Arguments are counted from 0, and converted as Lua's own libraries convert them.
+/// One call of a library function. Arguments are counted from 0, and converted as Lua's own
+/// libraries convert them.
 struct Call<'a> {
     lua: &'a Lua,
     context: &'a Context,

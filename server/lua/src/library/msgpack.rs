@@ -1,4 +1,5 @@
-//! The `cmsgpack` library. As in Redis, it implements MessagePack without the binary and extension types.
+//! The `cmsgpack` library. As in Redis, it implements MessagePack without the binary and extension
+//! types.
 
 use mlua::{Error, LuaString, MultiValue, Result, Table, Value};
 
@@ -6,7 +7,8 @@ use super::{Call, Library, fail};
 use crate::convert::entries;
 use crate::meter::{Buffer, Meter, VALUE_STEPS};
 
-/// The nesting depth from which tables are packed as nil, so that packing a circular reference terminates.
+/// The nesting depth from which tables are packed as nil, so that packing a circular reference
+/// terminates.
 const MAX_PACK_DEPTH: usize = 16;
 
 const MAX_UNPACK_DEPTH: usize = 1000;
@@ -64,7 +66,8 @@ impl Packer<'_> {
         self.out.push(&bits.to_be_bytes()[8 - width..])
     }
 
-    /// Appends the type marker and length of a string, array or map, in the shortest of three forms:
+    /// Appends the type marker and length of a string, array or map, in the shortest of three
+    /// forms:
     ///
     /// - A length below `short_limit` is the single byte `short + length`.
     /// - A length below 65,536 is the marker `long`, followed by 2 bytes.
@@ -108,8 +111,8 @@ impl Packer<'_> {
     }
 }
 
-/// Unpacks up to `limit` values from the call's first argument, starting at byte `offset`. Returns the offset of the
-/// next value (-1 if no input remains) and the unpacked values.
+/// Unpacks up to `limit` values from the call's first argument, starting at byte `offset`. Returns
+/// the offset of the next value (-1 if no input remains) and the unpacked values.
 fn unpack(call: &Call, limit: i64, offset: i64) -> Result<(i64, MultiValue)> {
     let input = call.string(0)?.as_bytes();
     if offset < 0 || limit < 0 {

@@ -1,5 +1,5 @@
-//! A matcher for Lua 5.1 patterns that observes the time limit and bounds its recursion. Lua's built-in matcher does
-//! neither.
+//! A matcher for Lua 5.1 patterns that observes the time limit and bounds its recursion. Lua's
+//! built-in matcher does neither.
 
 use std::ops::Range;
 
@@ -55,8 +55,8 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Matches `pattern` against the subject from offset `at`, and returns the offset at which the match ends. If there
-    /// is no match, `captures` is left unchanged.
+    /// Matches `pattern` against the subject from offset `at`, and returns the offset at which the
+    /// match ends. If there is no match, `captures` is left unchanged.
     fn run(&mut self, mut at: usize, mut pattern: &[u8], depth: usize) -> Result<Option<usize>> {
         if depth > MAX_DEPTH {
             return fail("pattern too complex");
@@ -194,8 +194,9 @@ impl<'a> Matcher<'a> {
         }
         let (set, rest) = split_class(pattern)?;
         self.meter.tick(set.len())?;
-        // Lua's frontier pattern `%f[set]` matches at a position where the previous byte is outside the set and the
-        // next is inside it. The byte before the subject's start and the byte after its end count as `\0`.
+        // Lua's frontier pattern `%f[set]` matches at a position where the previous byte is outside
+        // the set and the next is inside it. The byte before the subject's start and the byte after
+        // its end count as `\0`.
         let inside = |at: usize| in_class(set, self.subject.get(at).copied().unwrap_or(0));
         Ok(((!inside(at.wrapping_sub(1)) && inside(at)).then_some(at), rest))
     }

@@ -1,4 +1,5 @@
-//! The Lua `redis` table, except for `call` and `pcall`. Those two functions are supplied for each script execution.
+//! The Lua `redis` table, except for `call` and `pcall`. Those two functions are supplied for each
+//! script execution.
 
 use mlua::{Result, Table, Value};
 use resp::Protocol;
@@ -42,8 +43,9 @@ fn reply_table(call: &Call, tag: &str, text: fn(&[u8]) -> Vec<u8>) -> Result<Tab
     call.lua.create_table_from([(tag, call.lua.create_string(text)?)])
 }
 
-/// Normalizes the text given to `redis.error_reply`: removes a leading `-` and trailing line breaks. The first word
-/// serves as the error code, so a text of only one word gets the prefix `ERR`.
+/// Normalizes the text given to `redis.error_reply`: removes a leading `-` and trailing line
+/// breaks. The first word serves as the error code, so a text of only one word gets the prefix
+/// `ERR`.
 fn error_text(given: &[u8]) -> Vec<u8> {
     let mut text = given.strip_prefix(b"-").unwrap_or(given);
     while let [rest @ .., b'\r' | b'\n'] = text {
@@ -88,7 +90,8 @@ fn setresp(call: &Call) -> Result<()> {
     Ok(())
 }
 
-/// Implements `redis.set_repl`. It only validates its argument, because every write is always replicated.
+/// Implements `redis.set_repl`. It only validates its argument, because every write is always
+/// replicated.
 fn set_repl(call: &Call) -> Result<()> {
     match call.integer(0).unwrap_or(0) {
         _ if call.args.len() != 1 => Err(raise("ERR redis.set_repl() requires two arguments.")),

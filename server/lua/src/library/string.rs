@@ -26,8 +26,8 @@ enum Results {
     Scan,
 }
 
-/// Finds one match, and returns its bounds and captures. `prelude.lua` uses it to implement `gmatch`, and also `gsub`
-/// when the replacement is a function or a table.
+/// Finds one match, and returns its bounds and captures. `prelude.lua` uses it to implement
+/// `gmatch`, and also `gsub` when the replacement is a function or a table.
 pub(super) fn scan(call: &Call) -> Result<MultiValue> {
     search(call, Results::Scan)
 }

@@ -23,8 +23,8 @@ enum Kind {
     Unsigned,
     Float,
     Padding,
-    /// A fixed-length string. With size 0, packing writes the whole string, and unpacking takes the length from the
-    /// previously unpacked value.
+    /// A fixed-length string. With size 0, packing writes the whole string, and unpacking takes the
+    /// length from the previously unpacked value.
     Chars,
     /// A NUL-terminated string.
     Terminated,
@@ -61,8 +61,8 @@ impl<'a> Format<'a> {
         }
     }
 
-    /// Parses the next field of the format. `offset` is the current position in the packed data, which determines the
-    /// padding.
+    /// Parses the next field of the format. `offset` is the current position in the packed data,
+    /// which determines the padding.
     fn field(&mut self, offset: usize) -> Result<Option<Field>> {
         while let Some(&option) = self.rest.split_off_first() {
             self.meter.tick(VALUE_STEPS)?;

@@ -12,8 +12,8 @@ use crate::Host;
 const TEXT_BYTES_MAX: usize = 16 << 10;
 
 impl Program {
-    /// Runs the script, and returns its reply. After `None`, the caller must discard the script's writes, and run it in a
-    /// [`Sandbox`](crate::Sandbox).
+    /// Runs the script, and returns its reply. After `None`, the caller must discard the script's
+    /// writes, and run it in a [`Sandbox`](crate::Sandbox).
     pub fn run(&self, keys: &[Bytes], args: &[Bytes], host: &mut dyn Host) -> Option<Reply> {
         let mut run = Run { keys, args, host, variables: vec![Value::Nil; self.variables] };
         Some(run.block(&self.body)?.break_value().unwrap_or(Reply::Null))

@@ -1,5 +1,5 @@
-//! Simple scripts: a closed subset of Lua that runs without a sandbox, on the caller's thread. It covers the scripts of most
-//! locks and rate limiters.
+//! Simple scripts: a closed subset of Lua that runs without a sandbox, on the caller's thread. It
+//! covers the scripts of most locks and rate limiters.
 //!
 //! | construct | supported |
 //! |---|---|
@@ -10,8 +10,8 @@
 //!
 //! # Invariants
 //!
-//! - A run either sends the same commands and gives the same reply as Lua, or it *declines*. It declines at every error, so
-//!   all error replies come from Lua.
+//! - A run either sends the same commands and gives the same reply as Lua, or it *declines*. It
+//!   declines at every error, so all error replies come from Lua.
 //! - A run is short: there are no loops, and both the script and its strings have size limits.
 
 mod evaluate;

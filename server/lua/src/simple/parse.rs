@@ -1,4 +1,5 @@
-//! The parser of simple scripts. Each of its functions returns `None` if the script is invalid or not simple.
+//! The parser of simple scripts. Each of its functions returns `None` if the script is invalid or
+//! not simple.
 
 use bytes::Bytes;
 

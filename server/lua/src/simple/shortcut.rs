@@ -1,8 +1,8 @@
 //! Derives a [`Shortcut`] from a simple script.
 //!
-//! The script is evaluated once for each [`Case`], with symbols for its arguments and for what it learns about its key. It has
-//! a shortcut if it sends one write in exactly the cases in which the shard would apply that write. Each function returns `None`
-//! at anything else.
+//! The script is evaluated once for each [`Case`], with symbols for its arguments and for what it
+//! learns about its key. It has a shortcut if it sends one write in exactly the cases in which the
+//! shard would apply that write. Each function returns `None` at anything else.
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::ops::ControlFlow::{self, Break, Continue};

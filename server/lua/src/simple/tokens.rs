@@ -2,10 +2,12 @@
 
 /// The maximum size of a simple script, including its comments, in bytes.
 const SOURCE_BYTES_MAX: usize = 4 << 10;
-/// The maximum number of tokens. It keeps a script below the limits of Lua's compiler, such as 200 levels of nesting.
+/// The maximum number of tokens. It keeps a script below the limits of Lua's compiler, such as 200
+/// levels of nesting.
 const TOKENS_MAX: usize = 160;
 
-/// Returns the text of each token, or `None` if the script is not simple. A string keeps its quotes.
+/// Returns the text of each token, or `None` if the script is not simple. A string keeps its
+/// quotes.
 pub fn split(source: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut rest, mut tokens) =
         ((source.len() <= SOURCE_BYTES_MAX).then_some(source)?, Vec::new());
@@ -39,7 +41,8 @@ fn is_line_break(byte: &u8) -> bool {
     matches!(byte, b'\n' | b'\r')
 }
 
-/// Returns the line of a token of `source`, counted from 1. As in Lua, CR LF and LF CR are one line break each.
+/// Returns the line of a token of `source`, counted from 1. As in Lua, CR LF and LF CR are one line
+/// break each.
 pub fn line_of(source: &[u8], token: &[u8]) -> usize {
     let (mut before, mut line) = (&source[..token.as_ptr().addr() - source.as_ptr().addr()], 1);
     while let [first, rest @ ..] = before {

@@ -2,7 +2,8 @@
 
 use super::*;
 
-/// Runs a script in the sandbox and in an unmodified Lua, and asserts that both return the same lines.
+/// Runs a script in the sandbox and in an unmodified Lua, and asserts that both return the same
+/// lines.
 fn assert_same_as_lua(source: &str) {
     let source = format!(
         "local lines, seed = {{}}, 1

@@ -34,7 +34,8 @@ const TEXTS: [&str; 14] = [
     "9223372036854775807",
     "99999999999999",
 ];
-/// The productions of a script, its first command, a block, a statement, a write, a condition, an operator and a value.
+/// The productions of a script, its first command, a block, a statement, a write, a condition, an
+/// operator and a value.
 const GRAMMAR: [(&str, &str); 9] = [
     (
         "P",
@@ -125,7 +126,8 @@ fn by_shortcut(shortcut: &Shortcut, args: &[Bytes], state: &State) -> Option<(Ou
     Some((Outcome::Finished(reply), state_of(&entry, stored)))
 }
 
-/// Runs a script both ways on random inputs, and compares the replies and the key. Returns the number of comparisons.
+/// Runs a script both ways on random inputs, and compares the replies and the key. Returns the
+/// number of comparisons.
 fn compare(sandbox: &mut Sandbox, source: &str, inputs: usize, random: &mut Random) -> usize {
     let script = script(source);
     let Some(shortcut) = script.shortcut() else { return 0 };

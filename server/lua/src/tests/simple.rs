@@ -20,8 +20,8 @@ const LOCKS_AND_LIMITERS: [&str; 5] = [
 ];
 const TEXTS: [&str; 14] =
     ["1", "1", "2", "0", "-3", "-0", "+2", "007", "1.5", " 1", "0x10", "", "a", "9007199254740993"];
-/// The productions of a block, a statement, an expression, an operator, a constant and a variable. Choosing the first of each
-/// ends the recursion.
+/// The productions of a block, a statement, an expression, an operator, a constant and a variable.
+/// Choosing the first of each ends the recursion.
 const GRAMMAR: [(&str, &str); 6] = [
     ("B", "return E|S B|S ; B|S S|S return|return { E , E , E }"),
     (
@@ -84,7 +84,8 @@ pub(super) fn generate(
     }
 }
 
-/// Runs a script both ways on the same random input, and compares the results. Returns false if the simple run declines.
+/// Runs a script both ways on the same random input, and compares the results. Returns false if the
+/// simple run declines.
 fn compare(sandbox: &mut Sandbox, source: &str, seed: u64) -> bool {
     let (script, mut random) = (script(source), Random::new(!seed));
     let Some(program) = script.simple() else { return false };

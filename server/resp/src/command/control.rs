@@ -77,7 +77,8 @@ pub(super) fn hello(args: &[Bytes], _: Context) -> Parsed {
     }
 }
 
-/// Parses the mode of a flush command. `ASYNC` is accepted, but the flush always finishes before the reply.
+/// Parses the mode of a flush command. `ASYNC` is accepted, but the flush always finishes before
+/// the reply.
 pub(super) fn flush(args: &[Bytes], command: Command) -> Parsed {
     match args {
         [] => Ok(command),
@@ -86,7 +87,8 @@ pub(super) fn flush(args: &[Bytes], command: Command) -> Parsed {
     }
 }
 
-/// Parses `FUNCTION`. Only `FLUSH` is supported, and it does nothing because functions cannot be loaded.
+/// Parses `FUNCTION`. Only `FLUSH` is supported, and it does nothing because functions cannot be
+/// loaded.
 pub(super) fn function(args: &[Bytes], _: Context) -> Parsed {
     match is(&args[0], "flush") {
         true => flush(&args[1..], Command::Reply(Reply::OK)),
@@ -120,8 +122,8 @@ pub(super) fn script(args: &[Bytes], _: Context) -> Parsed {
         }
         (b"flush", mode) => flush(mode, Command::Script(ScriptCommand::Flush))
             .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
-        // `SCRIPT KILL` always replies that no script is running. Killing is unnecessary here, because a script blocks
-        // no other client, and is aborted at its time limit.
+        // `SCRIPT KILL` always replies that no script is running. Killing is unnecessary here,
+        // because a script blocks no other client, and is aborted at its time limit.
         (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
         (b"load" | b"exists" | b"kill", _) => {
             Err(errors::arity(&format!("script|{}", errors::quote(&name))))

@@ -67,8 +67,8 @@ fn keys(frame: &[Bytes], cx: Context) -> Result<Reply, Reply> {
     if !spec.takes(frame.len()) {
         return Err(Reply::error("ERR Invalid number of arguments specified for command"));
     }
-    // Do not parse `frame` if it is itself a `COMMAND`, which has no keys anyway. Otherwise the input `COMMAND GETKEYS
-    // COMMAND GETKEYS ...` would recurse once per repetition.
+    // Do not parse `frame` if it is itself a `COMMAND`, which has no keys anyway. Otherwise the
+    // input `COMMAND GETKEYS COMMAND GETKEYS ...` would recurse once per repetition.
     let keys = match Some(spec).filter(|it| it.name != "command").map(|it| it.parse(frame, cx)) {
         Some(Ok(Command::Data(data))) => {
             data.parts.iter().flat_map(|it| it.keys()).cloned().collect()

@@ -26,7 +26,8 @@ impl Unit {
         ["ex", "px", "exat", "pxat"].iter().position(|it| is(option, it)).map(|at| units[at])
     }
 
-    /// Converts an expiry time in this unit to a TTL in milliseconds. Returns 0 if the time has passed.
+    /// Converts an expiry time in this unit to a TTL in milliseconds. Returns 0 if the time has
+    /// passed.
     fn ttl_ms(self, time: i64, cx: Context, command: &str) -> Result<u64, Reply> {
         let base_ms = if self.is_absolute { 0 } else { cx.now_ms() };
         let end_ms = time.checked_mul(self.ms).and_then(|it| it.checked_add(base_ms));

@@ -11,15 +11,16 @@ pub(super) fn one(part: Part) -> Parsed {
     Ok(Command::Data(Data::one(part)))
 }
 
-/// Builds a command with one part for each item. `combine` selects how the parts' results form the reply.
+/// Builds a command with one part for each item. `combine` selects how the parts' results form the
+/// reply.
 #[inline]
 pub(super) fn each<T>(
     items: impl IntoIterator<Item = T>,
     combine: Combine,
     part: impl FnMut(T) -> Result<Part, Reply>,
 ) -> Parsed {
-    // Use a loop, so that `parts` gets the exact capacity. Collecting into a `Result` ignores the iterator's length,
-    // and would allocate room for at least four parts.
+    // Use a loop, so that `parts` gets the exact capacity. Collecting into a `Result` ignores the
+    // iterator's length, and would allocate room for at least four parts.
     let items = items.into_iter();
     let mut parts = Vec::with_capacity(items.size_hint().0);
     for part in items.map(part) {
@@ -95,9 +96,9 @@ enum Expiry<'a> {
 }
 
 impl<'a> Expiry<'a> {
-    /// Parses the expiry option at the front of `rest` into `self`, and returns the arguments after it. `keyword` is
-    /// the option that takes no time: `KEEPTTL` or `PERSIST`. Repeating an option is allowed, but two different expiry
-    /// options are a syntax error.
+    /// Parses the expiry option at the front of `rest` into `self`, and returns the arguments after
+    /// it. `keyword` is the option that takes no time: `KEEPTTL` or `PERSIST`. Repeating an option
+    /// is allowed, but two different expiry options are a syntax error.
     fn take(&mut self, rest: &'a [Bytes], keyword: &str) -> Result<&'a [Bytes], Reply> {
         let after;
         (*self, after) = match (*self, Unit::of_option(&rest[0]), rest) {

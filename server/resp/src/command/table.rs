@@ -21,7 +21,8 @@ pub enum Flag {
     NoAuth,
     /// The command runs immediately inside `MULTI`, instead of being queued.
     NoMulti,
-    /// The argument positions of the command's keys: the first, the last (negative counts from the end), and the step.
+    /// The argument positions of the command's keys: the first, the last (negative counts from the
+    /// end), and the step.
     Keyed(i8, i8, i8),
 }
 
@@ -84,7 +85,8 @@ const fn spec(
     Spec { name, sort_key: sort_key(name.as_bytes()), arity, flags, parse }
 }
 
-/// Packs the first 16 bytes of a name, in lower case, into a number that sorts in the same order as the name.
+/// Packs the first 16 bytes of a name, in lower case, into a number that sorts in the same order as
+/// the name.
 const fn sort_key(name: &[u8]) -> u128 {
     let (mut key, mut at) = (0, 0);
     while at < name.len() && at < size_of::<u128>() {
@@ -103,7 +105,8 @@ const WRITES_TWO: &[Flag] = &[Write, Keyed(1, 2, 1)];
 const CONNECTION: &[Flag] = &[NoScript, NoAuth];
 const IMMEDIATE: &[Flag] = &[NoScript, NoMulti];
 
-/// All supported commands, sorted by name. Each parser receives the arguments after the command name.
+/// All supported commands, sorted by name. Each parser receives the arguments after the command
+/// name.
 #[rustfmt::skip]
 pub(super) static COMMANDS: &[Spec] = &[
     spec("append", 3, WRITES, |a, cx| strings::op(cx, &a[0], Op::Append(a[1].clone()))),

@@ -49,7 +49,8 @@ impl<S: Shards> Conversion<'_, S> {
                     "raise its budget, which is per shard, with tercet cache namespace set redis{database} --budget"
                 ),
             ),
-            // The shards lend their room to each other, but each keeps a margin above what it holds.
+            // The shards lend their room to each other, but each keeps a margin above what it
+            // holds.
             (0, _) => (
                 (all.capacity / 3 * 2).max(home.capacity),
                 "raise the cache with tercet cluster config set cache-total".into(),
@@ -60,7 +61,8 @@ impl<S: Shards> Conversion<'_, S> {
     }
 }
 
-/// Objects to a key whose name could be mistaken for one of the other layout, or whose entry would become too large.
+/// Objects to a key whose name could be mistaken for one of the other layout, or whose entry would
+/// become too large.
 fn unmovable(database: u8, row: &Row<'_>, to: KeyLayout) -> Option<String> {
     let (name, tag) = (errors::quote(row.key).as_bytes().readable().to_string(), tag_of(database));
     let Some(key) = row.key.strip_prefix(to.other().prefix(database)) else {
@@ -79,7 +81,8 @@ fn unmovable(database: u8, row: &Row<'_>, to: KeyLayout) -> Option<String> {
         .then(|| format!("the key \"{name}\" and its value would exceed 1 MiB together. Delete it, or shorten either"))
 }
 
-/// Objects if a principal would gain or lose access to some Redis keys, because permissions apply to stored names.
+/// Objects if a principal would gain or lose access to some Redis keys, because permissions apply
+/// to stored names.
 fn changed_permission(policy: &Policy, to: KeyLayout) -> Option<String> {
     policy.principals.iter().find_map(|principal| {
         let rights = policy.rights(principal.id);

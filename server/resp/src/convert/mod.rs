@@ -1,6 +1,7 @@
 //! Converts all databases to another layout.
 //!
-//! Each call of [`Conversion::step`] does the work of the present epoch, and returns the change that leads to the next:
+//! Each call of [`Conversion::step`] does the work of the present epoch, and returns the change
+//! that leads to the next:
 //!
 //! | phase | work |
 //! |---|---|
@@ -10,10 +11,11 @@
 //!
 //! # Invariants
 //!
-//! - A step can be repeated, interrupted, or run by several servers at once. Its requests carry its epoch, so it has no effect
-//!   in a later one.
+//! - A step can be repeated, interrupted, or run by several servers at once. Its requests carry its
+//!   epoch, so it has no effect in a later one.
 //! - No key moves before every shard has stopped serving, and none is served before all have moved.
-//! - After the checks, a name shows which layout it has. So a move can resume, or turn back, without any record of its progress.
+//! - After the checks, a name shows which layout it has. So a move can resume, or turn back,
+//!   without any record of its progress.
 
 mod checks;
 
@@ -54,7 +56,8 @@ pub struct Conversion<'a, S> {
 }
 
 impl<S: Shards> Conversion<'_, S> {
-    /// Does the work of the present epoch. Returns the changes that the meta shard must then make together.
+    /// Does the work of the present epoch. Returns the changes that the meta shard must then make
+    /// together.
     ///
     /// # Errors
     /// The reason why the step must be repeated.
@@ -125,8 +128,8 @@ impl<S: Shards> Conversion<'_, S> {
         Ok(())
     }
 
-    /// Moves the keys that one listing finds under old names, and returns their number. It continues past keys for which there
-    /// is no room, because moving the others may free some.
+    /// Moves the keys that one listing finds under old names, and returns their number. It
+    /// continues past keys for which there is no room, because moving the others may free some.
     async fn move_all(&self) -> Result<usize, Fault> {
         let (mut found, mut moved) = (0, 0);
         self.list(async |mut rows| {

@@ -1,8 +1,8 @@
 //! The arithmetic of `INCRBYFLOAT`.
 //!
-//! Redis adds in `long double` and prints 17 decimal places, so 0.1 + 0.2 gives 0.3, where `f64` gives
-//! 0.30000000000000004. This module uses fixed-point numbers with 17 places, which match Redis for typical inputs.
-//! Numbers that do not fit that format are added as `f64`.
+//! Redis adds in `long double` and prints 17 decimal places, so 0.1 + 0.2 gives 0.3, where `f64`
+//! gives 0.30000000000000004. This module uses fixed-point numbers with 17 places, which match
+//! Redis for typical inputs. Numbers that do not fit that format are added as `f64`.
 
 use crate::{Reply, errors};
 
@@ -38,8 +38,8 @@ impl Number {
     }
 }
 
-/// Converts decimal text to a fixed-point number, rounded to [`PLACES`] decimal places. Returns `None` if the text has
-/// an exponent or the number does not fit.
+/// Converts decimal text to a fixed-point number, rounded to [`PLACES`] decimal places. Returns
+/// `None` if the text has an exponent or the number does not fit.
 fn fixed(text: &str) -> Option<i128> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     if !fraction.bytes().all(|it| it.is_ascii_digit()) {

@@ -1,15 +1,16 @@
 //! The mapping of Redis keys to cache keys. Stored data depends on it, so it must not change.
 //!
-//! A key's cache key, its *name*, is the database's prefix in the present layout, followed by the key. A key that is too long for that is
-//! abbreviated, and its entry starts with a header:
+//! A key's cache key, its *name*, is the database's prefix in the present layout, followed by the
+//! key. A key that is too long for that is abbreviated, and its entry starts with a header:
 //!
 //! ```text
 //! name   = prefix | start of the key | "#sha256:" | the key's digest, in hexadecimal
 //! entry  = length of the key u16 | key | value
 //! ```
 //!
-//! The start is the first 128 bytes, so that permissions and listings by prefix still apply. If the key's hash tag ends after
-//! them, the start also has the tag, so that it still selects the shard. A tag of over 256 bytes is itself abbreviated.
+//! The start is the first 128 bytes, so that permissions and listings by prefix still apply. If the
+//! key's hash tag ends after them, the start also has the tag, so that it still selects the shard.
+//! A tag of over 256 bytes is itself abbreviated.
 
 use crate::{Reply, Stored};
 use bytes::Bytes;
@@ -94,8 +95,8 @@ impl Key {
         self.header.as_deref().map_or(&[], |it| it)
     }
 
-    /// Removes the header from the key's entry. An entry that lacks it was written under another key, namely this key's
-    /// abbreviation, and counts as absent.
+    /// Removes the header from the key's entry. An entry that lacks it was written under another
+    /// key, namely this key's abbreviation, and counts as absent.
     #[inline]
     pub(crate) fn without_header(&self, entry: Stored) -> Stored {
         match &self.header {

@@ -1,4 +1,5 @@
-//! Redis commands on keys: splitting a command into parts, running the parts, and combining their replies.
+//! Redis commands on keys: splitting a command into parts, running the parts, and combining their
+//! replies.
 
 mod float;
 pub mod key;
@@ -17,8 +18,8 @@ use crate::Reply;
 use std::collections::HashMap;
 use wire::cache::ops::Op;
 
-/// A command on keys, divided into parts that each run atomically. For example, `MGET` has one part per key. Different
-/// parts may belong to different shards.
+/// A command on keys, divided into parts that each run atomically. For example, `MGET` has one part
+/// per key. Different parts may belong to different shards.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Data {
     /// The command's parts, in order. There is at least one.
@@ -43,9 +44,11 @@ pub enum Combine {
 pub enum Class {
     /// All of the command's parts are reads.
     Read,
-    /// The command's parts are cache operations that a shard applies directly, without a prior read.
+    /// The command's parts are cache operations that a shard applies directly, without a prior
+    /// read.
     Apply,
-    /// The command's parts must first read their keys, and then commit only if those keys are unchanged.
+    /// The command's parts must first read their keys, and then commit only if those keys are
+    /// unchanged.
     Transaction,
 }
 
@@ -54,16 +57,17 @@ impl Data {
         Data { parts: vec![part], combine: Combine::Last }
     }
 
-    /// True if the command deletes keys, as `DEL` does. Such a command must not overtake the client's earlier writes,
-    /// because Redis clients release locks with it. In `SET data 1; DEL lock`, the lock would otherwise be free before
-    /// the data is written.
+    /// True if the command deletes keys, as `DEL` does. Such a command must not overtake the
+    /// client's earlier writes, because Redis clients release locks with it. In
+    /// `SET data 1; DEL lock`, the lock would otherwise be free before the data is written.
     pub fn deletes(&self) -> bool {
         matches!(self.parts[0].op(), Some((_, Op::Delete)))
     }
 }
 
 impl Combine {
-    /// Combines the replies to a command's parts into one, or returns the first error. It always exhausts the iterator.
+    /// Combines the replies to a command's parts into one, or returns the first error. It always
+    /// exhausts the iterator.
     pub fn of(self, replies: impl Iterator<Item = Reply>) -> Reply {
         let start =
             if self == Combine::Array { Reply::Array(Vec::new()) } else { Reply::Integer(0) };
@@ -92,9 +96,9 @@ impl Class {
     }
 }
 
-/// Orders the parts in `range` so that those whose keys have the same hash tag are adjacent, and keep their relative
-/// order. Appends one pair per part to `out`, in the new order: the part's index in `parts`, and true unless it is the
-/// first part with its tag.
+/// Orders the parts in `range` so that those whose keys have the same hash tag are adjacent, and
+/// keep their relative order. Appends one pair per part to `out`, in the new order: the part's
+/// index in `parts`, and true unless it is the first part with its tag.
 pub fn group_by_tag(parts: &[Part], range: std::ops::Range<usize>, out: &mut Vec<(usize, bool)>) {
     if range.len() == 1 {
         return out.push((range.start, false));

@@ -1,13 +1,17 @@
-//! Optimistic transactions, for Redis commands that must read before they write, such as `GETSET` and scripts. They run
-//! on a local copy of entries fetched from a shard (the overlay), and their changes are committed afterwards.
+//! Optimistic transactions, for Redis commands that must read before they write, such as `GETSET`
+//! and scripts. They run on a local copy of entries fetched from a shard (the overlay), and their
+//! changes are committed afterwards.
 //!
-//! The commit checks that every key that was used still has its fetched version, or is still absent. It therefore
-//! succeeds only if the transactions would have given the same replies at the moment of the commit.
+//! The commit checks that every key that was used still has its fetched version, or is still
+//! absent. It therefore succeeds only if the transactions would have given the same replies at the
+//! moment of the commit.
 //!
-//! For an absent key under `WATCH`, the check is stricter: the key must not have existed at any time since the fetch.
+//! For an absent key under `WATCH`, the check is stricter: the key must not have existed at any
+//! time since the fetch.
 //!
-//! A script can use a key that was not fetched. The overlay then *assumes* that the key is absent. Before it replies or commits,
-//! the caller must fetch all used keys together, and run again on those entries unless they [confirm](Overlay::confirms) the run.
+//! A script can use a key that was not fetched. The overlay then *assumes* that the key is absent.
+//! Before it replies or commits, the caller must fetch all used keys together, and run again on
+//! those entries unless they [confirm](Overlay::confirms) the run.
 
 use crate::{Key, Reply, errors};
 use bytes::Bytes;
@@ -53,7 +57,8 @@ impl Stored {
     }
 }
 
-/// A private copy of the fetched entries, which transactions read and modify before their changes are committed.
+/// A private copy of the fetched entries, which transactions read and modify before their changes
+/// are committed.
 #[derive(Clone, Default, Debug)]
 pub struct Overlay {
     slots: Vec<Slot>,
@@ -76,7 +81,8 @@ struct Slot {
     first_use: Option<usize>,
     is_watched: bool,
     is_changed: bool,
-    /// True if a command has deleted the key. If it was absent, that changes nothing, but it still cancels a fill.
+    /// True if a command has deleted the key. If it was absent, that changes nothing, but it still
+    /// cancels a fill.
     is_deleted: bool,
     has_new_value: bool,
     has_new_ttl: bool,
@@ -101,7 +107,8 @@ impl Extend<(Bytes, Stored)> for Overlay {
 }
 
 impl Overlay {
-    /// The maximum number of keys in one commit. Each key needs two operations: a version check and a write.
+    /// The maximum number of keys in one commit. Each key needs two operations: a version check and
+    /// a write.
     pub const KEYS_MAX: usize = APPLY_OPS_MAX / 2;
 
     /// Creates an empty overlay for keys that are under a hold.
@@ -130,8 +137,8 @@ impl Overlay {
         slots.into_iter().map(|slot| &slot.key)
     }
 
-    /// Whether these newly fetched entries are as `earlier` found them, for every key that it used. Returns `None` if none
-    /// differs, but some were not fetched.
+    /// Whether these newly fetched entries are as `earlier` found them, for every key that it used.
+    /// Returns `None` if none differs, but some were not fetched.
     pub fn confirms(&self, earlier: &Overlay) -> Option<bool> {
         let mut verdict = Some(true);
         for used in earlier.used() {
@@ -144,7 +151,8 @@ impl Overlay {
         verdict
     }
 
-    /// Discards all writes if their values exceed one commit, and then returns true. Only the versions stay valid.
+    /// Discards all writes if their values exceed one commit, and then returns true. Only the
+    /// versions stay valid.
     pub fn free_if_oversized(&mut self) -> bool {
         let is_oversized = self.written_bytes > APPLY_BYTES_MAX;
         for slot in self.slots.iter_mut().filter(|_| is_oversized) {
@@ -155,8 +163,8 @@ impl Overlay {
         is_oversized
     }
 
-    /// Undoes the writes since `before`, a clone of this overlay. The keys stay used, because the reason for the undo may
-    /// depend on them.
+    /// Undoes the writes since `before`, a clone of this overlay. The keys stay used, because the
+    /// reason for the undo may depend on them.
     pub fn roll_back(&mut self, before: Overlay) {
         self.written_bytes = before.written_bytes;
         let mut before = before.slots.into_iter();
@@ -167,8 +175,8 @@ impl Overlay {
         }
     }
 
-    /// Adds a key as absent, unless the overlay has it. It accepts one more than fit into a commit, so that the caller notices
-    /// the excess even if a script ignores the error.
+    /// Adds a key as absent, unless the overlay has it. It accepts one more than fit into a commit,
+    /// so that the caller notices the excess even if a script ignores the error.
     pub(crate) fn assume(&mut self, key: &Key) -> Result<(), Reply> {
         if self.position(key).is_none() {
             if self.assumed > Overlay::KEYS_MAX && !self.is_held {
@@ -181,18 +189,21 @@ impl Overlay {
         Ok(())
     }
 
-    /// Checks a key for `WATCH`, and marks it as watched for the commit. Returns true if the fetched entry has
-    /// `version`, and no earlier transaction on this overlay has changed the entry.
+    /// Checks a key for `WATCH`, and marks it as watched for the commit. Returns true if the
+    /// fetched entry has `version`, and no earlier transaction on this overlay has changed the
+    /// entry.
     pub fn is_unchanged(&mut self, key: &[u8], version: u64) -> bool {
         let slot = self.slot(key);
         slot.is_watched = true;
         slot.entry.version == version && !slot.is_changed
     }
 
-    /// Returns the operations that commit the changes atomically, or an empty list if nothing was written.
+    /// Returns the operations that commit the changes atomically, or an empty list if nothing was
+    /// written.
     ///
-    /// `mark` is the point in the shard's history at which the entries were fetched, as given in the shard's reply. If
-    /// a watched key was absent, the commit checks that the key has not existed since `mark`.
+    /// `mark` is the point in the shard's history at which the entries were fetched, as given in
+    /// the shard's reply. If a watched key was absent, the commit checks that the key has not
+    /// existed since `mark`.
     pub fn commit(&self, mark: u64) -> Vec<(&Bytes, Op<&[u8]>)> {
         if !self.slots.iter().any(Slot::is_written) {
             return Vec::new();
@@ -205,7 +216,8 @@ impl Overlay {
         checks.chain(changed.map(|slot| (&slot.key, slot.write()))).collect()
     }
 
-    /// The writes that a hold stages. They depend on no stored state, because an entry may expire before they are applied.
+    /// The writes that a hold stages. They depend on no stored state, because an entry may expire
+    /// before they are applied.
     pub(crate) fn overwrites(&self) -> impl Iterator<Item = (&[u8], Op<&[u8]>)> {
         self.slots
             .iter()
@@ -290,8 +302,8 @@ impl Slot {
         if self.has_new_value { self.entry.value.len() } else { 0 }
     }
 
-    /// Returns the operation that stores `self.entry` in the shard, or deletes it there. The operation includes the
-    /// value only if the value has changed.
+    /// Returns the operation that stores `self.entry` in the shard, or deletes it there. The
+    /// operation includes the value only if the value has changed.
     fn write(&self) -> Op<&[u8]> {
         let ttl = match self.entry.left_ms {
             0 => return Op::Delete,

@@ -13,7 +13,8 @@ use wire::limits::VALUE_BYTES_MAX;
 pub enum Part {
     /// A read of one key.
     Read(Key, Read),
-    /// An operation on one key, and the form of its reply. The value of a put includes the key's header.
+    /// An operation on one key, and the form of its reply. The value of a put includes the key's
+    /// header.
     Op(Key, Op<Bytes>, Shape),
     /// A write of one key that must first read the key's current value.
     Edit(Key, Edit),
@@ -51,9 +52,11 @@ pub enum Shape {
     Exists,
     /// The name of the key's type.
     Type,
-    /// The reply of `TTL`, `EXPIRETIME` and their millisecond variants: `(remaining TTL in ms + from_ms) / unit_ms`.
+    /// The reply of `TTL`, `EXPIRETIME` and their millisecond variants:
+    /// `(remaining TTL in ms + from_ms) / unit_ms`.
     Time {
-        /// The current Unix time in milliseconds if the reply is an expiry time, or 0 if it is a remaining TTL.
+        /// The current Unix time in milliseconds if the reply is an expiry time, or 0 if it is a
+        /// remaining TTL.
         from_ms: i64,
         /// Milliseconds per unit of the reply: 1 or 1000.
         unit_ms: i64,
@@ -63,8 +66,8 @@ pub enum Shape {
 /// A write that must first read the key's current value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Edit {
-    /// Applies an operation if the condition is met. The `Shape` formats the reply; with `None`, the reply is the key's
-    /// previous value.
+    /// Applies an operation if the condition is met. The `Shape` formats the reply; with `None`,
+    /// the reply is the key's previous value.
     Apply(Condition, Op<Bytes>, Option<Shape>),
     /// `INCRBYFLOAT`: adds this number to the value.
     AddFloat(Number),
@@ -130,7 +133,8 @@ impl Part {
         }
     }
 
-    /// The name that selects this part's shard: its first key, or in the single layout the database of a script without keys.
+    /// The name that selects this part's shard: its first key, or in the single layout the database
+    /// of a script without keys.
     pub fn name(&self) -> Option<&[u8]> {
         match (self.keys().first(), self) {
             (Some(key), _) => Some(key),
@@ -160,8 +164,8 @@ impl Part {
         }
     }
 
-    /// The permissions that this part needs on each of its keys. A script needs only read permission here, because each
-    /// command that it calls is checked at the time of the call.
+    /// The permissions that this part needs on each of its keys. A script needs only read
+    /// permission here, because each command that it calls is checked at the time of the call.
     pub fn needs(&self) -> impl Iterator<Item = Verbs> + use<> {
         let reads = !matches!(self, Part::Op(..));
         let writes = !matches!(self, Part::Read(..) | Part::Script(_));
@@ -169,7 +173,8 @@ impl Part {
         reads.then_some(rules::CACHE_READ).into_iter().chain(write)
     }
 
-    /// Returns this part as a key and a cache operation, if a shard can apply it without a prior read.
+    /// Returns this part as a key and a cache operation, if a shard can apply it without a prior
+    /// read.
     #[inline]
     pub fn op(&self) -> Option<(&Key, Op<&[u8]>)> {
         match self {
@@ -180,8 +185,8 @@ impl Part {
         }
     }
 
-    /// True if this is a write whose effect does not depend on its key's state: a deletion, or a put that has no condition
-    /// and does not keep a TTL.
+    /// True if this is a write whose effect does not depend on its key's state: a deletion, or a
+    /// put that has no condition and does not keep a TTL.
     pub fn overwrites(&self) -> bool {
         matches!(
             self,

@@ -9,8 +9,8 @@ use wire::cache::redis::KeyLayout;
 pub struct Eval {
     /// The script's source code, or the SHA-1 digest of that source.
     pub script: Bytes,
-    /// True if `script` is a digest rather than source code. The digest must be replaced by the source before the
-    /// script runs.
+    /// True if `script` is a digest rather than source code. The digest must be replaced by the
+    /// source before the script runs.
     pub is_digest: bool,
     /// True if the script is forbidden to write.
     pub is_read_only: bool,

@@ -30,8 +30,9 @@ pub fn route() -> Route {
 
 #[derive(Deserialize, JsonSchema)]
 struct Conditions {
-    /// The percent-encoded name of a lock with the same {tag} as the keys. The batch fails unless that lock is held
-    /// exclusively with the fencing token in `Tercet-Fence`. A batch with this header must contain a put or a delete.
+    /// The percent-encoded name of a lock with the same {tag} as the keys. The batch fails unless
+    /// that lock is held exclusively with the fencing token in `Tercet-Fence`. A batch with this
+    /// header must contain a put or a delete.
     #[serde(rename = "Tercet-Lock")]
     lock: Option<String>,
     /// The fencing token of the lock in `Tercet-Lock`.
@@ -68,7 +69,8 @@ enum Op {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Write {
-    /// The operation. A delete or a touch fails if its key is missing. A check only tests its condition.
+    /// The operation. A delete or a touch fails if its key is missing. A check only tests its
+    /// condition.
     op: Op,
     key: Name,
     /// For a put: the value.
@@ -86,7 +88,8 @@ struct Write {
 }
 
 impl Write {
-    /// Fails if the write has a JSON field that its operation would ignore, or lacks a required field.
+    /// Fails if the write has a JSON field that its operation would ignore, or lacks a required
+    /// field.
     fn validate(&self) -> Result<(), String> {
         use Op::{Check, Delete, Increment, Put, Touch};
         let if_absent = self.if_absent == Some(true);
@@ -110,9 +113,9 @@ impl Write {
         }
     }
 
-    /// Adds this write to `batch`. `guard` is the request's lock condition (`Tercet-Lock` and `Tercet-Fence`), if any.
-    /// The batch's first put or delete takes it out of `guard`. That is enough, because a lock condition on one write
-    /// covers the whole batch.
+    /// Adds this write to `batch`. `guard` is the request's lock condition (`Tercet-Lock` and
+    /// `Tercet-Fence`), if any. The batch's first put or delete takes it out of `guard`. That is
+    /// enough, because a lock condition on one write covers the whole batch.
     fn add(&self, batch: Batch, cache: &Cache, value: Vec<u8>, guard: &mut Option<Guard>) -> Batch {
         let (key, ttl) = (&self.key.0, self.ttl.map(|ttl| ttl.0));
         let version = self.if_version.map(|version| version.0);
@@ -190,7 +193,8 @@ fn refusal(error: client::Error, writes: &[Write]) -> Problem {
     let is_conditional = |write: &Write| write.op != Op::Delete && write.if_version.is_some();
     let is_precondition = writes.get(usize::from(place)).is_some_and(is_conditional);
     let problem = match error.code() {
-        // The write has `if_version`, but its entry is missing. Answer 412 instead of 404, as a single put does.
+        // The write has `if_version`, but its entry is missing. Answer 412 instead of 404, as a
+        // single put does.
         Some(code @ Code::KeyUnknown) if is_precondition => {
             Problem::new(hyper::StatusCode::PRECONDITION_FAILED, code, error.to_string())
         }

@@ -1,4 +1,5 @@
-//! Reads or deletes many cache entries in one request. Neither operation is atomic across keys with different `{tag}`s.
+//! Reads or deletes many cache entries in one request. Neither operation is atomic across keys with
+//! different `{tag}`s.
 
 use super::{Freshness, Line};
 use crate::api::PAGE_ROWS;
@@ -14,8 +15,8 @@ use std::collections::BTreeMap;
 use wire::Code;
 use wire::limits::{READ_KEYS_MAX, VALUE_BYTES_MAX};
 
-/// The maximum number of deletions that one request has in flight. All requests share the node's limit on in-flight
-/// calls per shard, so a bulk delete must leave room for the rest.
+/// The maximum number of deletions that one request has in flight. All requests share the node's
+/// limit on in-flight calls per shard, so a bulk delete must leave room for the rest.
 const DELETES_AT_ONCE: usize = 64;
 
 pub fn routes() -> [Route; 2] {
@@ -42,8 +43,8 @@ pub fn routes() -> [Route; 2] {
 
 #[derive(Deserialize, JsonSchema)]
 struct GetMany {
-    /// The read consistency, as for a single key. For this request, `near` reads from the leader, which is just as
-    /// fresh as a near cache.
+    /// The read consistency, as for a single key. For this request, `near` reads from the leader,
+    /// which is just as fresh as a near cache.
     freshness: Option<Freshness>,
 }
 
@@ -133,9 +134,9 @@ async fn delete_prefix(ctx: RequestContext, it: DeletePrefix, (): ()) -> Result<
     }
 }
 
-/// Deletes the keys of `list` page by page, and stops once at least [`PAGE_ROWS`] keys have been listed. Returns the
-/// cursor at which to continue, or `None` if no page remains. Each deletion increments `count`, so the caller knows the
-/// progress even after an error.
+/// Deletes the keys of `list` page by page, and stops once at least [`PAGE_ROWS`] keys have been
+/// listed. Returns the cursor at which to continue, or `None` if no page remains. Each deletion
+/// increments `count`, so the caller knows the progress even after an error.
 async fn delete_pages(
     cache: &Cache,
     list: List,

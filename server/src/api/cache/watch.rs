@@ -1,6 +1,7 @@
 //! The stream of changes to cache entries.
 //!
-//! An event's id is the watch's position after that event, so any node can resume the stream from `Last-Event-ID`.
+//! An event's id is the watch's position after that event, so any node can resume the stream from
+//! `Last-Event-ID`.
 
 use crate::api::events::{self, Stream};
 use crate::api::route::{RequestContext, Route};
@@ -18,8 +19,9 @@ use serde_json::json;
 use std::time::Duration;
 use wire::Code;
 
-/// The interval at which a stream without changes sends its current position as an event id. The shards retain only
-/// recent changes. Without these events, the client's last id would become too old to resume from.
+/// The interval at which a stream without changes sends its current position as an event id. The
+/// shards retain only recent changes. Without these events, the client's last id would become too
+/// old to resume from.
 const POSITION_EVERY: Duration = Duration::from_secs(10);
 
 pub fn route() -> Route {
@@ -41,7 +43,10 @@ struct Watch {
     prefix: Option<Prefix>,
     /// The time after which the stream ends. By default it stays open.
     within: Option<Span>,
-    /// The last id of an earlier stream with the same prefix, from any node. The stream resumes there, without a gap or a repetition. If those changes are no longer retained, the response is 409. With `Accept: text/event-stream` it is instead a problem event that clears the id, so that an EventSource reconnects and starts over.
+    /// The last id of an earlier stream with the same prefix, from any node. The stream resumes
+    /// there, without a gap or a repetition. If those changes are no longer retained, the response
+    /// is 409. With `Accept: text/event-stream` it is instead a problem event that clears the id,
+    /// so that an EventSource reconnects and starts over.
     #[serde(rename = "Last-Event-ID")]
     last_event_id: Option<String>,
 }
@@ -58,7 +63,8 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
         Some(position) => cache.watch_from(prefix, position).await,
     };
     let watch = match begun.map_err(Problem::from) {
-        // Report the error as an event, because an EventSource never reconnects after an HTTP error status.
+        // Report the error as an event, because an EventSource never reconnects after an HTTP error
+        // status.
         Err(why) if why.code == Code::ChangesForgotten && ctx.accepts(MEDIA_TYPE) => {
             return Stream::new(&ctx.gateway, stream::once(last_event(&why)), it.within);
         }
@@ -76,7 +82,8 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
     Stream::new(&ctx.gateway, stream::once(ready).chain(changes), it.within)
 }
 
-/// Returns an event for the next change, or an event with only the position if nothing changes within `POSITION_EVERY`.
+/// Returns an event for the next change, or an event with only the position if nothing changes
+/// within `POSITION_EVERY`.
 async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
     let quiet = async {
         sleep(POSITION_EVERY).await;
@@ -98,15 +105,16 @@ fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
     event("change", &change.to_string())
 }
 
-/// Builds the `problem` event that ends a failed stream. If the shards no longer retain the requested changes, the
-/// event has an empty id, which clears the client's `Last-Event-ID`. The client then reconnects with a new watch,
-/// instead of asking for the lost changes again.
+/// Builds the `problem` event that ends a failed stream. If the shards no longer retain the
+/// requested changes, the event has an empty id, which clears the client's `Last-Event-ID`. The
+/// client then reconnects with a new watch, instead of asking for the lost changes again.
 fn last_event(why: &Problem) -> Bytes {
     let event = events::problem(why);
     if why.code == Code::ChangesForgotten { with_id(&event, "") } else { event }
 }
 
-/// Adds an `id` field to an event. It goes last, so that the line positions of the other fields do not change.
+/// Adds an `id` field to an event. It goes last, so that the line positions of the other fields do
+/// not change.
 fn with_id(event: &[u8], id: &str) -> Bytes {
     let fields = event.strip_suffix(b"\n").expect("an event ends with an empty line");
     [fields, b"id: ", id.as_bytes(), b"\n\n"].concat().into()

@@ -21,11 +21,11 @@ use wire::Code;
 
 /// The maximum number of edges in a wait-for graph.
 const WAITS_MAX: usize = 2_000;
-/// The interval at which a watched lock is polled. Polling is needed because a shard notifies only a lock's holders of
-/// changes.
+/// The interval at which a watched lock is polled. Polling is needed because a shard notifies only
+/// a lock's holders of changes.
 const WATCH_EVERY: Duration = Duration::from_millis(250);
-/// The time limit for looking up a lock's holder after a failed acquire. When it expires, the error is sent without the
-/// holder.
+/// The time limit for looking up a lock's holder after a failed acquire. When it expires, the error
+/// is sent without the holder.
 const HOLDER_WITHIN: Duration = Duration::from_millis(250);
 
 pub fn routes() -> [Route; 5] {
@@ -120,7 +120,8 @@ struct Lock {
     waiters: u32,
     /// The total number of permits, if the lock is a semaphore.
     permits: u32,
-    /// The remaining minimum hold time in milliseconds, during which a released lock is not granted.
+    /// The remaining minimum hold time in milliseconds, during which a released lock is not
+    /// granted.
     closed_ms: u64,
     /// The oldest grants, at most 64.
     held: Vec<Party>,
@@ -209,8 +210,8 @@ fn has_changed(before: &LockInfo, after: &LockInfo) -> bool {
         || before.closed.is_zero() != after.closed.is_zero()
 }
 
-/// Converts the error of a failed acquire to a problem document. If the lock was not free, this reads the lock and adds
-/// these members where they apply:
+/// Converts the error of a failed acquire to a problem document. If the lock was not free, this
+/// reads the lock and adds these members where they apply:
 ///
 /// - `holder`: the grant that blocked the acquire.
 /// - `closed_ms`: the remaining minimum hold time, if no such grant is found.
@@ -249,8 +250,8 @@ pub async fn refusal(
     }
 }
 
-/// Returns the token of the grant that `session` already holds on this lock, if there is one. A caller that lost the
-/// response to an earlier acquire can recover its token this way.
+/// Returns the token of the grant that `session` already holds on this lock, if there is one. A
+/// caller that lost the response to an earlier acquire can recover its token this way.
 async fn own_token(
     ctx: &RequestContext,
     name: &Name,
@@ -259,8 +260,8 @@ async fn own_token(
 ) -> Option<Token> {
     let session = session?;
     let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
-    // A grant with a deadline (`left`) may be only a reservation for a waiter that has not claimed the lock yet. Return
-    // a token only if the shard confirms that the session holds the lock.
+    // A grant with a deadline (`left`) may be only a reservation for a waiter that has not claimed
+    // the lock yet. Return a token only if the shard confirms that the session holds the lock.
     if grant.left.is_some()
         && let Some(delegate) = ctx.gateway.delegate_if_upgraded().await.ok()?
     {
@@ -275,8 +276,8 @@ struct Chain {
     holder: Party,
     holds: Name,
     waits_for: Name,
-    /// True if one transaction both holds the first lock and waits for the second; false if the grant and the wait
-    /// share only a session.
+    /// True if one transaction both holds the first lock and waits for the second; false if the
+    /// grant and the wait share only a session.
     same_transaction: bool,
 }
 

@@ -1,5 +1,6 @@
-//! The implementation of the lock routes for a cluster below feature level 15. The gateway sends the lock requests in
-//! the caller's session. If the caller has no session, the gateway opens one for each lock.
+//! The implementation of the lock routes for a cluster below feature level 15. The gateway sends
+//! the lock requests in the caller's session. If the caller has no session, the gateway opens one
+//! for each lock.
 
 use super::{Acquire, Held, Holder, caller, inspect};
 use crate::api::route::RequestContext;
@@ -14,8 +15,9 @@ use wire::Code;
 
 /// The number of times per TTL that a session is renewed while it waits for a lock.
 const RENEWALS_PER_TTL: u32 = 4;
-/// The maximum number of extra releases that `release` sends for a lock acquired with an `Idempotency-Key`. Below
-/// feature level 15, each retry of the acquire counts as a reentrant acquire, and needs its own release.
+/// The maximum number of extra releases that `release` sends for a lock acquired with an
+/// `Idempotency-Key`. Below feature level 15, each retry of the acquire counts as a reentrant
+/// acquire, and needs its own release.
 const REPETITIONS_MAX: usize = 64;
 
 pub async fn acquire(
@@ -36,8 +38,8 @@ pub async fn acquire(
     }
 }
 
-/// Acquires a lock in a session opened just for it. The caller does not have the session's ID yet, so this function
-/// renews the session during the wait.
+/// Acquires a lock in a session opened just for it. The caller does not have the session's ID yet,
+/// so this function renews the session during the wait.
 async fn acquire_in_own_session(
     ctx: &RequestContext,
     asked: &Acquire,
@@ -51,7 +53,8 @@ async fn acquire_in_own_session(
         loop {
             sleep(ttl / RENEWALS_PER_TTL).await;
             let sent = Instant::now();
-            // Ignore a failed renewal. If the session expires as a result, the acquire reports that.
+            // Ignore a failed renewal. If the session expires as a result, the acquire reports
+            // that.
             if session.open(ttl).await.is_ok() {
                 renewed.set(sent);
             }
@@ -59,8 +62,8 @@ async fn acquire_in_own_session(
     };
     let fence =
         futures_lite::future::or(wait(ctx, asked, &session), renews).await.inspect_err(|_| {
-            // Close the session, unless a retry with the same `Idempotency-Key` needs it. If closing fails, the session
-            // expires.
+            // Close the session, unless a retry with the same `Idempotency-Key` needs it. If
+            // closing fails, the session expires.
             if ctx.fingerprint.is_none() {
                 let closes = session.close();
                 spawn(async move { drop(closes.await) });
@@ -78,7 +81,8 @@ async fn wait(
     let name = &asked.name.0;
     let mut lock = match (asked.transaction, ctx.fingerprint) {
         (Some(transaction), _) => session.lock_in(name, transaction.number, transaction.begun_ms),
-        // Derive a transaction ID from the key. A retry then reacquires the same grant, with the same fencing token.
+        // Derive a transaction ID from the key. A retry then reacquires the same grant, with the
+        // same fencing token.
         (_, Some(key)) => session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, 0),
         (None, None) => session.lock(name),
     };

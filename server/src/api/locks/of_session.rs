@@ -1,4 +1,5 @@
-//! The HTTP routes for a session's locks: issuing a transaction id, and listing the locks that the session holds.
+//! The HTTP routes for a session's locks: issuing a transaction id, and listing the locks that the
+//! session holds.
 
 use super::token::{Holder, Token, TransactionId};
 use crate::api::PAGE_ROWS;
@@ -42,7 +43,8 @@ struct Begin {
 /// A new lock transaction.
 #[derive(Serialize, JsonSchema)]
 struct Begun {
-    /// The transaction's id. Pass it as the `transaction` parameter of each acquire in this transaction.
+    /// The transaction's id. Pass it as the `transaction` parameter of each acquire in this
+    /// transaction.
     transaction: TransactionId,
 }
 
@@ -99,7 +101,8 @@ async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Pro
     let mut listed = std::collections::HashSet::new();
     while shard < delegate.shards() && locks.len() < PAGE_ROWS {
         let (page, next) = delegate.locks(session.owner()?, shard, place).await?;
-        // Skip duplicates: if a shard splits during the listing, the new shard lists the moved locks again.
+        // Skip duplicates: if a shard splits during the listing, the new shard lists the moved
+        // locks again.
         let page = page.into_iter().filter(|it| listed.insert((it.name.clone(), it.party.number)));
         locks.extend(page.map(|Listed { name, party, .. }| SessionLock {
             name: Name::of(&name),

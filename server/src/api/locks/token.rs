@@ -26,8 +26,8 @@ pub enum Holder {
     Lease = b'l',
     /// The caller's session. Acquires are reentrant, so each one needs its own release.
     Session = b's',
-    /// The caller's session, for an acquire with an `Idempotency-Key` and no transaction. One release undoes the
-    /// acquire and all its retries.
+    /// The caller's session, for an acquire with an `Idempotency-Key` and no transaction. One
+    /// release undoes the acquire and all its retries.
     Keyed = b'k',
 }
 
@@ -51,7 +51,8 @@ impl fmt::Display for Token {
     }
 }
 
-/// The ID of a lock transaction. Nodes issue the form `begun_ms.number`; a single number sets both fields.
+/// The ID of a lock transaction. Nodes issue the form `begun_ms.number`; a single number sets both
+/// fields.
 #[derive(Clone, Copy)]
 pub struct TransactionId {
     /// The start time in Unix milliseconds. It is used only to choose the victim of a deadlock.

@@ -1,4 +1,5 @@
-//! Lets a request cover one subscription of a topic or all, and says in the response's headers which it covered.
+//! Lets a request cover one subscription of a topic or all, and says in the response's headers
+//! which it covered.
 
 use super::subscriptions::{SubscriptionName, handle};
 use crate::api::route::{self, Reply, RequestContext};

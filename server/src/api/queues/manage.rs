@@ -106,8 +106,8 @@ choice!(OnFailure = topic::OnFailure { Block, Skip, Bury });
 choice!(WhenFull = topic::WhenFull { Reject, Wait });
 choice!(Missed = topic::Missed { Skip, Once, All });
 
-/// Declares the JSON form of a policy: each member, its field in the wire protocol, and the conversions in both
-/// directions.
+/// Declares the JSON form of a policy: each member, its field in the wire protocol, and the
+/// conversions in both directions.
 macro_rules! policy {
     ($($(#[$doc:meta])* $member:ident: $type:ty = $field:ident by $read:expr, $write:expr;)*) => {
         /// The policy of a topic. Its limits apply to each partition.
@@ -139,7 +139,8 @@ policy! {
     backoff: Span = backoff_ms by to_ms, of_ms;
     /// The maximum backoff before a failed delivery is retried.
     backoff_max: Span = backoff_ms_max by to_ms, of_ms;
-    /// A message gains one priority level each time it has waited this long. 0 disables priority ageing.
+    /// A message gains one priority level each time it has waited this long. 0 disables priority
+    /// ageing.
     ageing: Span = ageing_ms by to_ms, of_ms;
     /// The deduplication window: the time for which a deduplication id is remembered.
     dedup: Span = dedup_ms by to_ms, of_ms;
@@ -151,8 +152,9 @@ policy! {
     group_flights: Count = group_flights by number, Within;
     /// The minimum interval between two deliveries from the same message group.
     group_gap: Span = group_gap_us by to_us, of_us;
-    /// The effect of a failed message on the rest of its group. With `block`, the other messages wait for it. With
-    /// `skip`, they overtake it. With `bury`, they wait, and are dead-lettered together with it.
+    /// The effect of a failed message on the rest of its group. With `block`, the other messages
+    /// wait for it. With `skip`, they overtake it. With `bury`, they wait, and are dead-lettered
+    /// together with it.
     on_failure: OnFailure = on_failure by Into::into, OnFailure::from;
     /// The behavior of a push to a full partition: it is refused (`reject`), or it waits (`wait`).
     when_full: WhenFull = when_full by Into::into, WhenFull::from;
@@ -160,10 +162,12 @@ policy! {
     messages_max: Decimal = messages_max by whole, Decimal;
     /// The maximum total size in bytes.
     bytes_max: Decimal = bytes_max by whole, Decimal;
-    /// The limit on dead letters. Delivery halts once this many failed messages are dead-lettered. Expired messages are
-    /// counted separately, and at most this many of them are kept as dead letters.
+    /// The limit on dead letters. Delivery halts once this many failed messages are dead-lettered.
+    /// Expired messages are counted separately, and at most this many of them are kept as dead
+    /// letters.
     dead_max: Decimal = dead_max by whole, Decimal;
-    /// The percentage of failed deliveries above which the circuit breaker opens. 0 disables the breaker.
+    /// The percentage of failed deliveries above which the circuit breaker opens. 0 disables the
+    /// breaker.
     breaker_percent: Within<0, 100> = breaker_percent by |it| number(it) as u8, |it| Within(u32::from(it));
     /// The minimum number of finished deliveries before the circuit breaker can open.
     breaker_min: Count = breaker_min by number, Within;
@@ -176,8 +180,8 @@ policy! {
 impl Document for Policy {}
 
 impl Policy {
-    /// Fails if a field is out of range. The shard would also refuse the policy, but its error would not name the
-    /// field.
+    /// Fails if a field is out of range. The shard would also refuse the policy, but its error
+    /// would not name the field.
     pub(super) fn validate(self) -> Result<(), Problem> {
         let mut it = topic::Policy::DEFAULT;
         self.apply(&mut it);
@@ -215,8 +219,8 @@ fn whole(it: Decimal) -> u64 {
     it.0
 }
 
-/// Converts a duration to milliseconds, rounding up. An overlong duration becomes `u32::MAX`, which `Policy::validate`
-/// refuses as out of range.
+/// Converts a duration to milliseconds, rounding up. An overlong duration becomes `u32::MAX`, which
+/// `Policy::validate` refuses as out of range.
 fn to_ms(it: Span) -> u32 {
     u32::try_from(it.0.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)
 }
@@ -239,7 +243,8 @@ pub(super) struct Queue {
     name: Name,
     /// The topic's policy; null for a plain queue.
     policy: Option<Policy>,
-    /// The reason that delivery is halted: `paused`, `breaker` or `dead-full`. Null if it is not halted.
+    /// The reason that delivery is halted: `paused`, `breaker` or `dead-full`. Null if it is not
+    /// halted.
     halt: Option<String>,
     ready: u64,
     in_flight: u64,
@@ -251,11 +256,13 @@ pub(super) struct Queue {
     waiters: u64,
     /// The age of the oldest message, in milliseconds.
     oldest_ms: u64,
-    /// The number of messages pushed. Like `acked` and `redelivered`, it is counted by the current leaders and resets when they restart.
+    /// The number of messages pushed. Like `acked` and `redelivered`, it is counted by the current
+    /// leaders and resets when they restart.
     pushed: u64,
     acked: u64,
     redelivered: u64,
-    /// Like `ready`, together with all subscriptions of the topic. The fields without `_total` cover only one subscription, for a topic its default one.
+    /// Like `ready`, together with all subscriptions of the topic. The fields without `_total`
+    /// cover only one subscription, for a topic its default one.
     ready_total: u64,
     in_flight_total: u64,
     delayed_total: u64,
@@ -268,7 +275,8 @@ pub(super) struct Queue {
     halt_total: Option<String>,
     /// The number of subscriptions besides the default one.
     subscriptions: u32,
-    /// True if messages pile up in the default subscription without a consumer, although the topic has other subscriptions.
+    /// True if messages pile up in the default subscription without a consumer, although the topic
+    /// has other subscriptions.
     default_unread: bool,
 }
 
@@ -410,7 +418,8 @@ async fn configure(
     }
     let configure = || topic.configure(move |policy| change.apply(policy));
     let create = async |policy| match topic.create(policy).await {
-        // Another caller has just created the topic, so apply the change to that topic's policy instead.
+        // Another caller has just created the topic, so apply the change to that topic's policy
+        // instead.
         Err(error) if error.code() == Some(Code::TopicChanged) => configure().await,
         created => created.map(|()| policy),
     };
@@ -421,7 +430,8 @@ async fn configure(
             change.apply(&mut policy);
             create(policy).await?
         }
-        // A no-op policy change does not convert a plain queue to a topic, so create the topic explicitly.
+        // A no-op policy change does not convert a plain queue to a topic, so create the topic
+        // explicitly.
         Ok(policy) if policy == topic::Policy::PLAIN => create(policy).await?,
         configured => configured?,
     };
@@ -470,7 +480,8 @@ struct WhichSchedule {
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "when": "30 6 * * mon-fri", "payload": "digest" }))]
 struct NewSchedule {
-    /// A 5-field cron expression, a nickname such as `@daily`, or `@every` with an interval such as `5m`. An interval without a unit is in milliseconds.
+    /// A 5-field cron expression, a nickname such as `@daily`, or `@every` with an interval such as
+    /// `5m`. An interval without a unit is in milliseconds.
     when: String,
     /// The time zone, such as Europe/Berlin. The default is UTC.
     zone: Option<String>,
@@ -479,7 +490,8 @@ struct NewSchedule {
     /// The encoding of the payload.
     encoding: Option<Encoding>,
     priority: Option<Priority>,
-    /// The handling of missed runs: `skip` pushes nothing, `once` pushes one message, and `all` pushes one for each.
+    /// The handling of missed runs: `skip` pushes nothing, `once` pushes one message, and `all`
+    /// pushes one for each.
     missed: Option<Missed>,
 }
 

@@ -77,8 +77,8 @@ pub fn routes() -> [Route; 7] {
     ]
 }
 
-/// A pagination cursor for listing messages. It has the next message id of each partition read so far. Its text form
-/// joins these ids with `_`.
+/// A pagination cursor for listing messages. It has the next message id of each partition read so
+/// far. Its text form joins these ids with `_`.
 #[derive(Default)]
 struct Cursor(BTreeMap<u32, u64>);
 textual!(Cursor, { "pattern": "^([0-9]{1,9}:)?[0-9]{1,20}(_([0-9]{1,9}:)?[0-9]{1,20})*$" });
@@ -131,7 +131,8 @@ impl Filter {
         })
     }
 
-    /// Selects live messages. An empty filter is refused, so that a forgotten parameter does not select every message.
+    /// Selects live messages. An empty filter is refused, so that a forgotten parameter does not
+    /// select every message.
     async fn select_some(self, topic: &Topic) -> Result<Selection, Problem> {
         let which = self.select(topic, SubQueue::Live).await?;
         match which == Selection::of(SubQueue::Live) {
@@ -181,7 +182,8 @@ struct Peek {
     max: Option<Within<1, RECEIVE_MESSAGES_MAX>>,
     /// The `next` value of the previous page.
     cursor: Option<Cursor>,
-    /// Selects the message with this id. A dead letter is also found by its `first_id`, which takes a scan of its partition's dead letters.
+    /// Selects the message with this id. A dead letter is also found by its `first_id`, which takes
+    /// a scan of its partition's dead letters.
     id: Option<MessageId>,
     /// Selects the messages of this group.
     group: Option<Label>,
@@ -286,7 +288,8 @@ struct Purge {
     all_subscriptions: Option<bool>,
     /// If true, purges dead letters instead of live messages.
     dead: Option<bool>,
-    /// Selects the message with this id. A dead letter also matches the id that its push returned (`first_id`).
+    /// Selects the message with this id. A dead letter also matches the id that its push returned
+    /// (`first_id`).
     id: Option<MessageId>,
     /// Selects the messages of this group.
     group: Option<Label>,
@@ -360,7 +363,8 @@ async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Chang
     if delay.is_none() && priority.is_none() {
         return Err(Problem::invalid("there is nothing to change. Add delay or priority"));
     }
-    // Validate the delay now, so that an invalid one cannot fail the request after the priority has changed.
+    // Validate the delay now, so that an invalid one cannot fail the request after the priority has
+    // changed.
     if let Some(delay) = delay.filter(|it| it.0 > Duration::from_millis(DELAY_MS_MAX.into())) {
         return Err(Problem::invalid(format!("delay must be at most 30d; got {delay}")));
     }

@@ -1,5 +1,5 @@
-//! Metrics per queue and topic. A node reports the shards that it leads, so scraping all nodes covers each partition
-//! once.
+//! Metrics per queue and topic. A node reports the shards that it leads, so scraping all nodes
+//! covers each partition once.
 
 use crate::api::route::{Reply, RequestContext, Route};
 use crate::api::values::{Name, Prefix};
@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 
 /// The maximum number of partitions that one metrics scrape reports.
 const SCRAPED_PARTITIONS_MAX: usize = 2_000;
-/// The same for the partitions of subscriptions. A topic with 1,000 subscriptions and 16 partitions fits.
+/// The same for the partitions of subscriptions. A topic with 1,000 subscriptions and 16 partitions
+/// fits.
 const SCRAPED_SUBSCRIPTION_PARTITIONS_MAX: usize = 20_000;
 
 pub fn route() -> Route {

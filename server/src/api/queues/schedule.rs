@@ -1,4 +1,5 @@
-//! Setting a schedule. The response has no body; headers carry the next firing time and any warnings.
+//! Setting a schedule. The response has no body; headers carry the next firing time and any
+//! warnings.
 
 use crate::api::route::{self, Reply};
 use crate::http::Answer;
@@ -14,7 +15,8 @@ const WARNING: &str = "Tercet-Warning";
 pub struct ScheduleSet {
     /// The time at which the schedule next fires, since the Unix epoch.
     next: Option<Duration>,
-    /// Warnings about the schedule. They quote only numbers and UTC offsets, so they are ASCII and valid in a header.
+    /// Warnings about the schedule. They quote only numbers and UTC offsets, so they are ASCII and
+    /// valid in a header.
     warnings: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! Creating, listing and deleting a topic's subscriptions. The other queue routes take a subscription as a parameter.
+//! Creating, listing and deleting a topic's subscriptions. The other queue routes take a
+//! subscription as a parameter.
 
 use super::manage::{Policy, Queue, check_exists};
 use crate::api::route::{Document, Json, RequestContext, Route};
@@ -117,16 +118,20 @@ struct WhichSubscription {
 #[serde(deny_unknown_fields)]
 #[schemars(example = json!({ "filter": ["type^=order."], "policy": { "deliveries_max": 5 } }))]
 struct SubscriptionSettings {
-    /// Selects messages by their headers. Conditions on one header are alternatives, and every header must match.
+    /// Selects messages by their headers. Conditions on one header are alternatives, and every
+    /// header must match.
     #[schemars(length(max = FILTER_CONDITIONS_MAX))]
     filter: Option<Vec<Test>>,
     /// Changes to the subscription's policy. `partitions` and `dedup` belong to the topic.
     policy: Option<Policy>,
-    /// If true, a new subscription starts with the messages that the topic retains or has yet to deliver.
+    /// If true, a new subscription starts with the messages that the topic retains or has yet to
+    /// deliver.
     from_retained: Option<bool>,
-    /// If true, the subscription takes over the topic's policy before `policy` changes it. Otherwise a new one starts from the defaults.
+    /// If true, the subscription takes over the topic's policy before `policy` changes it.
+    /// Otherwise a new one starts from the defaults.
     inherit: Option<bool>,
-    /// If true, a full subscription drops its oldest messages instead of refusing pushes to the topic.
+    /// If true, a full subscription drops its oldest messages instead of refusing pushes to the
+    /// topic.
     drop_oldest: Option<bool>,
 }
 
@@ -146,7 +151,8 @@ struct Subscription {
     refused: u64,
     /// The subscription's policy and message counts, under its topic's name.
     queue: Queue,
-    /// In the response to a `PUT`: the fields that the topic's policy has changed from their defaults, and the subscription's does not share.
+    /// In the response to a `PUT`: the fields that the topic's policy has changed from their
+    /// defaults, and the subscription's does not share.
     not_inherited: Option<Vec<String>>,
 }
 
@@ -213,7 +219,8 @@ async fn subscribe(
     Ok(Subscription { not_inherited, ..stats.into() })
 }
 
-/// The fields that the topic's policy has changed from their defaults, and the subscription's does not share.
+/// The fields that the topic's policy has changed from their defaults, and the subscription's does
+/// not share.
 fn differences(topic: &client::topic::Policy, subscription: &client::topic::Policy) -> Vec<String> {
     let policies = [&client::topic::Policy::DEFAULT, topic, subscription];
     let [defaults, topic, own] = policies.map(|it| json!(Policy::of(it)));

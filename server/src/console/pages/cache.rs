@@ -1,4 +1,5 @@
-//! The console's cache pages, which show entries, the near caches that have copies, and the cost of invalidations.
+//! The console's cache pages, which show entries, the near caches that have copies, and the cost of
+//! invalidations.
 
 use super::{Sources, in_api, with_prefix};
 use crate::console::limits::{KEY_VALUE_BYTES_MAX, LIST_ROWS_MAX, ROWS_MAX};
@@ -50,8 +51,8 @@ pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
     }
 }
 
-/// The version and the formatted value that a key's page last read. The page reads the value again only when the
-/// version increases, because each read counts as a hit in the cache statistics.
+/// The version and the formatted value that a key's page last read. The page reads the value again
+/// only when the version increases, because each read counts as a hit in the cache statistics.
 #[derive(Default)]
 pub struct Value(Option<(u64, String)>);
 
@@ -114,7 +115,8 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
     }
 }
 
-/// Returns two cards for the keys with this prefix: a map of the near caches that hold them, and a table.
+/// Returns two cards for the keys with this prefix: a map of the near caches that hold them, and a
+/// table.
 async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
     let mut found = cx
@@ -157,8 +159,8 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     (map(&found.rows, &states).missing(unknown), table)
 }
 
-/// Builds a card with one row per near cache and one square per key. Each key appears in only one row: even if several
-/// near caches hold the key, its shard names just one of them.
+/// Builds a card with one row per near cache and one square per key. Each key appears in only one
+/// row: even if several near caches hold the key, its shard names just one of them.
 fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (entry, (state, mesi)) in entries.iter().zip(states) {
@@ -188,8 +190,8 @@ fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     )
 }
 
-/// Returns how to display a key's near-cache state: the symbol and CSS class of its square in `map`, a description, and
-/// the description's colour.
+/// Returns how to display a key's near-cache state: the symbol and CSS class of its square in
+/// `map`, a description, and the description's colour.
 fn copies(
     entry: &CacheState,
     mesi: Option<MesiState>,

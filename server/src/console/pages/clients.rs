@@ -1,4 +1,5 @@
-//! The console page that lists the connected clients, with their locks and the queues that they consume.
+//! The console page that lists the connected clients, with their locks and the queues that they
+//! consume.
 
 use super::Sources;
 use crate::console::limits::{CONNECTIONS_LISTED_MAX, HOLDINGS_SHOWN_MAX};

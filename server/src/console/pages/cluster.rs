@@ -1,4 +1,5 @@
-//! The cluster page: nodes, each shard's replicas and leader, and the changes since the console was opened.
+//! The cluster page: nodes, each shard's replicas and leader, and the changes since the console was
+//! opened.
 
 use crate::console::limits::ROWS_MAX;
 use crate::console::overview::{self, Counted, Overview};
@@ -8,7 +9,8 @@ use client::survey::{Group, MemberKind, Node, State};
 use client::text::format_ranges;
 use std::cmp::Reverse;
 
-/// The smallest follower lag that is shown, in log entries. A smaller lag is normal while entries are being replicated.
+/// The smallest follower lag that is shown, in log entries. A smaller lag is normal while entries
+/// are being replicated.
 const LAG_SHOWN_MIN: u64 = 100;
 
 pub fn sheet(overview: &Overview) -> Sheet {

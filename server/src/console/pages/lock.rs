@@ -1,4 +1,5 @@
-//! The console page for one lock. It shows the lock's holders, wait queue and history, and why the lock is unavailable.
+//! The console page for one lock. It shows the lock's holders, wait queue and history, and why the
+//! lock is unavailable.
 
 use super::{Sources, in_api};
 use crate::console::routes::Page;

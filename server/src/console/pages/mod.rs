@@ -1,7 +1,7 @@
 //! The contents of each page, and the queries to the cluster that they need.
 //!
-//! An unresponsive shard never makes a page fail. The page queries the shards that have a leader, waits briefly, shows
-//! the data that arrived, and names what is missing.
+//! An unresponsive shard never makes a page fail. The page queries the shards that have a leader,
+//! waits briefly, shows the data that arrived, and names what is missing.
 
 mod cluster;
 mod locks;
@@ -127,9 +127,9 @@ impl Sources<'_> {
         future::or(asked, too_late).await
     }
 
-    /// Collects rows from each shard that has a leader, until it reaches `rows_max` rows or `LIST_PAGES_MAX`
-    /// requests. `of_shard` builds a shard's first list request. `page` sends a request, and returns its rows and the
-    /// request for the next page, if any.
+    /// Collects rows from each shard that has a leader, until it reaches `rows_max` rows or
+    /// `LIST_PAGES_MAX` requests. `of_shard` builds a shard's first list request. `page` sends a
+    /// request, and returns its rows and the request for the next page, if any.
     async fn list<L, T>(
         &self,
         rows_max: usize,
@@ -162,7 +162,8 @@ impl Sources<'_> {
         Found { rows, missing }
     }
 
-    /// Collects the rows of each shard that has a leader. `ask` returns one pending query per shard, in shard order.
+    /// Collects the rows of each shard that has a leader. `ask` returns one pending query per
+    /// shard, in shard order.
     async fn each_shard<T>(&self, ask: impl FnOnce(Client) -> Vec<Pending<Vec<T>>>) -> Found<T> {
         let (mut rows, led) = (Vec::new(), self.overview.led_shards());
         let asked = self.ask(async |client| {
@@ -185,8 +186,8 @@ impl Sources<'_> {
     }
 }
 
-/// Returns the HTTP API URL of the named object. Returns `None` for the names `.` and `..`, which a browser would
-/// resolve to another path.
+/// Returns the HTTP API URL of the named object. Returns `None` for the names `.` and `..`, which a
+/// browser would resolve to another path.
 fn in_api(service: &str, name: &[u8]) -> Option<String> {
     (!matches!(name, b"." | b"..")).then(|| format!("../v1/{service}/{}", show::encoded(name)))
 }

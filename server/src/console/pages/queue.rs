@@ -1,4 +1,5 @@
-//! The console page for one queue, topic or subscription: its depth, messages, consumers, subscriptions, schedules, partitions and policy.
+//! The console page for one queue, topic or subscription: its depth, messages, consumers,
+//! subscriptions, schedules, partitions and policy.
 
 use super::Sources;
 use super::queues::{Rates, action, for_all, redrive, state};
@@ -131,7 +132,8 @@ async fn without_stats(cx: &Sources<'_>, of: Shown<'_>, why: String) -> Vec<Card
     cards
 }
 
-/// Says how many of the counted messages a list leaves out, because it has those of the default subscription.
+/// Says how many of the counted messages a list leaves out, because it has those of the default
+/// subscription.
 fn elsewhere(summary: &Summary, count: fn(&QueueState<'_>) -> u64) -> Option<String> {
     let others = count(&summary.total) - count(&summary.own);
     let text =
@@ -226,7 +228,8 @@ fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, St
     }
 }
 
-/// Renders the first messages of a sub-queue from every non-empty partition, without consuming them.
+/// Renders the first messages of a sub-queue from every non-empty partition, without consuming
+/// them.
 async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: SubQueue) -> Card {
     let (title, empty, count): (_, _, fn(&QueueState<'_>) -> u64) = match sub_queue {
         SubQueue::Dead => (
@@ -259,7 +262,8 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
     };
     let (mut rows, mut bytes) = (Vec::new(), 0);
     let is_whole = cx.ask(async |client| {
-        // Each call reads the next partition that has messages. A reply with large messages has fewer than were asked for.
+        // Each call reads the next partition that has messages. A reply with large messages has
+        // fewer than were asked for.
         let mut reader = of.handle(&client).peek(Selection::of(sub_queue));
         let mut shown = BTreeMap::<u32, usize>::new();
         for _ in 0..partitions + MESSAGE_ROWS {

@@ -31,17 +31,18 @@ const LIST: List<'static> = List {
     page: Page::Queues,
 };
 
-/// Each topic's sample from the page's previous rendering, by topic name: the time, the number of partitions with those of
-/// its subscriptions, and the counters.
+/// Each topic's sample from the page's previous rendering, by topic name: the time, the number of
+/// partitions with those of its subscriptions, and the counters.
 #[derive(Default)]
 pub struct Rates(BTreeMap<Vec<u8>, (Instant, u64, Totals)>);
 
 impl Rates {
-    /// Returns each topic's push and ack rates per second, from the growth of its counters since the previous call.
+    /// Returns each topic's push and ack rates per second, from the growth of its counters since
+    /// the previous call.
     ///
-    /// A placeholder is returned instead if a leader, a node's state or the topic's partition count has changed since
-    /// then. The two samples might then come from different replicas. Each replica counts from its own start, so their
-    /// difference would be meaningless.
+    /// A placeholder is returned instead if a leader, a node's state or the topic's partition count
+    /// has changed since then. The two samples might then come from different replicas. Each
+    /// replica counts from its own start, so their difference would be meaningless.
     pub fn of(&mut self, cx: &Sources<'_>, all: &[Summary]) -> Vec<[String; 2]> {
         let changed = cx.overview.changes.front().map(|(at, _)| *at);
         let partitions_of =

@@ -1,4 +1,5 @@
-//! Tests of the HTTP port of a node without authentication, and the fixtures for all tests of the port.
+//! Tests of the HTTP port of a node without authentication, and the fixtures for all tests of the
+//! port.
 
 mod secure;
 
@@ -402,7 +403,8 @@ fn connections_are_spread_evenly_over_the_gateway_threads() {
     assert_eq!(counts.into_values().collect::<Vec<_>>(), [4; THREADS]);
 }
 
-/// A `Front` handler that answers `/api` itself, and forwards all other paths to the control thread.
+/// A `Front` handler that answers `/api` itself, and forwards all other paths to the control
+/// thread.
 fn forwarding(site: Arc<Site>) -> Front {
     Box::new(move |request, caller| {
         let site = Arc::clone(&site);

@@ -1,4 +1,5 @@
-//! The connections from a data thread's fronts to engines: local ones to the thread's own, and sockets to all others.
+//! The connections from a data thread's fronts to engines: local ones to the thread's own, and
+//! sockets to all others.
 
 use super::visit::Dial;
 use super::{Host, Tenant, Use};
@@ -89,8 +90,8 @@ fn welcome(header: &Header, body: &[u8]) -> Result<Welcome, ConnectionError> {
 }
 
 impl Host {
-    /// Opens and closes the connections that a tenant's client asks for, and sends its output. Returns true if a local engine
-    /// has got input.
+    /// Opens and closes the connections that a tenant's client asks for, and sends its output.
+    /// Returns true if a local engine has got input.
     pub(super) fn serve_links(&mut self, io: &mut FrontIo<'_>, at: usize) -> bool {
         let mut has_local_input = false;
         while let Some(event) = self.tenant(at).front.core.next_event() {

@@ -1,8 +1,8 @@
-//! The Redis port's code on a data thread. It moves bytes between the thread's connections and one [`Front`] for each
-//! principal, and ends visits.
+//! The Redis port's code on a data thread. It moves bytes between the thread's connections and one
+//! [`Front`] for each principal, and ends visits.
 //!
-//! A visitor's buffers are small: it leaves when they grow. Until its output is sent, it is then a [`Leaver`], whose buffers are
-//! charged to the port's budget.
+//! A visitor's buffers are small: it leaves when they grow. Until its output is sent, it is then a
+//! [`Leaver`], whose buffers are charged to the port's budget.
 
 mod links;
 pub mod visit;
@@ -36,7 +36,8 @@ const TENANTS_MAX: usize = 32;
 const MESSAGES_MAX: usize = 256;
 /// The time after which a front without connections is closed.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The time in which a new front must learn the cluster's topology. Otherwise its connections leave.
+/// The time in which a new front must learn the cluster's topology. Otherwise its connections
+/// leave.
 const READY_WITHIN: Duration = Duration::from_millis(200);
 /// The interval at which leavers, idle fronts and credentials are checked if nothing else happens.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -203,7 +204,8 @@ impl Host {
         if let Some(at) = self.tenants.iter().position(|it| it.as_ref().is_some_and(is_it)) {
             return Some(at);
         }
-        // Each needs descriptors. One more than the principals is for anonymous callers, and one for an earlier epoch.
+        // Each needs descriptors. One more than the principals is for anonymous callers, and one
+        // for an earlier epoch.
         if self.tenants.iter().flatten().count() >= TENANTS_MAX.min(serving.principals_max + 2) {
             return None;
         }
@@ -244,7 +246,8 @@ impl Host {
         Some(at)
     }
 
-    /// Ends the visits whose credentials have expired, and closes the fronts that are no longer used.
+    /// Ends the visits whose credentials have expired, and closes the fronts that are no longer
+    /// used.
     fn check(&mut self, now: Time) {
         let mut check_at = now + CHECK_EVERY;
         self.dismiss(|guest| {

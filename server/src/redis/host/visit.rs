@@ -1,7 +1,9 @@
-//! A connection's *visit* to a data thread, as its task on the gateway thread sees it. The task lends its socket, and waits
-//! until a [`Host`](super::Host) gives it back with the input that is not answered.
+//! A connection's *visit* to a data thread, as its task on the gateway thread sees it. The task
+//! lends its socket, and waits until a [`Host`](super::Host) gives it back with the input that is
+//! not answered.
 //!
-//! A move costs as much as several commands, so a connection whose visits are short tries less and less often.
+//! A move costs as much as several commands, so a connection whose visits are short tries less and
+//! less often.
 
 use crate::http::{Stream, sleep, spawn};
 use crate::redis::Port;
@@ -22,7 +24,8 @@ use wire::auth::PrincipalId;
 use wire::cache::redis::KeyLayout;
 use wire::topology::engine_of_group;
 
-/// The number of commands from which a visit was worth its cost. A new connection runs half as many before its first visit.
+/// The number of commands from which a visit was worth its cost. A new connection runs half as many
+/// before its first visit.
 const WORTHWHILE: u64 = 16;
 /// The maximum number of commands between two attempts to visit.
 const PATIENCE_MAX: u64 = 8192;
@@ -91,7 +94,8 @@ pub struct Stamp {
 
 /// Decides when a connection tries to visit.
 pub struct Patience {
-    /// The number of commands that are still to run on the general path, and the number after the last visit.
+    /// The number of commands that are still to run on the general path, and the number after the
+    /// last visit.
     left: u64,
     last: u64,
 }
@@ -148,7 +152,8 @@ impl Port {
         }
     }
 
-    /// Chooses a connection's data thread. In the single layout, that is the one with its database's shard.
+    /// Chooses a connection's data thread. In the single layout, that is the one with its
+    /// database's shard.
     pub(in crate::redis) fn thread_for(
         &self,
         connection: u64,
@@ -166,7 +171,8 @@ impl Port {
         number % self.hosts.count()
     }
 
-    /// Hands a connection to a data thread, and waits for it. Returns `None` if it was closed there.
+    /// Hands a connection to a data thread, and waits for it. Returns `None` if it was closed
+    /// there.
     pub(in crate::redis) async fn visit(
         &self,
         thread: usize,
@@ -195,7 +201,8 @@ impl Port {
     }
 }
 
-/// Opens the connections that data threads ask for, so that those never resolve a name or run a TLS handshake.
+/// Opens the connections that data threads ask for, so that those never resolve a name or run a TLS
+/// handshake.
 pub async fn dial(port: Arc<Port>) {
     while let Ok(dial) = port.hosts.dials.1.recv().await {
         let port = Arc::clone(&port);
@@ -232,7 +239,8 @@ impl Patience {
         self.left = self.left.saturating_sub(1);
     }
 
-    /// Records a visit in which `commands` were answered. The command that ended it always runs on the general path.
+    /// Records a visit in which `commands` were answered. The command that ended it always runs on
+    /// the general path.
     pub fn on_return(&mut self, commands: u64) {
         self.last = if commands >= WORTHWHILE { 1 } else { (2 * self.last).clamp(2, PATIENCE_MAX) };
         self.left = self.last;

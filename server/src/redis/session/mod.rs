@@ -1,8 +1,9 @@
 //! Parses and runs the commands of one Redis connection, in order.
 //!
-//! Consecutive commands of the same kind are collected in a batch (a *run*) and sent together. The kinds are reads,
-//! scripts, and blind writes, which need no prior read. A batch completes before a command of another kind starts, so
-//! the commands on one key take effect in the order in which they were sent.
+//! Consecutive commands of the same kind are collected in a batch (a *run*) and sent together. The
+//! kinds are reads, scripts, and blind writes, which need no prior read. A batch completes before a
+//! command of another kind starts, so the commands on one key take effect in the order in which
+//! they were sent.
 
 mod visiting;
 
@@ -27,8 +28,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Instant;
 
-/// The maximum total size of the values that a batch of pipelined commands may read, in bytes. A batch that exceeds it
-/// is rerun one command at a time, so that its replies need not all be in memory at once.
+/// The maximum total size of the values that a batch of pipelined commands may read, in bytes. A
+/// batch that exceeds it is rerun one command at a time, so that its replies need not all be in
+/// memory at once.
 const RUN_READ_BYTES_MAX: usize = 2 << 20;
 const USE_TLS: &str =
     "ERR this node requires TLS. Use rediss://, with the cluster's CA file (ca.pem) and a token";
@@ -44,7 +46,8 @@ pub struct Session<'a> {
     replies: Replies,
     database: u8,
     run: Run,
-    /// The script calls that wait to be sent. This is empty while the `run` field has pending commands.
+    /// The script calls that wait to be sent. This is empty while the `run` field has pending
+    /// commands.
     scripts: Vec<Part>,
     multi: Option<Multi>,
     watches: Watches,
@@ -60,12 +63,13 @@ pub struct Session<'a> {
 #[derive(Default)]
 struct Watches {
     keys: Vec<Watched>,
-    /// True if a `WATCH` has failed, which aborts the next `EXEC`. A pipelining client sends `EXEC` before it sees the
-    /// error, so its transaction would otherwise run unguarded.
+    /// True if a `WATCH` has failed, which aborts the next `EXEC`. A pipelining client sends `EXEC`
+    /// before it sees the error, so its transaction would otherwise run unguarded.
     has_failed: bool,
 }
 
-/// A batch of consecutive pipelined commands that wait to be sent: either all reads or all blind writes.
+/// A batch of consecutive pipelined commands that wait to be sent: either all reads or all blind
+/// writes.
 #[derive(Default)]
 struct Run {
     is_write: bool,
@@ -129,8 +133,9 @@ impl<'a> Session<'a> {
                 self.link.read().await?;
                 self.port.keeper.await_start().await;
             }
-            // A stopping node waits while `_answering` exists. Create it before checking `is_stopping`. In the opposite
-            // order, the node could begin to stop between the two steps, and exit while these commands run.
+            // A stopping node waits while `_answering` exists. Create it before checking
+            // `is_stopping`. In the opposite order, the node could begin to stop between the two
+            // steps, and exit while these commands run.
             let _answering = self.port.site.answering();
             if self.port.site.is_stopping() {
                 break;
@@ -149,7 +154,8 @@ impl<'a> Session<'a> {
             let unparsed = self.link.input.len();
             self.finish_run().await?;
             if self.breaker.is_tripped() {
-                // Look for more of the pipeline before replying, because what arrives afterwards may be a retry.
+                // Look for more of the pipeline before replying, because what arrives afterwards
+                // may be a retry.
                 self.link.read_arrived().await?;
                 if self.link.input.is_empty() && !parser.is_inside_command() {
                     self.breaker.reset();
@@ -191,7 +197,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Returns the context for the next command. It follows the databases' layout unless parsed commands are pending.
+    /// Returns the context for the next command. It follows the databases' layout unless parsed
+    /// commands are pending.
     fn refresh_view(&mut self) -> Context {
         if self.run.parts.is_empty() && self.scripts.is_empty() {
             let before = std::mem::replace(&mut self.view, self.port.keeper.view());
@@ -208,9 +215,9 @@ impl<'a> Session<'a> {
 
     /// Returns true if the client is logged in, and so may run commands.
     ///
-    /// It also clears `login_deadline` if the client is logged in, and otherwise sets the deadline unless one is
-    /// already running. If the client has authenticated, the connection's buffer memory is charged to its principal
-    /// from now on.
+    /// It also clears `login_deadline` if the client is logged in, and otherwise sets the deadline
+    /// unless one is already running. If the client has authenticated, the connection's buffer
+    /// memory is charged to its principal from now on.
     fn note_login(&mut self) -> bool {
         let is_logged_in = self.login.check().is_ok();
         if let Some(identity) = self.login.permit.caller.identity() {
@@ -224,8 +231,8 @@ impl<'a> Session<'a> {
     /// Checks and parses a command, or queues it after `MULTI`.
     fn parse(&mut self, args: &[Bytes], context: Context) -> Result<Command, Reply> {
         let spec = Spec::of(args).inspect_err(|_| {
-            // Close the connection if the input looks like HTTP. A malicious web page could make a browser send a POST
-            // to this port, with Redis commands in its body.
+            // Close the connection if the input looks like HTTP. A malicious web page could make a
+            // browser send a POST to this port, with Redis commands in its body.
             self.is_closing |=
                 [&b"post"[..], b"host:"].iter().any(|it| args[0].eq_ignore_ascii_case(it));
         })?;
@@ -246,13 +253,14 @@ impl<'a> Session<'a> {
         Ok(command)
     }
 
-    /// Adds a read or a blind write to the pending batch. Returns true if earlier commands had to be run first.
+    /// Adds a read or a blind write to the pending batch. Returns true if earlier commands had to
+    /// be run first.
     async fn add_to_run(&mut self, data: Data) -> io::Result<bool> {
         let (is_write, size) = (data.parts[0].writes(), size_of_parts(&data.parts));
-        // `is_apart` is true if the command needs a new batch. Reads and writes never share a batch. Nor does a
-        // deletion join a batch that has other kinds of write, because shards apply their parts of a batch
-        // independently. If `SET data 1; DEL lock` were one batch across two shards, the lock could be released before
-        // the data is written.
+        // `is_apart` is true if the command needs a new batch. Reads and writes never share a
+        // batch. Nor does a deletion join a batch that has other kinds of write, because shards
+        // apply their parts of a batch independently. If `SET data 1; DEL lock` were one batch
+        // across two shards, the lock could be released before the data is written.
         let is_apart = is_write != self.run.is_write || (data.deletes() && self.run.has_update);
         let must_wait = !self.scripts.is_empty()
             || !self.run.parts.is_empty() && (is_apart || !(self.run.size + size).fits());
@@ -304,7 +312,8 @@ impl<'a> Session<'a> {
             return Ok(());
         }
         let run = std::mem::take(&mut self.run);
-        // Preallocate for a next batch of similar length. The size limit of a batch bounds this memory.
+        // Preallocate for a next batch of similar length. The size limit of a batch bounds this
+        // memory.
         self.run.parts.reserve_exact(run.commands.len());
         self.run.commands.reserve_exact(run.commands.len());
         let limit = if run.commands.len() > 1 { RUN_READ_BYTES_MAX } else { READ_BYTES_MAX };
@@ -319,8 +328,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Runs `commands`, a contiguous slice of `run.commands`, and writes their replies. Returns false without replying
-    /// if they read more than `limit` bytes.
+    /// Runs `commands`, a contiguous slice of `run.commands`, and writes their replies. Returns
+    /// false without replying if they read more than `limit` bytes.
     async fn send(
         &mut self,
         run: &Run,

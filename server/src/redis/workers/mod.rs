@@ -14,17 +14,20 @@ use std::time::{Duration, Instant};
 
 /// The stack size that the Lua sandbox needs, in bytes.
 const STACK_BYTES: usize = 8 << 20;
-/// The bounds on the number of threads. With fewer than two, one principal's scripts could delay all others.
+/// The bounds on the number of threads. With fewer than two, one principal's scripts could delay
+/// all others.
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 8;
 
 type Task = Box<dyn FnOnce(&mut Worker<'_>) + Send>;
 
-/// A node's pool of Lua threads. A new thread starts when all others are busy, and runs until the process exits.
+/// A node's pool of Lua threads. A new thread starts when all others are busy, and runs until the
+/// process exits.
 pub struct Workers {
     threads_max: usize,
     limits: Limits,
-    /// The higher limits that one thread at a time may use. `None` if `limits` are already the highest.
+    /// The higher limits that one thread at a time may use. `None` if `limits` are already the
+    /// highest.
     overdraft: Option<Mutex<Limits>>,
     state: Mutex<State>,
     has_task: Condvar,
@@ -46,8 +49,9 @@ impl Worker<'_> {
         self.sandbox.set_seed(seed);
     }
 
-    /// Calls `work`, which runs or compiles one script. If the script outgrows this thread's memory, waits for the
-    /// overdraft and calls `work` again. Also returns the time lost before that second call.
+    /// Calls `work`, which runs or compiles one script. If the script outgrows this thread's
+    /// memory, waits for the overdraft and calls `work` again. Also returns the time lost before
+    /// that second call.
     pub fn run<T>(&mut self, mut work: impl FnMut(&mut Sandbox) -> T) -> (T, Duration) {
         let (began, result) = (Instant::now(), work(&mut self.sandbox));
         let overdraft = self.pool.overdraft.as_ref().filter(|_| self.sandbox.ran_out_of_memory());
@@ -61,8 +65,8 @@ impl Worker<'_> {
 }
 
 impl Workers {
-    /// Creates a pool with no threads yet. With little memory, fewer scripts run at once. With less still, large
-    /// scripts take turns.
+    /// Creates a pool with no threads yet. With little memory, fewer scripts run at once. With less
+    /// still, large scripts take turns.
     pub fn new(memory: MemoryBudget) -> Workers {
         // A script's limit applies twice: inside and outside the Lua heap.
         let (sum_of_limits, most) = (memory.scripts() / 2, Limits::default());
@@ -74,7 +78,8 @@ impl Workers {
         Workers { threads_max, limits, overdraft, state, has_task: Condvar::new() }
     }
 
-    /// Queues a task for the Lua threads, and waits for its result. The task is skipped if the caller stops waiting first.
+    /// Queues a task for the Lua threads, and waits for its result. The task is skipped if the
+    /// caller stops waiting first.
     pub async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         owner: Owner,
@@ -161,7 +166,8 @@ mod tests {
             lua.run(&script, &[], &[], Protocol::Resp3, &mut Exclusive(Arc::default()))
         };
         assert_eq!(run(collation::interrupt_after), Outcome::Finished(Reply::Integer(1)));
-        // The sandbox does not know of this earlier deadline, so it lets the interrupted result through.
+        // The sandbox does not know of this earlier deadline, so it lets the interrupted result
+        // through.
         assert_eq!(
             run(|_| collation::interrupt_after(Instant::now())),
             Outcome::Finished(Reply::Null)

@@ -1,7 +1,8 @@
 //! The order in which the Lua threads take tasks.
 //!
-//! Scheduling is round-robin among principals, and among the connections of each principal. A connection runs one task
-//! at a time. A principal gets at most three quarters of the threads, so its slow scripts cannot occupy all.
+//! Scheduling is round-robin among principals, and among the connections of each principal. A
+//! connection runs one task at a time. A principal gets at most three quarters of the threads, so
+//! its slow scripts cannot occupy all.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
@@ -16,9 +17,11 @@ pub struct Owner {
 
 /// A round-robin scheduler of the waiting and running Lua tasks.
 pub struct Scheduler<T> {
-    /// Maps each owner to its waiting tasks. An entry exists while the owner has a waiting or a running task.
+    /// Maps each owner to its waiting tasks. An entry exists while the owner has a waiting or a
+    /// running task.
     tasks: HashMap<Owner, VecDeque<T>>,
-    /// The owners that have a waiting task and no running one, grouped by principal. No group is empty.
+    /// The owners that have a waiting task and no running one, grouped by principal. No group is
+    /// empty.
     ready: VecDeque<VecDeque<Owner>>,
     running: Vec<Owner>,
     /// The number of threads that one principal may use at once. Anonymous callers may use all.
@@ -32,7 +35,8 @@ impl<T> Scheduler<T> {
         Scheduler { tasks, ready, running, principal_threads: threads * 3 / 4 }
     }
 
-    /// Adds a task. Returns true if the owner had no other task, so that one more thread can be put to work.
+    /// Adds a task. Returns true if the owner had no other task, so that one more thread can be put
+    /// to work.
     pub fn push(&mut self, owner: Owner, task: T) -> bool {
         match self.tasks.entry(owner) {
             Entry::Occupied(mut tasks) => {

@@ -1,5 +1,5 @@
-//! Finds sources whose histories have forked. The newer one then lacks writes of the other that may have been acknowledged,
-//! so the operator must choose, with `--prefer`.
+//! Finds sources whose histories have forked. The newer one then lacks writes of the other that may
+//! have been acknowledged, so the operator must choose, with `--prefer`.
 
 use super::{RecoverError, Survivor, list};
 use engine::ids::{GroupId, Index, Term};
@@ -29,7 +29,8 @@ impl Conflicts {
         Ok(Conflicts { preferred: preferred.map(resolve).transpose()?, ..Conflicts::default() })
     }
 
-    /// Returns the position of the preferred one of two conflicting sources. If there is none, records the conflict.
+    /// Returns the position of the preferred one of two conflicting sources. If there is none,
+    /// records the conflict.
     pub(super) fn choose(&mut self, group: GroupId, sources: [&Path; 2]) -> Option<usize> {
         let is_preferred = |source: &Path| {
             let paths = source.canonicalize().ok().zip(self.preferred.as_ref());
@@ -58,7 +59,8 @@ impl Conflicts {
 }
 
 impl Survivor {
-    /// Compares each group's state in the last added file with those of this node and of the earlier files.
+    /// Compares each group's state in the last added file with those of this node and of the
+    /// earlier files.
     pub(super) fn compare_last_file(&mut self) {
         let Survivor { data_dir, groups, others, conflicts, .. } = self;
         let Some((added, earlier)) = others.split_last() else { return };
@@ -82,7 +84,8 @@ impl Survivor {
     }
 }
 
-/// A file does not say which of its entries were committed, so any may have been. Index 1 stands for a missing replica.
+/// A file does not say which of its entries were committed, so any may have been. Index 1 stands
+/// for a missing replica.
 fn history_of_file(last @ (_, index): (Term, Index)) -> History<'static> {
     History { last, commit: if index > Index(1) { index } else { Index::ZERO }, terms: &[] }
 }

@@ -50,7 +50,8 @@ fn set_aside_engine(path: &Path) -> Option<u32> {
 }
 
 impl Directory {
-    /// Opens the directory as a node does. If it is damaged, opens what is left, and also returns a description of the damage.
+    /// Opens the directory as a node does. If it is damaged, opens what is left, and also returns a
+    /// description of the damage.
     pub(super) fn open(
         &self,
         manifest: &Manifest,
@@ -119,7 +120,8 @@ impl Directory {
         config: EngineConfig,
         segments: &[(u32, &[u8])],
     ) -> Result<Engine, RecoverError> {
-        // This fails if a snapshot is unreadable for another reason than damage, which must not pass for a loss.
+        // This fails if a snapshot is unreadable for another reason than damage, which must not
+        // pass for a loss.
         let snapshots = snapshots::find_intact(&self.path);
         let snapshots = snapshots.map_err(|why| self.failed(io::Error::other(why)))?;
         let logs = snapshots::load_logs(&self.path).map_err(|why| self.failed(why))?;

@@ -1,10 +1,11 @@
-//! The handling of shard splits in `tercetd recover`. It determines which shards the recovered cluster has, and which
-//! saved states can supply each shard's data.
+//! The handling of shard splits in `tercetd recover`. It determines which shards the recovered
+//! cluster has, and which saved states can supply each shard's data.
 //!
-//! A split moves some names from a parent shard to a new child shard. The surviving nodes may have seen different
-//! numbers of splits, and a node may have applied a split to the parent but not yet to the child. A shard is therefore
-//! recovered either from one of its own states, or from an ancestor's state that still contains the shard's names. In
-//! the second case, the restore drops the names that belong to other shards.
+//! A split moves some names from a parent shard to a new child shard. The surviving nodes may have
+//! seen different numbers of splits, and a node may have applied a split to the parent but not yet
+//! to the child. A shard is therefore recovered either from one of its own states, or from an
+//! ancestor's state that still contains the shard's names. In the second case, the restore drops
+//! the names that belong to other shards.
 
 use super::{RecoverError, Survivor};
 use engine::engine::machine_config;
@@ -40,8 +41,8 @@ impl Survivor {
         self.groups.range(..=GroupId(self.layout.count())).map(|(_, kept)| kept)
     }
 
-    /// Advances the shard layout to the latest split in any survivor's state. Adds an empty state for each shard of
-    /// that layout that this node lacks.
+    /// Advances the shard layout to the latest split in any survivor's state. Adds an empty state
+    /// for each shard of that layout that this node lacks.
     pub(super) fn follow_splits(&mut self) -> Result<(), RecoverError> {
         let mut layout = self.layout;
         let last = self.groups.keys().last().map_or(0, |group| group.0).max(layout.count());
@@ -60,11 +61,12 @@ impl Survivor {
         Ok(())
     }
 
-    /// Returns the survivors' states from which `group` can be recovered. These are the states of `group` itself, and
-    /// the states of its ancestors (the shards that it was split from) that still contain all the names of `group`.
+    /// Returns the survivors' states from which `group` can be recovered. These are the states of
+    /// `group` itself, and the states of its ancestors (the shards that it was split from) that
+    /// still contain all the names of `group`.
     ///
-    /// The states of `group` come first, then those of its parent, and so on. For each shard, this node's state
-    /// precedes those of the other survivors.
+    /// The states of `group` come first, then those of its parent, and so on. For each shard, this
+    /// node's state precedes those of the other survivors.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
         let parent = |group: &GroupId| {
             let (shard, initial_shards) = (group.shard()?, self.manifest.shards);

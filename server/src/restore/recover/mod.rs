@@ -1,26 +1,31 @@
-//! `tercetd recover`: turns a survivor's data directory into a backup, after the cluster has permanently lost its majority.
+//! `tercetd recover`: turns a survivor's data directory into a backup, after the cluster has
+//! permanently lost its majority.
 //!
-//! The command does not revive the old cluster. The operator must [restore](super) the backup, which creates a cluster
-//! with a new id. The lost nodes therefore cannot return and vote, new fencing tokens exceed all that were ever issued,
-//! and the old data stays available for inspection or another attempt.
+//! The command does not revive the old cluster. The operator must [restore](super) the backup,
+//! which creates a cluster with a new id. The lost nodes therefore cannot return and vote, new
+//! fencing tokens exceed all that were ever issued, and the old data stays available for inspection
+//! or another attempt.
 //!
 //! # How it works
 //!
-//! 1. The directory is locked and read as at startup. Of damaged files it reads what is left, and it also reads the
-//!    directories that a repair has set aside.
-//! 2. The other known nodes are contacted. If those that respond form a majority of any group with this node, the cluster is
-//!    not lost, and recovery is refused.
-//! 3. The data found for each group is reported. Nothing is written without `--accept-loss`, or while two sources
-//!    have [`conflicts`].
-//! 4. All log entries are applied, including those not known to be committed ([`salvage`](engine::shard::salvage)), and
-//!    the resulting states are written as a backup. If another survivor's file (`--with`) has a more recent state of a
-//!    group, that state is used. Message bodies are taken from any survivor that has them
-//!    ([`merge`](engine::restore::merge)). Step 3 reports the bodies that no survivor has.
+//! 1. The directory is locked and read as at startup. Of damaged files it reads what is left, and
+//!    it also reads the directories that a repair has set aside.
+//! 2. The other known nodes are contacted. If those that respond form a majority of any group with
+//!    this node, the cluster is not lost, and recovery is refused.
+//! 3. The data found for each group is reported. Nothing is written without `--accept-loss`, or
+//!    while two sources have [`conflicts`].
+//! 4. All log entries are applied, including those not known to be committed
+//!    ([`salvage`](engine::shard::salvage)), and the resulting states are written as a backup. If
+//!    another survivor's file (`--with`) has a more recent state of a group, that state is used.
+//!    Message bodies are taken from any survivor that has them ([`merge`](engine::restore::merge)).
+//!    Step 3 reports the bodies that no survivor has.
 //!
 //! # Invariants
 //!
-//! - No data directory is changed, except that an interrupted change of the engine count is finished first.
-//! - The backup is written under a temporary name, and renamed only once it is complete and durable.
+//! - No data directory is changed, except that an interrupted change of the engine count is
+//!   finished first.
+//! - The backup is written under a temporary name, and renamed only once it is complete and
+//!   durable.
 
 mod conflicts;
 mod directories;
@@ -129,22 +134,25 @@ pub struct Survivor {
     manifest: Manifest,
     /// The latest shard layout found in any survivor's state.
     layout: Layout,
-    /// This node's recovered state of each group in the layout, and of any child shard of an unfinished split.
+    /// This node's recovered state of each group in the layout, and of any child shard of an
+    /// unfinished split.
     groups: BTreeMap<GroupId, Salvaged>,
     /// The directory from which each group's state was read.
     sources: BTreeMap<GroupId, PathBuf>,
     /// The damaged directories, each with a description of the damage.
     damage: Vec<(PathBuf, String)>,
-    /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and `others[i]` is `i + 1`.
+    /// The other survivors, from `--with`. A merge numbers its sources: this node is 0, and
+    /// `others[i]` is `i + 1`.
     others: Vec<OtherSurvivor>,
     conflicts: Conflicts,
-    /// The timestamp of the backup that will be written, in Unix microseconds. It is the time of the last write to this
-    /// node's WALs, or the timestamp of the oldest `--with` file if that is earlier.
+    /// The timestamp of the backup that will be written, in Unix microseconds. It is the time of
+    /// the last write to this node's WALs, or the timestamp of the oldest `--with` file if that is
+    /// earlier.
     written_us: u64,
 }
 
-/// The result of a dry run of the recovery. For each group it has the outcome of merging the survivors' data, the state
-/// that was chosen, and the size of the group's page files in bytes.
+/// The result of a dry run of the recovery. For each group it has the outcome of merging the
+/// survivors' data, the state that was chosen, and the size of the group's page files in bytes.
 pub struct Plan(BTreeMap<GroupId, (Merged, Candidate, u64)>);
 
 /// Runs `tercetd recover`, and passes the text of its report to `print`.
@@ -192,10 +200,12 @@ pub fn recover(
 }
 
 impl Survivor {
-    /// Reads the state of every replica in a data directory. `preferred` is the source that wins a conflict.
+    /// Reads the state of every replica in a data directory. `preferred` is the source that wins a
+    /// conflict.
     ///
     /// # Errors
-    /// [`RecoverError::Open`] if this version cannot use an engine's data. [`RecoverError::Io`] if a file operation fails.
+    /// [`RecoverError::Open`] if this version cannot use an engine's data. [`RecoverError::Io`] if
+    /// a file operation fails.
     pub fn open(
         dir: &DataDir,
         manifest: Manifest,
@@ -269,8 +279,8 @@ impl Survivor {
         })
     }
 
-    /// Checks that quorum is really lost: fails if this node and the responding nodes in `answer` form a majority of
-    /// any Raft group.
+    /// Checks that quorum is really lost: fails if this node and the responding nodes in `answer`
+    /// form a majority of any Raft group.
     fn check_lost(&self, answer: &BTreeSet<NodeId>) -> Result<(), RecoverError> {
         let goes_on = |kept: &&Salvaged| {
             let voters = kept.members.iter().filter(|member| member.suffrage == Suffrage::Voter);
@@ -293,10 +303,12 @@ impl Survivor {
         Err(RecoverError::NotLost { groups: format!("groups {}", list(&groups)), answer })
     }
 
-    /// Adds a file to merge: one recovered from another surviving node, or a backup of the same cluster.
+    /// Adds a file to merge: one recovered from another surviving node, or a backup of the same
+    /// cluster.
     ///
     /// # Errors
-    /// [`RecoverError::With`] if the file is unusable. [`RecoverError::OtherCluster`] if it is from another cluster.
+    /// [`RecoverError::With`] if the file is unusable. [`RecoverError::OtherCluster`] if it is from
+    /// another cluster.
     pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
         let other = OtherSurvivor::open(file)?;
         let (head, cluster) = (other.head, ClusterId(other.head.cluster));
@@ -314,11 +326,12 @@ impl Survivor {
         self.follow_splits()
     }
 
-    /// Does a dry run of the merge of the survivors' data. The result says which state each group will use, and which
-    /// messages are lost. Nothing is written.
+    /// Does a dry run of the merge of the survivors' data. The result says which state each group
+    /// will use, and which messages are lost. Nothing is written.
     ///
     /// # Errors
-    /// [`RecoverError::With`] if another survivor's file is unusable. [`RecoverError::Io`] if a file operation fails.
+    /// [`RecoverError::With`] if another survivor's file is unusable. [`RecoverError::Io`] if a
+    /// file operation fails.
     pub fn plan(&self) -> Result<Plan, RecoverError> {
         let plan = |kept: &Salvaged| {
             let mut bytes = 0;
@@ -328,8 +341,8 @@ impl Survivor {
         self.kept().map(plan).collect::<Result<_, _>>().map(Plan)
     }
 
-    /// Merges the survivors' data for a group, and passes each page file to `each`. Returns the outcome, and the state
-    /// that was chosen.
+    /// Merges the survivors' data for a group, and passes each page file to `each`. Returns the
+    /// outcome, and the state that was chosen.
     fn merge(
         &self,
         group: GroupId,
@@ -431,17 +444,19 @@ impl Survivor {
         out
     }
 
-    /// Writes the backup to a temporary file, then renames it to `file`. Returns the backup's size in bytes.
+    /// Writes the backup to a temporary file, then renames it to `file`. Returns the backup's size
+    /// in bytes.
     ///
     /// # Errors
-    /// [`RecoverError::Io`] if a file operation fails. [`RecoverError::With`] if another survivor's file is unusable.
-    /// An error never leaves a partial backup at `file`.
+    /// [`RecoverError::Io`] if a file operation fails. [`RecoverError::With`] if another survivor's
+    /// file is unusable. An error never leaves a partial backup at `file`.
     pub fn write(&self, plan: &Plan, file: &Path) -> Result<u64, RecoverError> {
         let failed = |why| RecoverError::Io { what: format!("writing {file:?}"), why };
         let mut new = file.as_os_str().to_owned();
         new.push(".tmp");
         let new = PathBuf::from(new);
-        // Remove any temporary file of an earlier run. If that fails, the open below reports the error.
+        // Remove any temporary file of an earlier run. If that fails, the open below reports the
+        // error.
         let _ = std::fs::remove_file(&new);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
@@ -454,8 +469,9 @@ impl Survivor {
         Ok(bytes)
     }
 
-    /// Writes the backup's content. This repeats the merge that produced `plan`, and writes each page file as it is
-    /// merged. `plan` does not keep the pages, so that only one is in memory at a time.
+    /// Writes the backup's content. This repeats the merge that produced `plan`, and writes each
+    /// page file as it is merged. `plan` does not keep the pages, so that only one is in memory at
+    /// a time.
     fn write_to(
         &self,
         plan: &Plan,
@@ -531,8 +547,8 @@ impl Plan {
     }
 }
 
-/// Resolves the path to write the backup to. A symbolic link is followed; an existing path that is not a regular file
-/// is refused rather than replaced.
+/// Resolves the path to write the backup to. A symbolic link is followed; an existing path that is
+/// not a regular file is refused rather than replaced.
 fn target(file: &Path) -> io::Result<PathBuf> {
     let refused = || io::Error::other("it is not a regular file. Give the path of a file on disk");
     match std::fs::metadata(file) {

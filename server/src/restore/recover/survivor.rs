@@ -1,5 +1,5 @@
-//! Reads a file recovered from another surviving node (`--with`). The file's pages and snapshots are indexed first, and
-//! read on demand.
+//! Reads a file recovered from another surviving node (`--with`). The file's pages and snapshots
+//! are indexed first, and read on demand.
 
 use crate::restore::{self, RestoreError};
 use engine::ids::{GroupId, Index, Term};
@@ -23,7 +23,8 @@ pub(super) struct OtherSurvivor {
     groups: Vec<GroupIndex>,
 }
 
-/// The byte ranges of one group's pages and snapshot in the file, and the position of its last log entry.
+/// The byte ranges of one group's pages and snapshot in the file, and the position of its last log
+/// entry.
 struct GroupIndex {
     last: (Term, Index),
     pages: BTreeMap<u64, Range<u64>>,
@@ -55,8 +56,8 @@ impl OtherSurvivor {
         Ok(other)
     }
 
-    /// Indexes the pages of message bodies at the start of a file section. The remainder of the section is the
-    /// snapshot.
+    /// Indexes the pages of message bodies at the start of a file section. The remainder of the
+    /// section is the snapshot.
     fn index(&self, last: (Term, Index), mut rest: Range<u64>) -> Result<GroupIndex, RestoreError> {
         let mut pages = BTreeMap::new();
         let front = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
@@ -76,7 +77,8 @@ impl OtherSurvivor {
         Ok(GroupIndex { last, pages, snapshot: rest })
     }
 
-    /// The term and the index of a group's last entry, or `None` if the file predates the split that created the group.
+    /// The term and the index of a group's last entry, or `None` if the file predates the split
+    /// that created the group.
     pub(super) fn last(&self, group: GroupId) -> Option<(Term, Index)> {
         self.groups.get(group.0 as usize).map(|it| it.last)
     }

@@ -33,8 +33,8 @@ fn write(survivor: &Survivor, file: &Path) -> u64 {
     survivor.write(&survivor.plan().unwrap(), file).unwrap()
 }
 
-/// Creates a surviving node 3 of a five-node cluster. Each element of `groups` has the term and index of a group's last
-/// entry, and the group's voters.
+/// Creates a surviving node 3 of a five-node cluster. Each element of `groups` has the term and
+/// index of a group's last entry, and the group's voters.
 fn survivor(groups: &[(u64, u64, &[u32])]) -> Survivor {
     let manifest = Manifest {
         cluster: CLUSTER,
@@ -177,8 +177,8 @@ fn the_file_is_written_through_a_link_and_replaces_nothing_but_a_regular_file() 
     }
 }
 
-/// Creates a surviving node of a cluster that was bootstrapped with 2 shards. Each element of `states` has a group, the
-/// term and index of its last entry, and its state machine.
+/// Creates a surviving node of a cluster that was bootstrapped with 2 shards. Each element of
+/// `states` has a group, the term and index of its last entry, and its state machine.
 fn split_survivor(states: Vec<(u32, (u64, u64), Machine)>) -> Survivor {
     let mut it = survivor(&[(2, 9, &[1u32, 2, 3][..]); 3]);
     it.groups.get_mut(&GroupId::META).unwrap().snapshot = meta_of(2);
@@ -217,9 +217,9 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
         write(&ours, &file);
         check_restore(&file, 4).unwrap();
     }
-    // On this survivor, shard 0 has split and dropped the names that moved to its child (group 3). The survivor has no
-    // replica of the child, so group 3 is reported as gone. Adding another survivor's file from before the split
-    // supplies the missing data.
+    // On this survivor, shard 0 has split and dropped the names that moved to its child (group 3).
+    // The survivor has no replica of the child, so group 3 is reported as gone. Adding another
+    // survivor's file from before the split supplies the missing data.
     let mut ours = with(cut(shard(0), Some(0)), None);
     assert!(ours.table(&ours.plan().unwrap()).contains("GONE: groups 3 "));
     write(&preparing(), &other);

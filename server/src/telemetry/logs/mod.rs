@@ -1,4 +1,5 @@
-//! The log, written to standard error as text or JSON. The most recent lines are also kept in memory, for the console.
+//! The log, written to standard error as text or JSON. The most recent lines are also kept in
+//! memory, for the console.
 //!
 //! Nothing is logged per request, except at most one slow request per second.
 
@@ -43,8 +44,8 @@ pub fn start(config: &Config) {
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
 }
 
-/// Appends `audit=info` to a log filter, so that a quiet log level does not drop audit records. A filter that is `off`,
-/// or already has an `audit` directive, is left unchanged.
+/// Appends `audit=info` to a log filter, so that a quiet log level does not drop audit records. A
+/// filter that is `off`, or already has an `audit` directive, is left unchanged.
 fn with_audit(filter: &str) -> String {
     let is_decided = filter == "off" || filter.split(',').any(|it| it.starts_with("audit"));
     if is_decided { filter.into() } else { format!("{filter},audit=info") }
@@ -55,8 +56,9 @@ pub fn tail() -> Vec<String> {
     TAIL.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
 }
 
-/// Creates a tracing layer that copies each log line into the in-memory buffer of recent lines, as text regardless of
-/// the log format. It leaves out audit records, because they have names that a viewer of the console may not see.
+/// Creates a tracing layer that copies each log line into the in-memory buffer of recent lines, as
+/// text regardless of the log format. It leaves out audit records, because they have names that a
+/// viewer of the console may not see.
 fn kept<S>() -> impl tracing_subscriber::Layer<S>
 where
     S: tracing::Subscriber + for<'a> tracing_subscriber::registry::LookupSpan<'a>,
@@ -68,7 +70,8 @@ where
         .with_writer((|| Tail).with_filter(|line| line.target() != AUDIT_TARGET))
 }
 
-/// A writer that appends to the in-memory buffer of recent log lines. Each write must be one whole line.
+/// A writer that appends to the in-memory buffer of recent log lines. Each write must be one whole
+/// line.
 struct Tail;
 
 impl io::Write for Tail {

@@ -1,10 +1,11 @@
 //! Support for log filters that use the module paths of earlier releases, such as `engine=debug` or
 //! `engine::edge::birth=debug`.
 //!
-//! A directive `TARGET=LEVEL` applies to every log target that starts with `TARGET`, and the longest match wins. In
-//! earlier releases, all targets but `tercetd` started with `engine::edge::`. For a directive that matches such an old
-//! target, this module adds one for the current target, as listed in `TARGETS`. For example,
-//! `engine::edge::birth=debug` adds `node::bootstrap=debug`.
+//! A directive `TARGET=LEVEL` applies to every log target that starts with `TARGET`, and the
+//! longest match wins. In earlier releases, all targets but `tercetd` started with
+//! `engine::edge::`. For a directive that matches such an old target, this module adds one for the
+//! current target, as listed in `TARGETS`. For example, `engine::edge::birth=debug` adds
+//! `node::bootstrap=debug`.
 
 /// The common prefix of the log targets of earlier releases.
 const EDGE: &str = "engine::edge::";
@@ -34,7 +35,8 @@ const TARGETS: &[(&str, &str)] = &[
     ("wal::trial", "node::storage::wal::trial"),
 ];
 
-/// Returns the filter, with each directive for an old log target copied for the corresponding current targets.
+/// Returns the filter, with each directive for an old log target copied for the corresponding
+/// current targets.
 pub(super) fn extend(filter: &str) -> String {
     let split = |directive| str::split_at(directive, target_len(directive));
     let mut directives: Vec<(&str, &str)> = filter.split(',').map(split).collect();

@@ -5,8 +5,8 @@ use tracing::field::{Field, Visit};
 use tracing_subscriber::field::{RecordFields, VisitOutput};
 use tracing_subscriber::fmt::format::{DefaultVisitor, FormatFields, Writer};
 
-/// Fields that appear only in JSON logs, where they remain for compatibility. They contain Raft group numbers, which a
-/// reader would mistake for shard numbers.
+/// Fields that appear only in JSON logs, where they remain for compatibility. They contain Raft
+/// group numbers, which a reader would mistake for shard numbers.
 const JSON_ONLY: [&str; 3] = ["group", "groups", "news"];
 
 /// Formats all fields but [`JSON_ONLY`].

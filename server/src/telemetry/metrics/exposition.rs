@@ -1,4 +1,5 @@
-//! The two exposition formats for metrics, and the choice between them by a request's `Accept` header.
+//! The two exposition formats for metrics, and the choice between them by a request's `Accept`
+//! header.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +13,8 @@ pub enum Exposition {
 }
 
 impl Exposition {
-    /// Chooses OpenMetrics if the `Accept` header gives it a quality value (`q`) at least as high as that of plain
-    /// text.
+    /// Chooses OpenMetrics if the `Accept` header gives it a quality value (`q`) at least as high
+    /// as that of plain text.
     pub fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Exposition {
         let (mut open, mut plain) = (0.0_f32, 0.0_f32);
         for range in values.flat_map(|value| value.split(',')).map(str::to_ascii_lowercase) {
@@ -37,8 +38,8 @@ impl Exposition {
         }
     }
 
-    /// Converts OpenMetrics text to this format. The Prometheus format has no `# EOF` line, and its counter families
-    /// end in `_total`.
+    /// Converts OpenMetrics text to this format. The Prometheus format has no `# EOF` line, and its
+    /// counter families end in `_total`.
     pub fn of(self, open: String) -> String {
         if self == Exposition::OpenMetrics {
             return open;

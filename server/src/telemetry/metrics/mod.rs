@@ -1,8 +1,8 @@
 //! `GET /metrics`: the node's metrics in the Prometheus format.
 //!
-//! Names have the form `tercet_<area>_<what>_<unit>`. Label values are numbers of the node's parts (`core`, `engine`, `group`,
-//! `peer`, `replica`) or words from a fixed set. They are never user-chosen names, since each would create a time series. Metrics per
-//! queue are in [`topics`].
+//! Names have the form `tercet_<area>_<what>_<unit>`. Label values are numbers of the node's parts
+//! (`core`, `engine`, `group`, `peer`, `replica`) or words from a fixed set. They are never
+//! user-chosen names, since each would create a time series. Metrics per queue are in [`topics`].
 
 mod exposition;
 mod growth;
@@ -61,7 +61,8 @@ impl Collector for Scrape {
 struct Families<'a>(DescriptorEncoder<'a>);
 
 impl Families<'_> {
-    /// Encodes a family of counters from `rows` of labels and values. The encoder appends `_total` to the name.
+    /// Encodes a family of counters from `rows` of labels and values. The encoder appends `_total`
+    /// to the name.
     fn counter<L: EncodeLabelSet>(
         &mut self,
         name: &str,
@@ -100,7 +101,8 @@ impl Families<'_> {
         counter.encode_counter::<NoLabelSet, _, f64>(&number, None)
     }
 
-    /// Encodes a family of histograms. Bucket bounds and sums are divided by `per` to convert their unit.
+    /// Encodes a family of histograms. Bucket bounds and sums are divided by `per` to convert their
+    /// unit.
     fn histogram<'h, L: EncodeLabelSet>(
         &mut self,
         name: &str,

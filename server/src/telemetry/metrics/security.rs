@@ -123,7 +123,8 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     )
 }
 
-/// Returns a certificate's name as a metric label value. Characters that would need escaping become `_`.
+/// Returns a certificate's name as a metric label value. Characters that would need escaping become
+/// `_`.
 fn label(name: &str) -> String {
     name.replace(|it: char| it.is_control() || it == '"' || it == '\\', "_")
 }

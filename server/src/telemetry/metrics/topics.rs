@@ -1,4 +1,5 @@
-//! Metrics per queue, topic and subscription. They are the only metrics with a user-chosen name as a label.
+//! Metrics per queue, topic and subscription. They are the only metrics with a user-chosen name as
+//! a label.
 
 use super::Families;
 use engine::ids::{GroupId, Term};
@@ -25,11 +26,12 @@ pub struct ScrapedTopic {
     pub name: String,
     /// The shard's Raft group.
     pub group: GroupId,
-    /// The leader's Raft term. It is exported as a label, so that each term starts a new time series.
+    /// The leader's Raft term. It is exported as a label, so that each term starts a new time
+    /// series.
     ///
-    /// Only the leader reports a topic's counters, but they also advance on followers. Suppose that leadership moves
-    /// from node A to B and back. Without the label, A's series would jump by the messages that B has already reported,
-    /// and a sum over the nodes would count them twice.
+    /// Only the leader reports a topic's counters, but they also advance on followers. Suppose that
+    /// leadership moves from node A to B and back. Without the label, A's series would jump by the
+    /// messages that B has already reported, and a sum over the nodes would count them twice.
     pub term: Term,
     /// The queue statistics, summed over the topic's partitions in this shard.
     pub total: QueueState<'static>,

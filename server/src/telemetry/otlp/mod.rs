@@ -1,7 +1,8 @@
 //! The export of spans to a collector, using OTLP over HTTP with JSON encoding.
 //!
-//! The control plane passes the timings of traced requests to a dedicated thread. That thread collects a batch, encodes it
-//! (`spans`) and posts it (`post`). It may block on name resolution or a socket, because nothing waits for it.
+//! The control plane passes the timings of traced requests to a dedicated thread. That thread
+//! collects a batch, encodes it (`spans`) and posts it (`post`). It may block on name resolution or
+//! a socket, because nothing waits for it.
 //!
 //! # Invariants
 //!
@@ -10,8 +11,8 @@
 //!
 //! # Limits
 //!
-//! A failed batch is not retried. There is no TLS, compression or authentication, so the collector should be nearby. Spans
-//! that the collector accepts and later rejects count as exported.
+//! A failed batch is not retried. There is no TLS, compression or authentication, so the collector
+//! should be nearby. Spans that the collector accepts and later rejects count as exported.
 //!
 //! Source: OpenTelemetry Protocol Specification 1.x: OTLP/HTTP, JSON Protobuf Encoding.
 

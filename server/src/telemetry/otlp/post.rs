@@ -1,4 +1,5 @@
-//! The HTTP request that delivers a batch of spans to the collector. It blocks, with a timeout on each socket operation.
+//! The HTTP request that delivers a batch of spans to the collector. It blocks, with a timeout on
+//! each socket operation.
 
 use crate::config::Collector;
 use std::io::{self, BufRead, BufReader, Read, Write};

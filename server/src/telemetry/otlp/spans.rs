@@ -1,7 +1,7 @@
 //! Encodes a request's timing as spans: a parent for the whole request, and a child for each phase.
 //!
-//! The fields are those of `ExportTraceServiceRequest`. In its JSON encoding, ids are hexadecimal and 64-bit numbers are
-//! strings.
+//! The fields are those of `ExportTraceServiceRequest`. In its JSON encoding, ids are hexadecimal
+//! and 64-bit numbers are strings.
 
 use crate::telemetry::status::Facts;
 use engine::time::Time;
@@ -17,8 +17,8 @@ const INTERNAL: u8 = 1;
 const SERVER: u8 = 2;
 /// The OTLP value `STATUS_CODE_ERROR`.
 const ERROR: u8 = 2;
-/// The error codes that mark a span as failed. Others are normal results, such as a held lock, a missing key or a
-/// redirect.
+/// The error codes that mark a span as failed. Others are normal results, such as a held lock, a
+/// missing key or a redirect.
 const FAILURES: [Code; 3] = [Code::Unavailable, Code::Busy, Code::DeadlineExceeded];
 
 /// Encodes one node's timings as OTLP documents.
@@ -106,7 +106,8 @@ impl Encoder {
 
     /// Encodes a batch of timings, each with its engine's number.
     pub fn json(&mut self, batch: &[(u32, Timing)]) -> Vec<u8> {
-        // The wall-clock time at which the node's monotonic clock was zero, assuming no clock step since.
+        // The wall-clock time at which the node's monotonic clock was zero, assuming no clock step
+        // since.
         let epoch_ns = clock::unix_ns().saturating_sub(clock::now().0);
         let mut spans = Vec::new();
         for (engine, timing) in batch {

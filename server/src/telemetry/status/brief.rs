@@ -10,8 +10,9 @@ use wire::message::StatusReply;
 const DOCUMENT_BYTES_MAX: usize = FRAME_BYTES_MAX - HEADER_BYTES - StatusReply::FIXED;
 
 impl Report<'_> {
-    /// Encodes the report as JSON, in the first form that fits a frame: indented, compact, or with each group reduced
-    /// to the fields that determine its health. The last form may still be too large.
+    /// Encodes the report as JSON, in the first form that fits a frame: indented, compact, or with
+    /// each group reduced to the fields that determine its health. The last form may still be too
+    /// large.
     pub fn json_for_frame(mut self) -> Vec<u8> {
         let indented = self.json();
         if indented.len() <= DOCUMENT_BYTES_MAX {
@@ -29,8 +30,8 @@ impl Report<'_> {
     }
 }
 
-/// Reduces a group's row to the fields that `client::survey` reads. A follower that knows a leader omits the members,
-/// because the survey takes them from the leader's row.
+/// Reduces a group's row to the fields that `client::survey` reads. A follower that knows a leader
+/// omits the members, because the survey takes them from the leader's row.
 fn brief(row: &GroupRow) -> Value {
     let mut out = json!({
         "group": row.group, "role": row.role, "leader": row.leader, "term": row.term, "commit": row.commit,

@@ -1,4 +1,5 @@
-//! The parts of the status document that describe the number of shards, its growth, and the Redis databases' layout.
+//! The parts of the status document that describe the number of shards, its growth, and the Redis
+//! databases' layout.
 
 use super::{Facts, Gathered};
 use engine::machine::meta::RespLayout;
@@ -59,14 +60,15 @@ impl Gathered {
         self.engines.iter().map(|engine| engine.layout).fold(recorded, Layout::max)
     }
 
-    /// The epoch (version number) of the topology that this node reports to clients. It increases when the membership
-    /// changes, and when the shard count doubles.
+    /// The epoch (version number) of the topology that this node reports to clients. It increases
+    /// when the membership changes, and when the shard count doubles.
     pub fn topology_epoch(&self, facts: &Facts) -> u64 {
         let doublings = (self.layout(facts).base() / facts.shards).ilog2();
         self.nodes.epoch() + 1 + u64::from(doublings) * EPOCH_STRIDE
     }
 
-    /// Returns the shard count after the splits in progress finish, or the current count if there are none.
+    /// Returns the shard count after the splits in progress finish, or the current count if there
+    /// are none.
     pub fn target_shards(&self, facts: &Facts) -> u32 {
         self.nodes.target_shards().max(self.layout(facts).count())
     }

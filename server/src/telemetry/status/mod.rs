@@ -1,7 +1,7 @@
 //! `GET /status`: the node's state as one JSON document, for people and scripts.
 //!
-//! The structs in this file define the document. The manual and the `tercet` tool must match them. Once released, a
-//! field keeps its name and meaning.
+//! The structs in this file define the document. The manual and the `tercet` tool must match them.
+//! Once released, a field keeps its name and meaning.
 
 mod brief;
 mod growth;
@@ -98,8 +98,8 @@ pub struct Gathered {
     pub damaged_files: u64,
     /// The cluster's nodes, as known to the local node.
     pub nodes: Meta,
-    /// The number of replicas placed on this node that are missing or catching up. Once it has reached 0, it stays 0
-    /// until the node restarts.
+    /// The number of replicas placed on this node that are missing or catching up. Once it has
+    /// reached 0, it stays 0 until the node restarts.
     pub lacking: usize,
     /// The security mode, the certificates, and the counters of the HTTP port.
     pub security: SecurityStatus,
@@ -120,7 +120,8 @@ pub struct NoteCounts {
     pub snapshots_sent: u64,
     /// The number of snapshots created for backups.
     pub snapshots_backed_up: u64,
-    /// The number of sessions that expired instead of being closed. Each replica counts a session separately.
+    /// The number of sessions that expired instead of being closed. Each replica counts a session
+    /// separately.
     pub sessions_expired: u64,
     /// The number of times that a WAL had no free segment.
     pub journal_full: u64,
@@ -135,8 +136,9 @@ pub struct NoteCounts {
 }
 
 impl Gathered {
-    /// The reason why the node is not ready, or `None` if it is. A node is ready if each engine answers and accepts
-    /// clients, each replica knows its leader, and all replicas placed on the node have caught up once since the start.
+    /// The reason why the node is not ready, or `None` if it is. A node is ready if each engine
+    /// answers and accepts clients, each replica knows its leader, and all replicas placed on the
+    /// node have caught up once since the start.
     pub fn unready(&self, facts: &Facts) -> Option<String> {
         if self.phase == Phase::Stopping {
             return Some("the node is stopping".into());
@@ -162,15 +164,17 @@ impl Gathered {
         if self.engines.iter().any(|engine| engine.should_offload_clients) {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
         }
-        // Check for missing replicas too. The leader check above covers only the replicas that exist. A node that lost
-        // its disk, or an engine that is being rebuilt, starts with none and would otherwise count as ready.
+        // Check for missing replicas too. The leader check above covers only the replicas that
+        // exist. A node that lost its disk, or an engine that is being rebuilt, starts with none
+        // and would otherwise count as ready.
         let lacking = self.lacking;
         (lacking > 0).then(|| {
             format!("{lacking} shards placed on this node are still being copied or catching up")
         })
     }
 
-    /// Maps (request family, request kind) to a latency histogram in microseconds, summed over all engines.
+    /// Maps (request family, request kind) to a latency histogram in microseconds, summed over all
+    /// engines.
     pub fn latencies(&self) -> BTreeMap<(&'static str, &'static str), Histogram> {
         let mut kinds = BTreeMap::<_, Histogram>::new();
         for (kind, latency) in self.engines.iter().flat_map(|engine| &engine.latencies) {
@@ -236,8 +240,9 @@ pub struct Report<'a> {
     cpu_ms: u64,
     /// The cluster's nodes.
     members: Vec<MemberRow>,
-    /// This node's `topology_epoch` minus 1. The CLI, including older releases, compares it with the epoch of the
-    /// topology that the CLI has fetched, to detect a node whose view of the cluster is out of date.
+    /// This node's `topology_epoch` minus 1. The CLI, including older releases, compares it with
+    /// the epoch of the topology that the CLI has fetched, to detect a node whose view of the
+    /// cluster is out of date.
     nodes_epoch: u64,
     level: u32,
     level_max: u32,
@@ -282,7 +287,8 @@ struct GroupRow {
     role: &'static str,
     leader: Option<u32>,
     preferred: u32,
-    /// True if this replica leads, has committed in its term, and has recently heard from a majority.
+    /// True if this replica leads, has committed in its term, and has recently heard from a
+    /// majority.
     serves: bool,
     /// The time since a majority last confirmed this leader.
     confirmed_ms: Option<u64>,
@@ -303,7 +309,8 @@ struct GroupRow {
     split_backlog_bytes: Option<u64>,
     /// On a leader, the voters that are not ready for the split yet.
     split_waits_for: Vec<u32>,
-    /// The last log index at which the replicas compared hashes of their state, or 0 if they have not.
+    /// The last log index at which the replicas compared hashes of their state, or 0 if they have
+    /// not.
     checked_index: u64,
     /// The nodes whose replica's state hash differed from the majority's.
     diverged: Vec<u32>,
@@ -446,8 +453,8 @@ struct RequestRow {
     duration_us: HistogramRow,
 }
 
-/// A cumulative histogram since the node started. Subtracting an earlier sample gives the histogram of the interval
-/// between the two.
+/// A cumulative histogram since the node started. Subtracting an earlier sample gives the histogram
+/// of the interval between the two.
 #[derive(Serialize, Debug)]
 struct HistogramRow {
     /// Bucket `i` counts values in `2^(i-1)..2^i`. Trailing empty buckets are omitted.

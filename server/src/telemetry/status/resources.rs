@@ -23,7 +23,8 @@ impl Gathered {
         self.engines.first().map(|it| *it.room).unwrap_or_default()
     }
 
-    /// Each use of memory, in bytes. `other` has buffers, scripts, and freed memory that the allocator still holds.
+    /// Each use of memory, in bytes. `other` has buffers, scripts, and freed memory that the
+    /// allocator still holds.
     pub fn memory_uses(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let uses = self.room().used.memory_uses();
         let other = self.room().host.resident.saturating_sub(uses.iter().map(|it| it.1).sum());

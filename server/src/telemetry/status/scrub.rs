@@ -5,7 +5,8 @@ use serde::Serialize;
 
 #[derive(Serialize, Debug)]
 pub(super) struct ScrubRow {
-    /// The time within which every engine has finished a pass, or `None` until each has finished one.
+    /// The time within which every engine has finished a pass, or `None` until each has finished
+    /// one.
     last_pass_ms: Option<u64>,
     /// The number of damaged files that were found since the start.
     damaged_files: u64,

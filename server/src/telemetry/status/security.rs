@@ -85,7 +85,8 @@ impl SecurityRow {
     pub(super) fn of(gathered: &Gathered) -> SecurityRow {
         let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
         let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
-        // Omit the gateways' own connections, because the HTTP and Redis clients behind them are listed directly.
+        // Omit the gateways' own connections, because the HTTP and Redis clients behind them are
+        // listed directly.
         clients.retain(|it| {
             gathered.security.mode == SecurityMode::Optional
                 && !it.label.name.starts_with(GATEWAY_NAME)
@@ -113,8 +114,8 @@ impl Gathered {
         engines.fold(self.nodes.policy().version, u64::min)
     }
 
-    /// The time since the node last heard from the meta shard's leader. That leader is the node's source of policy
-    /// changes.
+    /// The time since the node last heard from the meta shard's leader. That leader is the node's
+    /// source of policy changes.
     pub fn policy_staleness(&self) -> Duration {
         self.engines
             .iter()

@@ -1,4 +1,5 @@
-//! Decides which of a topic's subscriptions an operator's command covers, and finds a message's copies in them.
+//! Decides which of a topic's subscriptions an operator's command covers, and finds a message's
+//! copies in them.
 
 use crate::queues::topic::{Event, MessageId, Page, Reader, Selection, SubQueue, Topic};
 use crate::runtime::call::Op;
@@ -14,7 +15,8 @@ use wire::message::{SubscriptionList, SubscriptionShow};
 use wire::queues::SubscriptionState;
 use wire::queues::subscription::{Address, DEFAULT};
 
-/// The most live messages that are searched for a copy. Unless it was redriven, it is the first of them.
+/// The most live messages that are searched for a copy. Unless it was redriven, it is the first of
+/// them.
 const SEARCHED_LIVE_MAX: usize = 1_024;
 
 /// The subscriptions that a command covers. Created by [`Topic::coverage`].
@@ -30,7 +32,8 @@ pub struct Coverage {
 }
 
 impl Topic {
-    /// Lists the names of the topic's subscriptions that the caller may see, including the default one unless it was deleted.
+    /// Lists the names of the topic's subscriptions that the caller may see, including the default
+    /// one unless it was deleted.
     pub fn subscription_names(&self) -> Operation<Vec<Vec<u8>>> {
         let topic = self.whole_topic();
         Operation::new(async move {
@@ -43,7 +46,8 @@ impl Topic {
         })
     }
 
-    /// True if this handle receives from a topic's default subscription, and that was deleted. No new message arrives there.
+    /// True if this handle receives from a topic's default subscription, and that was deleted. No
+    /// new message arrives there.
     pub fn lacks_default(&self) -> Operation<bool> {
         self.steps(|topic| async move {
             if topic.named_subscription().is_some() || !topic.may_have_subscriptions() {
@@ -56,7 +60,8 @@ impl Topic {
         })
     }
 
-    /// Returns what a command on this handle covers: all subscriptions of its topic, or only the handle's own.
+    /// Returns what a command on this handle covers: all subscriptions of its topic, or only the
+    /// handle's own.
     pub fn coverage(&self, covers_all: bool) -> Operation<Coverage> {
         self.steps(|topic| async move {
             let names = match topic.subscription_names().await {
@@ -76,10 +81,11 @@ impl Topic {
         })
     }
 
-    /// Returns the present id of a message in a sub-queue of this handle, given that id or the one that its push returned.
+    /// Returns the present id of a message in a sub-queue of this handle, given that id or the one
+    /// that its push returned.
     ///
-    /// A shard has no index of those ids, so this reads the messages with higher ids: all dead letters, or the first 1,024
-    /// live messages.
+    /// A shard has no index of those ids, so this reads the messages with higher ids: all dead
+    /// letters, or the first 1,024 live messages.
     pub fn find(&self, id: MessageId, sub_queue: SubQueue) -> Operation<Option<MessageId>> {
         let ends = (0..PARTITIONS_MAX).map(|partition| MessageId { partition, id: u64::MAX });
         let mut reader = ends.fold(self.peek(Selection::of(sub_queue)), Reader::from).from(id);
@@ -98,8 +104,8 @@ impl Topic {
         })
     }
 
-    /// Returns the ids that a message's copies got in the named subscriptions, by name, as far as its shard's leader retains
-    /// their transitions. `pushed` is the id that its push returned.
+    /// Returns the ids that a message's copies got in the named subscriptions, by name, as far as
+    /// its shard's leader retains their transitions. `pushed` is the id that its push returned.
     pub fn copies(&self, pushed: MessageId) -> Operation<BTreeMap<Vec<u8>, MessageId>> {
         self.steps(|topic| async move {
             let mut next_pushed = BTreeMap::new();
@@ -109,7 +115,8 @@ impl Topic {
                 next_pushed.extend(step.map(|it| (it.id, name)));
             }
 
-            // A push gives its copies the ids that follow its own. The id of the next push leaves a gap.
+            // A push gives its copies the ids that follow its own. The id of the next push leaves a
+            // gap.
             let copies = next_pushed.into_iter().zip(pushed.id.saturating_add(1)..);
             let copies = copies.take_while(|((id, _), expected)| id == expected);
             Ok(copies.map(|((id, name), _)| (name, MessageId { id, ..pushed })).collect())

@@ -1,7 +1,7 @@
 //! Creating, changing and deleting a topic's subscriptions.
 //!
-//! A change goes to partition 0, and the servers copy it to the others. The client then waits for each partition, so that the
-//! change is in effect for every later send.
+//! A change goes to partition 0, and the servers copy it to the others. The client then waits for
+//! each partition, so that the change is in effect for every later send.
 
 mod coverage;
 mod options;
@@ -31,11 +31,12 @@ use wire::{Call, Code};
 const CHANGE: &str = "change subscription of topic";
 
 impl Topic {
-    /// Creates a subscription, which gets its own copy of every later message, and returns its handle. If the subscription
-    /// exists, it gets the settings that `options` names and keeps the others, so a service can call this at every start.
+    /// Creates a subscription, which gets its own copy of every later message, and returns its
+    /// handle. If the subscription exists, it gets the settings that `options` names and keeps the
+    /// others, so a service can call this at every start.
     ///
-    /// A name has up to 64 letters, digits and the characters `. _ - :`. The name `default` restores the topic's default
-    /// subscription.
+    /// A name has up to 64 letters, digits and the characters `. _ - :`. The name `default`
+    /// restores the topic's default subscription.
     pub fn subscribe(
         &self,
         name: impl AsRef<[u8]>,
@@ -68,14 +69,15 @@ impl Topic {
         })
     }
 
-    /// Creates a subscription with a random name that ends with this client's session, and returns its handle. Each process
-    /// that calls this gets every message.
+    /// Creates a subscription with a random name that ends with this client's session, and returns
+    /// its handle. Each process that calls this gets every message.
     pub fn listen(&self, options: SubscriptionOptions) -> Operation<Topic> {
         self.subscribe(format!("session-{:016x}", self.handle.random()), options.temporary())
     }
 
-    /// Returns a handle to an existing subscription. Its methods receive, inspect, change and delete that subscription's
-    /// messages and policy. They fail with the code `SubscriptionUnknown` if there is no such subscription.
+    /// Returns a handle to an existing subscription. Its methods receive, inspect, change and
+    /// delete that subscription's messages and policy. They fail with the code
+    /// `SubscriptionUnknown` if there is no such subscription.
     pub fn subscription(&self, name: impl AsRef<[u8]>) -> Topic {
         Topic { subscription: Some(name.as_ref().into()), ..self.whole_topic() }
     }
@@ -118,7 +120,8 @@ impl Topic {
         })
     }
 
-    /// Applies `options` to the subscription. If it is missing and the topic's `partitions` are given, creates it.
+    /// Applies `options` to the subscription. If it is missing and the topic's `partitions` are
+    /// given, creates it.
     async fn set_subscription(
         self,
         options: SubscriptionOptions,
@@ -168,7 +171,8 @@ impl Topic {
         Err(self.invalid(CHANGE, what))
     }
 
-    /// Fails if another queue has the name of a partition other than 0. The servers would wait for that queue to disappear.
+    /// Fails if another queue has the name of a partition other than 0. The servers would wait for
+    /// that queue to disappear.
     async fn validate_partition_names(&self, partitions: u32) -> Result<(), Error> {
         let others = (1..partitions).filter(|_| self.named_subscription().is_some());
         let pages = all(others.map(|it| self.show(it, QueueReport::Standing, 0))).await?;
@@ -185,12 +189,14 @@ impl Topic {
         Ok(())
     }
 
-    /// Deletes the handle's subscription. The default subscription's messages are purged here, and others' by the servers.
+    /// Deletes the handle's subscription. The default subscription's messages are purged here, and
+    /// others' by the servers.
     pub(super) async fn unsubscribe(self) -> Result<(), Error> {
         self.address(0).validate().map_err(|why| self.invalid(CHANGE, why))?;
         let delete = |it| self.change_subscription(0, SubscriptionAction::Delete, 0, it);
         let mut deleted = delete(&Subscription::DEFAULT).await;
-        // Without the permission to manage, a client can still delete its own session's subscription.
+        // Without the permission to manage, a client can still delete its own session's
+        // subscription.
         if deleted.as_ref().is_err_and(|it| it.code() == Some(Code::NotAllowed)) {
             deleted = delete(&Subscription::TEMPORARY).await.or(deleted);
         }
@@ -213,8 +219,9 @@ impl Topic {
         Ok(())
     }
 
-    /// Waits until every partition has applied the change with this version. The partitions are counted after the change,
-    /// through the handle `counted`, because only those added later fetch the subscriptions before they accept messages.
+    /// Waits until every partition has applied the change with this version. The partitions are
+    /// counted after the change, through the handle `counted`, because only those added later fetch
+    /// the subscriptions before they accept messages.
     async fn await_change(&self, version: u64, counted: &Topic) -> Result<(), Error> {
         let wait = async {
             let partitions = counted.read().await?.policy.partitions;
@@ -225,7 +232,8 @@ impl Topic {
         wait.await.map_err(|it| partly(self.subject(CHANGE), "partition 0 has the change", &it))
     }
 
-    /// Waits until the subscription has copied the retained messages, but no longer than the client's deadline.
+    /// Waits until the subscription has copied the retained messages, but no longer than the
+    /// client's deadline.
     async fn await_loaded(&self) -> Result<(), Error> {
         let (until, mut pause) =
             (Moment::now() + self.handle.shared().config.deadline, BACKOFF_MIN);

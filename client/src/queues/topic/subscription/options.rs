@@ -5,8 +5,8 @@ use wire::queues::subscription::is_filter;
 use wire::queues::{Policy, Row, Subscription};
 use wire::text::Readable;
 
-/// A test of one header. A message matches a filter if, for each header that the filter names, one of that header's
-/// conditions holds.
+/// A test of one header. A message matches a filter if, for each header that the filter names, one
+/// of that header's conditions holds.
 ///
 /// Its text form is `NAME=VALUE`, or `NAME^=PREFIX`:
 ///
@@ -54,7 +54,8 @@ impl std::str::FromStr for Condition {
             Some(header) => Condition::starts_with(header, value),
             None => Condition::equals(header, value),
         };
-        // Operators of other filter languages would otherwise become a part of the name, and match nothing.
+        // Operators of other filter languages would otherwise become a part of the name, and match
+        // nothing.
         let is_name = it.header.last().is_some_and(|last| !b"!<>~ ".contains(last));
         if is_name { Ok(it) } else { Err(expected) }
     }
@@ -62,8 +63,8 @@ impl std::str::FromStr for Condition {
 
 type PolicyChange = Box<dyn Fn(&mut Policy) + Send>;
 
-/// The settings for [`Topic::subscribe`](crate::topic::Topic::subscribe). Those that are not given have their defaults in a
-/// new subscription, and keep their values in an existing one.
+/// The settings for [`Topic::subscribe`](crate::topic::Topic::subscribe). Those that are not given
+/// have their defaults in a new subscription, and keep their values in an existing one.
 #[derive(Default)]
 #[must_use = "it only describes a subscription"]
 pub struct SubscriptionOptions {
@@ -83,35 +84,39 @@ impl SubscriptionOptions {
         SubscriptionOptions::default()
     }
 
-    /// Selects messages by their headers, with up to 16 conditions. Without a condition, all messages are selected.
+    /// Selects messages by their headers, with up to 16 conditions. Without a condition, all
+    /// messages are selected.
     pub fn filter(self, conditions: impl IntoIterator<Item = Condition>) -> Self {
         SubscriptionOptions { filter: Some(conditions.into_iter().collect()), ..self }
     }
 
-    /// Changes the subscription's policy. The partitions and the deduplication window are always the topic's.
+    /// Changes the subscription's policy. The partitions and the deduplication window are always
+    /// the topic's.
     pub fn policy(self, change: impl Fn(&mut Policy) + Send + 'static) -> Self {
         SubscriptionOptions { policy: Some(Box::new(change)), ..self }
     }
 
-    /// Gives the subscription the topic's present policy, except for a pause, before [`SubscriptionOptions::policy`] changes
-    /// it. Otherwise a new subscription starts with the default policy.
+    /// Gives the subscription the topic's present policy, except for a pause, before
+    /// [`SubscriptionOptions::policy`] changes it. Otherwise a new subscription starts with the
+    /// default policy.
     pub fn inherit(self) -> Self {
         SubscriptionOptions { inherits: true, ..self }
     }
 
-    /// Sets whether a full subscription drops its oldest messages, instead of making sends to the topic fail.
+    /// Sets whether a full subscription drops its oldest messages, instead of making sends to the
+    /// topic fail.
     pub fn drop_oldest(self, drops: bool) -> Self {
         SubscriptionOptions { drops_oldest: Some(drops), ..self }
     }
 
-    /// Starts a new subscription with the messages that the topic retains, and those that its default subscription has yet to
-    /// acknowledge.
+    /// Starts a new subscription with the messages that the topic retains, and those that its
+    /// default subscription has yet to acknowledge.
     pub fn from_retained(self) -> Self {
         SubscriptionOptions { from_retained: true, ..self }
     }
 
-    /// Makes the subscription end with this client's session. By default it then keeps only the newest 10,000 messages or
-    /// 64 MiB in each partition.
+    /// Makes the subscription end with this client's session. By default it then keeps only the
+    /// newest 10,000 messages or 64 MiB in each partition.
     pub fn temporary(self) -> Self {
         SubscriptionOptions { is_temporary: true, ..self }
     }

@@ -30,9 +30,11 @@ pub struct SubscriptionStats {
     pub is_temporary: bool,
     /// True while a partition copies the retained messages.
     pub is_loading: bool,
-    /// The number of messages dropped because the subscription was full, as counted by the current leaders.
+    /// The number of messages dropped because the subscription was full, as counted by the current
+    /// leaders.
     pub dropped: u64,
-    /// The number of sends refused because the subscription was full, as counted by the current leaders.
+    /// The number of sends refused because the subscription was full, as counted by the current
+    /// leaders.
     pub refused: u64,
     /// The message counts and the policy, under the topic's name.
     pub stats: Stats,
@@ -83,16 +85,16 @@ impl Sums {
 }
 
 impl Topics {
-    /// Lists the subscriptions of the topics whose names start with `prefix`, sorted by topic and name. A default subscription
-    /// is listed only if its topic has had another.
+    /// Lists the subscriptions of the topics whose names start with `prefix`, sorted by topic and
+    /// name. A default subscription is listed only if its topic has had another.
     pub fn subscriptions(&self, prefix: impl Into<Vec<u8>>) -> Operation<Vec<SubscriptionStats>> {
         let mut pages = Pages::new(Arc::clone(&self.handle));
         pages.prefix = prefix.into();
         Operation::new(list(pages, usize::MAX))
     }
 
-    /// Like `subscriptions`, but reads only one shard, and requests no further page once it has found `partitions_max`
-    /// partitions. The totals cover only the partitions that were found.
+    /// Like `subscriptions`, but reads only one shard, and requests no further page once it has
+    /// found `partitions_max` partitions. The totals cover only the partitions that were found.
     pub fn subscriptions_in(
         &self,
         prefix: impl Into<Vec<u8>>,
@@ -146,7 +148,8 @@ impl Topic {
         })
     }
 
-    /// Reads the settings and statistics of this handle's subscription, or of a topic's default subscription.
+    /// Reads the settings and statistics of this handle's subscription, or of a topic's default
+    /// subscription.
     pub fn subscription_stats(&self) -> Operation<SubscriptionStats> {
         self.steps(|it| async move {
             let (partitions, mut sums) = (it.read().await?.policy.partitions, Sums::default());

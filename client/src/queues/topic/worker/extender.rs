@@ -8,12 +8,12 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The number of extensions per visibility timeout. Their interval must be less than half the timeout, because a prefetched
-/// message may arrive with only half of its timeout left.
+/// The number of extensions per visibility timeout. Their interval must be less than half the
+/// timeout, because a prefetched message may arrive with only half of its timeout left.
 const EXTENSIONS: u32 = 4;
 
-/// A thread that keeps extending the visibility timeouts of messages. It ends once this handle, its clones and all its
-/// [`Extension`]s are dropped.
+/// A thread that keeps extending the visibility timeouts of messages. It ends once this handle, its
+/// clones and all its [`Extension`]s are dropped.
 #[derive(Clone)]
 pub struct Extender {
     held: Arc<Mutex<Held>>,
@@ -66,8 +66,8 @@ impl Extender {
 }
 
 impl Extension {
-    /// Returns how much longer the delivery is certain to last if no further extension or heartbeat is confirmed. At zero,
-    /// another consumer may have the message.
+    /// Returns how much longer the delivery is certain to last if no further extension or heartbeat
+    /// is confirmed. At zero, another consumer may have the message.
     pub fn remaining(&self) -> Duration {
         let held = lock(&self.extender.held);
         let (message, until) = &held.messages[&self.key];

@@ -1,7 +1,8 @@
 //! Workers, which run a handler for each message on a pool of threads.
 //!
-//! The calling thread receives messages and enforces the time limits. A job's thread sends its ack or nack. Whichever of the two
-//! first takes the job's [`Extension`] ends the delivery, so it ends once.
+//! The calling thread receives messages and enforces the time limits. A job's thread sends its ack
+//! or nack. Whichever of the two first takes the job's [`Extension`] ends the delivery, so it ends
+//! once.
 
 mod extender;
 #[cfg(feature = "signals")]
@@ -22,9 +23,11 @@ use std::time::{Duration, Instant};
 
 /// The interval at which a worker checks its time limits and whether it must stop.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// The time for which a stopping worker waits until the cluster has its last acks and returned messages.
+/// The time for which a stopping worker waits until the cluster has its last acks and returned
+/// messages.
 const LAST_CALLS_WAIT: Duration = Duration::from_secs(2);
-/// The number of handlers that may still run after their time limit, before they count against the concurrency.
+/// The number of handlers that may still run after their time limit, before they count against the
+/// concurrency.
 const OVERDUE_MAX: usize = 16;
 /// The wait of a receive, if the worker has no idle limit.
 const RECEIVE_WAIT: Duration = Duration::from_secs(60);
@@ -70,14 +73,14 @@ impl Topic {
 }
 
 impl Job {
-    /// True once the message has returned to its queue, because the time limit or the grace period has ended. A thread cannot
-    /// be interrupted, so a long handler should check this and return.
+    /// True once the message has returned to its queue, because the time limit or the grace period
+    /// has ended. A thread cannot be interrupted, so a long handler should check this and return.
     pub fn is_cancelled(&self) -> bool {
         self.extension.lock().unwrap_or_else(PoisonError::into_inner).is_none()
     }
 
-    /// Ends the delivery in another way than by returning, such as with [`AckKind::Reject`]. The handler's result is then
-    /// ignored. Returns `None` if the delivery has already ended.
+    /// Ends the delivery in another way than by returning, such as with [`AckKind::Reject`]. The
+    /// handler's result is then ignored. Returns `None` if the delivery has already ended.
     pub fn end_with(&self, verdict: AckKind) -> Option<Pending<()>> {
         let extension = self.extension.lock().unwrap_or_else(PoisonError::into_inner).take();
         extension.map(|_| self.message.ack_with(verdict))
@@ -98,7 +101,8 @@ impl Worker {
         Worker { concurrency, ..self }
     }
 
-    /// Sets the time after which a job counts as failed, and another takes its place. See [`Job::is_cancelled`].
+    /// Sets the time after which a job counts as failed, and another takes its place. See
+    /// [`Job::is_cancelled`].
     pub fn time_limit(self, limit: Duration) -> Self {
         Worker { time_limit: Some(limit), ..self }
     }
@@ -118,12 +122,14 @@ impl Worker {
         Worker { consumer, ..self }
     }
 
-    /// Makes the worker stop when `flag` is set, instead of at SIGTERM and SIGINT. Use it if the program handles signals itself.
+    /// Makes the worker stop when `flag` is set, instead of at SIGTERM and SIGINT. Use it if the
+    /// program handles signals itself.
     pub fn stop_when(self, flag: Arc<AtomicBool>) -> Self {
         Worker { stop: Some(flag), ..self }
     }
 
-    /// Sets the function that learns of failed jobs and lost deliveries. By default they are written to standard error.
+    /// Sets the function that learns of failed jobs and lost deliveries. By default they are
+    /// written to standard error.
     pub fn on_failure(
         self,
         report: impl Fn(&Received, &dyn Display) + Send + Sync + 'static,
@@ -131,15 +137,18 @@ impl Worker {
         Worker { report: Arc::new(report), ..self }
     }
 
-    /// Runs `handler` for each message, and extends the message's visibility timeout meanwhile. `Ok` acknowledges the message.
-    /// An error or a panic is a failure, and the message is retried after the policy's backoff.
+    /// Runs `handler` for each message, and extends the message's visibility timeout meanwhile.
+    /// `Ok` acknowledges the message. An error or a panic is a failure, and the message is retried
+    /// after the policy's backoff.
     ///
-    /// At SIGTERM or SIGINT the worker takes no more messages, and waits for its jobs for the grace period. It gives the rest
-    /// back without a failure, and returns. It waits through elections and outages. Without the default feature `signals`,
-    /// only [`Worker::stop_when`] stops it in that way.
+    /// At SIGTERM or SIGINT the worker takes no more messages, and waits for its jobs for the grace
+    /// period. It gives the rest back without a failure, and returns. It waits through elections
+    /// and outages. Without the default feature `signals`, only [`Worker::stop_when`] stops it in
+    /// that way.
     ///
     /// # Errors
-    /// The concurrency is 0, or receiving fails for a lasting reason, such as a missing permission. Running jobs end first.
+    /// The concurrency is 0, or receiving fails for a lasting reason, such as a missing permission.
+    /// Running jobs end first.
     pub fn run<E: Display>(
         self,
         handler: impl Fn(&Job) -> Result<(), E> + Send + Sync + 'static,
@@ -247,7 +256,8 @@ impl Pool {
         Ok(())
     }
 
-    /// Waits up to `wait` for a job to finish. Then forgets the finished jobs, and fails those that are over their time limit.
+    /// Waits up to `wait` for a job to finish. Then forgets the finished jobs, and fails those that
+    /// are over their time limit.
     fn update(&mut self, worker: &Worker, wait: Duration) {
         for job in self.finished.recv_timeout(wait).into_iter().chain(self.finished.try_iter()) {
             self.running.retain(|it| !Arc::ptr_eq(it, &job));
@@ -265,7 +275,8 @@ impl Pool {
         });
     }
 
-    /// Waits for the running jobs, but only for the grace period once `must_stop`. Gives the rest back.
+    /// Waits for the running jobs, but only for the grace period once `must_stop`. Gives the rest
+    /// back.
     fn finish(mut self, worker: &Worker, must_stop: impl Fn() -> bool) {
         let mut stopped: Option<Instant> = None;
         while !self.running.is_empty() && stopped.is_none_or(|at| at.elapsed() < worker.grace) {

@@ -1,6 +1,7 @@
 //! Turns SIGTERM and SIGINT into a flag while a worker runs.
 //!
-//! A signal handler cannot be removed safely, so it stays. While no worker runs, it ends the process as the signal would have.
+//! A signal handler cannot be removed safely, so it stays. While no worker runs, it ends the
+//! process as the signal would have.
 
 use crate::runtime::error::Error;
 use signal_hook::consts::{SIGINT, SIGTERM};

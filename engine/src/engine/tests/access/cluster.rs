@@ -86,8 +86,8 @@ fn a_new_leader_knows_the_owner_of_a_session_that_it_has_not_applied() {
     let mut trio = cluster();
     let (old, session) = (trio.leader(), [9; 16]);
     let others = trio.others(old);
-    // Let the followers receive the `SessionOpen` entry, but keep it uncommitted: drop their replies to the old leader,
-    // and then drop the new leader's appends.
+    // Let the followers receive the `SessionOpen` entry, but keep it uncommitted: drop their
+    // replies to the old leader, and then drop the new leader's appends.
     trio.cut.extend(others.map(|at| (at, old)));
     send(&mut trio, old, A, SessionOpen { session, ttl_ms: 10_000 });
     trio.deliver();
@@ -114,8 +114,8 @@ fn a_new_leader_takes_no_ack_before_it_knows_the_owner_of_the_delivery() {
     send(&mut trio, old, A, SessionOpen { session, ttl_ms: 60_000 });
     send(&mut trio, old, A, QueuePush { call: call(1), priority: 0, name, payload: b"" });
     send(&mut trio, old, A, QueuePop { call: call(2), wait_ms: 0, visibility_ms: 60_000, name });
-    // Let the leader send the entries, then drop all further appends. The leader commits the entries, but the followers
-    // do not learn that, so they do not apply the pop.
+    // Let the leader send the entries, then drop all further appends. The leader commits the
+    // entries, but the followers do not learn that, so they do not apply the pop.
     trio.turn(old);
     trio.mute.extend(0..3);
     trio.deliver();

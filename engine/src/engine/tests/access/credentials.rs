@@ -12,8 +12,8 @@ fn a_hello_with_an_invalid_credential_gets_the_reason_and_nothing_else() {
         (10, token(9), Code::CredentialRevoked),
         (11, named("nobody", u64::MAX), Code::CredentialRevoked),
         (12, named("a", UNIX_MS), Code::CredentialExpired),
-        // An unknown principal id from a gateway gets a retryable error, because the gateway may have a newer policy
-        // than this engine.
+        // An unknown principal id from a gateway gets a retryable error, because the gateway may
+        // have a newer policy than this engine.
         (13, Credential::Delegated(PrincipalId(99)), Code::Unavailable),
     ] {
         assert_eq!(site.connect(client, &credential).code, Some(code));

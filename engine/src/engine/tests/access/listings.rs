@@ -78,7 +78,8 @@ fn a_watch_sleeps_through_hidden_changes_and_its_cursor_passes_them() {
 #[test]
 fn a_deadlock_names_only_the_locks_that_its_reader_may_see() {
     let mut site = Site::sharing();
-    // Build a cycle: A waits for B on `s/two`, B for the admin on `b/three`, and the admin for A on `a/one`.
+    // Build a cycle: A waits for B on `s/two`, B for the admin on `b/three`, and the admin for A on
+    // `a/one`.
     for (client, name, begun_ms) in
         [(A, &b"a/one"[..], 10), (B, b"s/two", 9), (ADMIN, b"b/three", 5)]
     {

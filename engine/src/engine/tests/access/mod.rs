@@ -15,8 +15,8 @@ use wire::Request;
 use wire::auth::{Credential, Permission, Policy, PrincipalId, Quota, Token, TokenHash, Verb};
 use wire::message::{AuthWrite, LockAcquireAs, LockAcquireFor, LockRelease, Welcome};
 
-/// A test client's connection number. The client's session id and its principal's token hash consist of this byte,
-/// repeated.
+/// A test client's connection number. The client's session id and its principal's token hash
+/// consist of this byte, repeated.
 type Client = u8;
 
 const ADMIN: Client = 1;
@@ -79,7 +79,8 @@ fn release(name: &[u8], fence: u64) -> LockRelease<'_> {
     LockRelease { call: CALL, fence, name }
 }
 
-/// Builds an acquire in a transaction. The transaction takes part in deadlock detection unless `begun_ms` is 0.
+/// Builds an acquire in a transaction. The transaction takes part in deadlock detection unless
+/// `begun_ms` is 0.
 fn acquire_in(name: &[u8], begun_ms: u64, wait_ms: u32) -> LockAcquireFor<'_> {
     let (transaction, mode, note) = (1, LockMode::Exclusive, &[][..]);
     #[rustfmt::skip]
@@ -87,8 +88,9 @@ fn acquire_in(name: &[u8], begun_ms: u64, wait_ms: u32) -> LockAcquireFor<'_> {
     acquire
 }
 
-/// Builds the request with which a gateway acquires a lock for one of its callers. The lock is held by a new lease,
-/// whose id is the byte `owner` repeated. `request` is an encoded [`acquire_in`] request.
+/// Builds the request with which a gateway acquires a lock for one of its callers. The lock is held
+/// by a new lease, whose id is the byte `owner` repeated. `request` is an encoded [`acquire_in`]
+/// request.
 fn acquire_as<'a>(owner: u8, name: &'a [u8], request: &'a [u8]) -> LockAcquireAs<'a> {
     let (key, owner, ttl_ms) = ([owner ^ 0x80; 16], [owner; 16], 60_000);
     let (is_callers_key, keep_ms, wait_ms) = (0, 0, 0);
@@ -175,7 +177,8 @@ impl Site {
         answers.remove(0)
     }
 
-    /// Sends a request without filling in its `Call`, and without ending the engine's event loop iteration.
+    /// Sends a request without filling in its `Call`, and without ending the engine's event loop
+    /// iteration.
     fn send_raw(&mut self, client: Client, request: Request<'_>) {
         self.node.conn = conn(client);
         self.node.send(request.facts().kind(), 0, |body| request.encode(body));
@@ -206,7 +209,8 @@ impl Site {
         self.node.engine.nodes.policy().clone()
     }
 
-    /// Changes the policy as the admin. Returns the error codes of the frames that the other connections were sent.
+    /// Changes the policy as the admin. Returns the error codes of the frames that the other
+    /// connections were sent.
     fn change(&mut self, edit: impl FnOnce(&mut Policy)) -> Vec<Option<Code>> {
         let mut policy = self.policy();
         edit(&mut policy);

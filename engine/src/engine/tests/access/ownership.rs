@@ -1,4 +1,5 @@
-//! Tests that sessions, leases, deliveries, idempotency records and near caches belong to their principal.
+//! Tests that sessions, leases, deliveries, idempotency records and near caches belong to their
+//! principal.
 
 use super::*;
 use crate::ids::SessionId;
@@ -110,8 +111,8 @@ fn each_principal_has_its_own_idempotency_keys() {
     assert_eq!([A, B, A, B].map(|client| site.ask(client, once(9)).token()), [1, 2, 1, 2]);
     let upgraded = [ANONYMOUS, A].map(|client| site.ask(client, once(10)).token());
     assert_eq!(upgraded, [3, 3], "a retry with a new credential finds its record");
-    // The admin uses an idempotency key that equals B's session id. B's own call with the same sequence number must
-    // still increment the counter, and not be taken for a retry.
+    // The admin uses an idempotency key that equals B's session id. B's own call with the same
+    // sequence number must still increment the counter, and not be taken for a retry.
     site.sequence = 0;
     assert_eq!(site.ask(ADMIN, once(B)).token(), 4);
     site.sequence = 0;

@@ -1,4 +1,5 @@
-//! Tests that a principal that has reached its quota gets `busy`, and that other principals are unaffected.
+//! Tests that a principal that has reached its quota gets `busy`, and that other principals are
+//! unaffected.
 
 use super::*;
 use wire::cache::ops::{Keyed, Op};

@@ -1,4 +1,5 @@
-//! Tests that when one tenant fills a shared table, another tenant and the administrator are still served.
+//! Tests that when one tenant fills a shared table, another tenant and the administrator are still
+//! served.
 
 use super::*;
 use crate::limits::*;
@@ -46,7 +47,8 @@ fn budget(namespace: &[u8], bytes_max: u64) -> CacheConfigure<'_> {
 }
 
 impl Site {
-    /// Sends a request that uses more of `table`. `nth` makes the new name or id unique for this client.
+    /// Sends a request that uses more of `table`. `nth` makes the new name or id unique for this
+    /// client.
     fn grow(&mut self, table: SharedTable, client: Client, nth: usize) {
         let (name, id, call) = (&name(client, nth)[..], id(client, nth), CALL);
         match table {
@@ -127,8 +129,8 @@ impl Site {
         self.node.engine.shared.conns.access.small_table = Some((table, capacity));
     }
 
-    /// Ends the event loop iteration, and returns the number of requests refused because their tenant had used up its
-    /// share of a table.
+    /// Ends the event loop iteration, and returns the number of requests refused because their
+    /// tenant had used up its share of a table.
     fn refusals(&mut self) -> usize {
         self.node
             .answers()
@@ -161,8 +163,9 @@ fn a_tenant_gets_three_quarters_of_what_the_others_leave_of_each_table_of_a_shar
             }
             (site.used(table) - before) / unit
         });
-        // Of the 32 free rows, A gets 24, B gets 6, and the admin gets the last 2. Only the session tables start
-        // non-empty (`before > 0`). There, A's existing session counts towards its share, so A adds one row fewer.
+        // Of the 32 free rows, A gets 24, B gets 6, and the admin gets the last 2. Only the session
+        // tables start non-empty (`before > 0`). There, A's existing session counts towards its
+        // share, so A adds one row fewer.
         assert_eq!(added, if before > 0 { [23, 6, 2] } else { [24, 6, 2] }, "{table:?}");
     }
 }

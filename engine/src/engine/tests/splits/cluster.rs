@@ -1,5 +1,5 @@
-//! A test cluster whose nodes have several engines, and disks that survive a crash. Each message and each disk
-//! operation takes one step of 1 ms.
+//! A test cluster whose nodes have several engines, and disks that survive a crash. Each message
+//! and each disk operation takes one step of 1 ms.
 
 use super::*;
 use crate::budget::node::{Footprint, Measurement};
@@ -24,8 +24,8 @@ struct Files {
 struct Running {
     engine: Engine,
     effects: Effects,
-    /// The frames to deliver in the next step, each with the peer that sent it. `None` means another engine of this
-    /// node.
+    /// The frames to deliver in the next step, each with the peer that sent it. `None` means
+    /// another engine of this node.
     inbox: Vec<(Option<NodeId>, Vec<u8>)>,
     /// The snapshots whose last part has not been written.
     partial: BTreeMap<GroupId, Vec<u8>>,
@@ -62,7 +62,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster, and runs it until every shard has a leader whose state records the shard's hash range.
+    /// Starts a cluster, and runs it until every shard has a leader whose state records the shard's
+    /// hash range.
     pub fn new(nodes: usize, engines: u32, shards: u32) -> Cluster {
         let mut cluster = Cluster {
             now: Time(1_000_000_000),
@@ -174,7 +175,8 @@ impl Cluster {
         }
     }
 
-    /// Replaces the client's connections with ones that do not send `LayoutFollow`, like those of an older client.
+    /// Replaces the client's connections with ones that do not send `LayoutFollow`, like those of
+    /// an older client.
     pub fn reconnect_without_following(&mut self) {
         let old = self.conn;
         self.conn.generation += 1;
@@ -184,7 +186,8 @@ impl Cluster {
         }
     }
 
-    /// Tells a node's engines its footprint, and the measurement that `host` derives from it. `host` may change the footprint.
+    /// Tells a node's engines its footprint, and the measurement that `host` derives from it.
+    /// `host` may change the footprint.
     pub fn measure(&mut self, node: usize, host: impl FnOnce(&mut Footprint) -> Measurement) {
         let mut used = self.footprint(node);
         let (host, used) = (&host(&mut used), &used);
@@ -213,7 +216,8 @@ impl Cluster {
         all.filter(move |(_, shard)| shard.group() == group)
     }
 
-    /// Returns the node that leads a group. If several nodes claim to lead, the one with the highest term is chosen.
+    /// Returns the node that leads a group. If several nodes claim to lead, the one with the
+    /// highest term is chosen.
     pub fn leading_node(&self, group: GroupId) -> Option<usize> {
         let leaders = self.replicas(group).filter(|(_, it)| it.raft().is_leader());
         leaders.max_by_key(|(_, it)| it.raft().term()).map(|(node, _)| node)
@@ -308,7 +312,8 @@ impl Cluster {
 }
 
 impl Running {
-    /// Completes the disk operations of the last step, and runs one iteration of the engine's event loop.
+    /// Completes the disk operations of the last step, and runs one iteration of the engine's event
+    /// loop.
     fn turn(&mut self, now: Time, files: &mut Files) {
         self.store(now, files);
         let Running { engine, effects, inbox, .. } = self;

@@ -1,5 +1,5 @@
-//! A test workload for a [`Cluster`]: writers that run throughout a shard split, and data that is stored before the
-//! split and verified afterwards.
+//! A test workload for a [`Cluster`]: writers that run throughout a shard split, and data that is
+//! stored before the split and verified afterwards.
 
 use super::*;
 use alloc::format;
@@ -8,13 +8,14 @@ use wire::message::{CacheIncrement, ClusterSplit, Delivery, NodeDrain, QueuePop,
 
 /// The time after which a request is sent again.
 const TIMEOUT: Duration = Duration::from_millis(100);
-/// The number of writers, of locks and of queues. It is large enough that a split of shard 0 leaves some names with the
-/// parent and moves others to the child.
+/// The number of writers, of locks and of queues. It is large enough that a split of shard 0 leaves
+/// some names with the parent and moves others to the child.
 const NAMES: u8 = 8;
 const MESSAGES: u8 = 6;
 const MESSAGE_BYTES: usize = 3_000;
 
-/// A session that increments its own counter, one call at a time, and retries each call until it succeeds.
+/// A session that increments its own counter, one call at a time, and retries each call until it
+/// succeeds.
 struct Writer {
     /// The counter's value. It equals the sequence number of the writer's last answered call.
     count: u64,
@@ -116,8 +117,8 @@ impl Load {
         }
     }
 
-    /// Advances time by 1 ms, and checks that each answered increment returns the next number, so that none is lost or
-    /// applied twice.
+    /// Advances time by 1 ms, and checks that each answered increment returns the next number, so
+    /// that none is lost or applied twice.
     pub fn step(&mut self) {
         self.cluster.step();
         let (now, cluster) = (self.now(), &mut self.cluster);
@@ -167,7 +168,8 @@ impl Load {
         waits.max().unwrap()
     }
 
-    /// Waits for the end of all splits, and checks that every lock and message has survived, and that the replicas agree.
+    /// Waits for the end of all splits, and checks that every lock and message has survived, and
+    /// that the replicas agree.
     pub fn finish(mut self, shards: u32) {
         self.until("the splits end", |it| {
             it.engines().all(|it| it.nodes().layout().count() == shards)
@@ -201,8 +203,8 @@ fn is_retryable(answer: &Answer) -> bool {
     matches!(answer.code, Some(Code::Busy | Code::Unavailable | Code::NotLeader))
 }
 
-/// Returns true if the group's leader is in the `Serving` phase and all voters have applied the same entries. In that
-/// case, also asserts that their states are equal.
+/// Returns true if the group's leader is in the `Serving` phase and all voters have applied the
+/// same entries. In that case, also asserts that their states are equal.
 fn agree(cluster: &Cluster, group: GroupId) -> bool {
     let Some(leader) = cluster.leader(group) else { return false };
     let current = cluster.replicas(group).filter(|(_, it)| it.applied() == leader.applied());

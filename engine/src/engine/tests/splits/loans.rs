@@ -12,7 +12,8 @@ fn send(cluster: &mut Cluster, kind: Kind, body: impl FnOnce(&mut Vec<u8>)) -> u
     cluster.send(GroupId::of_shard(BORROWER), kind, body).expect("the shard has a leader")
 }
 
-/// Runs the cluster for `ms`, and returns true if a request has succeeded by then. The request must not fail.
+/// Runs the cluster for `ms`, and returns true if a request has succeeded by then. The request must
+/// not fail.
 #[track_caller]
 fn succeeds_within(cluster: &mut Cluster, request: u64, ms: u32) -> bool {
     (0..ms).for_each(|_| cluster.step());

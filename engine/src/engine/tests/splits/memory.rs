@@ -5,7 +5,8 @@ use crate::budget::node::{Footprint, Measurement};
 
 const MIB: u64 = 1 << 20;
 
-/// A node with 10 MiB. That is enough for the 4 MB of [`filled`] and one copy of them, but not for two.
+/// A node with 10 MiB. That is enough for the 4 MB of [`filled`] and one copy of them, but not for
+/// two.
 fn host(used: &Footprint, gaps: u64) -> Measurement {
     let (memory, resident) = (10 * MIB, used.state() + used.snapshots + gaps);
     let memory_free = memory.saturating_sub(resident);
@@ -32,8 +33,8 @@ fn child(cluster: &Cluster, node: usize) -> Option<&Shard> {
     cluster.replicas(CHILD).find(|it| it.0 == node).map(|it| it.1)
 }
 
-/// Starts a split on three nodes, whose cut waits because the leader's node has no memory. Returns that node, and a follower
-/// whose child has a copy.
+/// Starts a split on three nodes, whose cut waits because the leader's node has no memory. Returns
+/// that node, and a follower whose child has a copy.
 fn copied_on_followers(load: &mut Load) -> (usize, usize) {
     let leader = load.cluster.leading_node(PARENT).unwrap();
     let follower = (leader + 1) % 3;

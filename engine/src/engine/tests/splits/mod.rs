@@ -1,4 +1,5 @@
-//! Online splits under load: how long writes pause, a crash at each step, and replicas that lag or miss the split.
+//! Online splits under load: how long writes pause, a crash at each step, and replicas that lag or
+//! miss the split.
 
 mod cluster;
 mod load;
@@ -17,7 +18,8 @@ fn is_in(cluster: &Cluster, group: GroupId, phase: Phase) -> bool {
     cluster.replicas(group).any(|(_, it)| it.state().split_stage().1 == phase)
 }
 
-/// Returns keys that stay in shard 0 after it splits, in a cluster that started with `initial_shards` shards.
+/// Returns keys that stay in shard 0 after it splits, in a cluster that started with
+/// `initial_shards` shards.
 fn parents_keys(initial_shards: u32) -> impl Iterator<Item = alloc::string::String> {
     let keys = (0..).map(|number| name("filler", number));
     keys.filter(move |key| wire::name::shard(key.as_bytes(), 2 * initial_shards) == 0)
@@ -50,7 +52,8 @@ fn writes_pause_for_a_few_round_trips_whatever_the_size_of_the_state() {
         pause
     };
     let (small, large) = (pause(0), pause(300));
-    // The bound allows for 20 commits in sequence: in this cluster a round trip takes 2 ms, and a commit 3 ms.
+    // The bound allows for 20 commits in sequence: in this cluster a round trip takes 2 ms, and a
+    // commit 3 ms.
     assert!(small.max(large) <= Duration::from_millis(60), "{small:?} and {large:?}");
 }
 
@@ -75,8 +78,8 @@ const MOMENTS: [Moment; 10] = [
     ("the parent serves again", |it| is_in(it, PARENT, Phase::Sweeping)),
 ];
 
-/// Runs one split for each stage in `MOMENTS`, and crashes nodes at that stage. `victims` chooses the nodes, given the
-/// parent's initial leader.
+/// Runs one split for each stage in `MOMENTS`, and crashes nodes at that stage. `victims` chooses
+/// the nodes, given the parent's initial leader.
 fn crash_at_each_moment(victims: fn(usize) -> Vec<usize>) {
     for (what, has_come) in MOMENTS {
         let mut load = Load::new(Cluster::new(3, 1, 1));
@@ -154,7 +157,8 @@ fn a_frozen_parent_confirms_no_session_and_takes_nothing_until_its_child_is_live
     load.split(6);
     load.until("the cut is proposed", MOMENTS[3].1);
     let term = load.cluster.leader(PARENT).unwrap().raft().term();
-    // Drop all frames between a node's engines, so that the child's replicas never get the parent's `SPLIT` entry.
+    // Drop all frames between a node's engines, so that the child's replicas never get the parent's
+    // `SPLIT` entry.
     load.cluster.across_loss = 1;
     load.pass(1_000);
     assert!(load.cluster.replicas(child).all(|it| it.1.is_forming()));
@@ -173,7 +177,8 @@ fn a_frozen_parent_confirms_no_session_and_takes_nothing_until_its_child_is_live
     load.finish(6);
 }
 
-/// Such a node may come to lead the child, and must then tell the parent's leader that the child is live.
+/// Such a node may come to lead the child, and must then tell the parent's leader that the child is
+/// live.
 #[test]
 fn a_member_that_lost_its_disk_learns_who_leads_the_frozen_parent() {
     let mut load = Load::new(Cluster::new(3, 2, 3));
@@ -214,8 +219,8 @@ fn a_follower_that_skips_the_split_by_a_snapshot_is_caught_up_in_both_halves() {
 fn a_parent_that_outruns_its_child_is_slowed_down_until_the_child_is_ready() {
     let mut load = Load::new(Cluster::new(1, 2, 3));
     parents_keys(3).take(30).for_each(|key| load.put(&key, 100_000));
-    // Delay frames between engines, so that the child falls behind. It then receives about 6 MB/s, while the loop below
-    // writes up to 10 MB/s to the parent.
+    // Delay frames between engines, so that the child falls behind. It then receives about 6 MB/s,
+    // while the loop below writes up to 10 MB/s to the parent.
     load.cluster.across_delay = Duration::from_millis(20);
     load.split(6);
     let (key, began, mut most) = (parents_keys(3).next().unwrap(), load.now(), 0);

@@ -1,14 +1,17 @@
-//! The archive of older cache changes, for watchers that have fallen behind. It has a separate size limit for each
-//! range of keys, so that frequently changed (busy) keys do not push out the changes of rarely changed (quiet) keys.
+//! The archive of older cache changes, for watchers that have fallen behind. It has a separate size
+//! limit for each range of keys, so that frequently changed (busy) keys do not push out the changes
+//! of rarely changed (quiet) keys.
 //!
 //! # How it works
 //!
-//! - Keys are ordered by their first [`SORTED_BYTES`] bytes. A key outside all ranges begins a range of its own.
+//! - Keys are ordered by their first [`SORTED_BYTES`] bytes. A key outside all ranges begins a
+//!   range of its own.
 //! - Each range keeps its newest changes, and the number of the last change that it discarded.
-//! - Above `RANGES_MAX` ranges, the two neighbours with the longest common prefix are merged into one range that covers
-//!   that prefix: `user/1` and `user/2` become `user/`. This groups related keys without knowing their separator.
-//! - Two busy neighbouring ranges are also merged if their prefixes differ only in the last byte. That leaves room for
-//!   quiet ranges, and keeps the search short.
+//! - Above `RANGES_MAX` ranges, the two neighbours with the longest common prefix are merged into
+//!   one range that covers that prefix: `user/1` and `user/2` become `user/`. This groups related
+//!   keys without knowing their separator.
+//! - Two busy neighbouring ranges are also merged if their prefixes differ only in the last byte.
+//!   That leaves room for quiet ranges, and keeps the search short.
 //!
 //! # Invariants
 //!
@@ -19,17 +22,18 @@ use super::{LoggedChange, each};
 use alloc::vec::Vec;
 use core::ops::Range;
 
-/// The number of leading key bytes that the archive compares. Keys that agree in these bytes are always in the same key
-/// range.
+/// The number of leading key bytes that the archive compares. Keys that agree in these bytes are
+/// always in the same key range.
 const SORTED_BYTES: usize = 32;
 const RANGES_MAX: usize = 64;
-/// The size limit of one range's changes, in bytes. A range that would exceed it discards its older half.
+/// The size limit of one range's changes, in bytes. A range that would exceed it discards its older
+/// half.
 const RANGE_BYTES_MAX: usize = 8 << 10;
 /// The size limit of all archived changes together, in bytes.
 pub(super) const BYTES_MAX: usize = RANGES_MAX * RANGE_BYTES_MAX;
 
-/// The first bytes of a key, padded and read as big-endian integers. These sort in the same order as the bytes, but
-/// compare faster.
+/// The first bytes of a key, padded and read as big-endian integers. These sort in the same order
+/// as the bytes, but compare faster.
 type SortKey = (u128, u128);
 
 #[derive(Default)]
@@ -66,8 +70,8 @@ impl Archive {
         self.join_if_siblings(at);
     }
 
-    /// Returns the changes to keys with `prefix`, in order, starting at change `number`. Returns `None` if some may
-    /// have been discarded.
+    /// Returns the changes to keys with `prefix`, in order, starting at change `number`. Returns
+    /// `None` if some may have been discarded.
     pub(super) fn since(&self, number: u64, prefix: &[u8]) -> Option<Vec<LoggedChange<'_>>> {
         let ranges = &self.ranges[self.touching(sort_key(prefix, 0), sort_key(prefix, u8::MAX))];
         if ranges.iter().any(|range| range.forgotten >= number) {
@@ -100,9 +104,9 @@ impl Archive {
         assert!(self.ranges.len() <= RANGES_MAX, "ranges are bounded");
     }
 
-    /// Merges the range at index `at` with the previous range if the two are busy siblings. A range is busy if it has
-    /// already discarded changes. Two ranges are siblings if each one's key prefix is at most one byte longer than the
-    /// prefix that they share.
+    /// Merges the range at index `at` with the previous range if the two are busy siblings. A range
+    /// is busy if it has already discarded changes. Two ranges are siblings if each one's key
+    /// prefix is at most one byte longer than the prefix that they share.
     #[cold]
     fn join_if_siblings(&mut self, at: usize) {
         let Some([left, right]) = at.checked_sub(1).and_then(|first| self.ranges.get(first..=at))
@@ -115,9 +119,10 @@ impl Archive {
             return;
         }
         let prefix = &bytes_of(left.low)[..length];
-        // Choose how wide the merged range is. If the common prefix ends inside an identifier (`log/17`, `log/18`),
-        // cover the whole prefix, because `log/19` is likely to follow. If it ends at a separator (`log/1`, `log/2`),
-        // cover only the two ranges, to leave out unrelated keys such as `log/level`.
+        // Choose how wide the merged range is. If the common prefix ends inside an identifier
+        // (`log/17`, `log/18`), cover the whole prefix, because `log/19` is likely to follow. If it
+        // ends at a separator (`log/1`, `log/2`), cover only the two ranges, to leave out unrelated
+        // keys such as `log/level`.
         match prefix.last().is_some_and(u8::is_ascii_alphanumeric) {
             true => self.join_prefix(prefix),
             false => self.join(left.low, right.high),

@@ -3,7 +3,8 @@ use alloc::format;
 use alloc::string::String;
 use wire::random::Random;
 
-/// A change log and its reference model, a list of every changed key. Change number `n` has the key `keys[n - 1]`.
+/// A change log and its reference model, a list of every changed key. Change number `n` has the key
+/// `keys[n - 1]`.
 #[derive(Default)]
 struct Modelled {
     changes: Changes,
@@ -18,8 +19,8 @@ impl Modelled {
         number
     }
 
-    /// True if the log still has all changes to keys with `prefix` from change number `since` on. If so, asserts that
-    /// they match the model.
+    /// True if the log still has all changes to keys with `prefix` from change number `since` on.
+    /// If so, asserts that they match the model.
     fn knows(&self, since: u64, prefix: &str) -> bool {
         let Some(reported) = self.changes.since(since, prefix.as_bytes()) else { return false };
         let reported = reported.filter(|change| change.key.starts_with(prefix.as_bytes()));
@@ -84,8 +85,8 @@ fn a_quiet_prefix_outlasts_the_traffic_of_other_keys() {
 fn no_change_is_left_out_whatever_the_keys_are() {
     for seed in 0..2 {
         let (mut it, mut random) = (Modelled::default(), Random::new(seed));
-        // Generates a random key. Some characters are rare, so that some prefixes seldom change. Some keys differ only
-        // after the leading bytes that the archive compares.
+        // Generates a random key. Some characters are rare, so that some prefixes seldom change.
+        // Some keys differ only after the leading bytes that the archive compares.
         let key = |random: &mut Random| -> String {
             let mut character =
                 || b"a/1b:\0c2"[random.u32(1..).leading_zeros() as usize % 8] as char;

@@ -1,26 +1,26 @@
 //! Compaction: makes the memory of removed entries usable for entries of other sizes.
 //!
-//! Each cache entry is stored in a *block*, and blocks of one size are allocated together as a *chunk*. A key and value
-//! that do not fit the block have their own allocation. A *size class* is a block size, or one of the allocator's
-//! sizes.
+//! Each cache entry is stored in a *block*, and blocks of one size are allocated together as a
+//! *chunk*. A key and value that do not fit the block have their own allocation. A *size class* is
+//! a block size, or one of the allocator's sizes.
 //!
-//! The memory of a removed entry can be reused only by the same size class, as long as any other entry remains in its
-//! chunk or allocator page. If value sizes drift and a few entries of each size survive, each class would keep its peak
-//! memory for ever.
+//! The memory of a removed entry can be reused only by the same size class, as long as any other
+//! entry remains in its chunk or allocator page. If value sizes drift and a few entries of each
+//! size survive, each class would keep its peak memory for ever.
 //!
 //! # How it works
 //!
 //! - For each class, [`Idle`] counts the bytes that were freed and not reused.
-//! - An allocation that finds no idle memory in its class grows the heap. If an eighth of the budget is idle in other
-//!   classes, a sweep over all entries begins.
-//! - The sweep reallocates the surviving entries of those classes, so that they are contiguous and their old pages
-//!   become free. A chunk with free blocks is *packed*: it keeps only the blocks in use. Every entry keeps its slot,
-//!   which is its index in `Blocks`.
-//! - The sweep advances by eight bytes for each byte of heap growth. So it ends before the heap has grown by another
-//!   eighth of the budget.
+//! - An allocation that finds no idle memory in its class grows the heap. If an eighth of the
+//!   budget is idle in other classes, a sweep over all entries begins.
+//! - The sweep reallocates the surviving entries of those classes, so that they are contiguous and
+//!   their old pages become free. A chunk with free blocks is *packed*: it keeps only the blocks in
+//!   use. Every entry keeps its slot, which is its index in `Blocks`.
+//! - The sweep advances by eight bytes for each byte of heap growth. So it ends before the heap has
+//!   grown by another eighth of the budget.
 //!
-//! A split removes every second entry, so it ends with a sweep in the background. A split that waits for memory starts
-//! such sweeps too.
+//! A split removes every second entry, so it ends with a sweep in the background. A split that
+//! waits for memory starts such sweeps too.
 //!
 //! None of this is replicated. A steady mix of sizes causes no sweep.
 
@@ -28,11 +28,14 @@ use super::cost::allocated;
 use super::{BLOCK_ALIGN, Blocks, CHUNK, INLINE_CAPACITIES};
 use alloc::boxed::Box;
 
-/// A compaction sweep begins when the memory that was freed and not reused exceeds `1 / IDLE_PART` of the budget.
+/// A compaction sweep begins when the memory that was freed and not reused exceeds `1 / IDLE_PART`
+/// of the budget.
 const IDLE_PART: u64 = 8;
-/// The number of size classes: one for each block size, then four for each power of two up to the largest value size.
+/// The number of size classes: one for each block size, then four for each power of two up to the
+/// largest value size.
 const CLASSES: usize = INLINE_CAPACITIES.len() + 4 * 21;
-/// The minimum number of free blocks at which compaction reallocates a chunk without its free blocks.
+/// The minimum number of free blocks at which compaction reallocates a chunk without its free
+/// blocks.
 const PACKED_FROM: u32 = 4;
 
 /// Counts of the bytes that were freed and not yet reused, by size class.
@@ -51,7 +54,8 @@ struct Sweep {
     slot: usize,
     /// The bytes that the sweep may still copy or inspect. The last step may make this negative.
     credit: i64,
-    /// False while no more chunks may be packed. A packed chunk has a new size, so it cannot reuse the memory of other chunks.
+    /// False while no more chunks may be packed. A packed chunk has a new size, so it cannot reuse
+    /// the memory of other chunks.
     packs: bool,
 }
 
@@ -95,8 +99,8 @@ impl Idle {
         self.bytes += class.bytes;
     }
 
-    /// Starts a compaction sweep, and resets the idle byte counts of the size classes that it covers. Together, those
-    /// classes have at least half of all idle bytes.
+    /// Starts a compaction sweep, and resets the idle byte counts of the size classes that it
+    /// covers. Together, those classes have at least half of all idle bytes.
     fn begin_sweep(&mut self) -> Sweep {
         let (least, mut classes) = (self.bytes / (2 * CLASSES as u64), 0);
         for (number, idle) in self.by_class.iter_mut().enumerate() {
@@ -117,7 +121,8 @@ impl Sweep {
 }
 
 impl Blocks {
-    /// Records an allocation. If the allocation grows the heap, does compaction work in proportion to the growth.
+    /// Records an allocation. If the allocation grows the heap, does compaction work in proportion
+    /// to the growth.
     #[inline]
     pub(super) fn on_allocated(&mut self, class: Class) {
         let idle = &mut self.idle;
@@ -135,8 +140,8 @@ impl Blocks {
         self.idle = Idle { by_class: [0; CLASSES], bytes: 0, sweep, ..self.idle };
     }
 
-    /// Advances the sweep in progress by about `bytes`. Returns true if it is unfinished. Unless `may_grow`, it frees less,
-    /// but needs no more memory meanwhile.
+    /// Advances the sweep in progress by about `bytes`. Returns true if it is unfinished. Unless
+    /// `may_grow`, it frees less, but needs no more memory meanwhile.
     pub(in crate::machine::cache) fn compact(&mut self, bytes: u64, may_grow: bool) -> bool {
         if let Some(sweep) = &mut self.idle.sweep {
             sweep.packs = may_grow;
@@ -162,9 +167,10 @@ impl Blocks {
         }
     }
 
-    /// Advances the compaction sweep past one entry, and returns the work done, in bytes. Up to two allocations move to
-    /// new memory, each only if its size class is in `sweep.classes`. One is the entry's `spilled` key and value. The
-    /// other is the `EntryChunk` that contains the entry, which moves when the sweep reaches the chunk's first entry.
+    /// Advances the compaction sweep past one entry, and returns the work done, in bytes. Up to two
+    /// allocations move to new memory, each only if its size class is in `sweep.classes`. One is
+    /// the entry's `spilled` key and value. The other is the `EntryChunk` that contains the entry,
+    /// which moves when the sweep reaches the chunk's first entry.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
         let (number, from) = (sweep.slot / CHUNK, sweep.slot % CHUNK);
         let ahead = self.chunks[number].taken >> from;
@@ -204,8 +210,8 @@ mod tests {
 
     const BUDGET: u64 = 1 << 20;
 
-    /// Fills three quarters of the budget with values of `length` bytes. Each value repeats the low byte of its slot
-    /// index.
+    /// Fills three quarters of the budget with values of `length` bytes. Each value repeats the low
+    /// byte of its slot index.
     fn fill(blocks: &mut Blocks, length: usize) -> Vec<u32> {
         let insert = |_| {
             let slot = blocks.insert(b"k", &vec![0; length], 1, Elapsed::MAX, Charge::FLAT);

@@ -9,13 +9,15 @@
 //! | its places in the table and in the order of eviction | 48 |
 //! | the timer of a TTL | 48 |
 //!
-//! A block is the fixed-size piece of memory in which an entry is stored. An overwrite keeps the block, so its size
-//! cannot be derived from the current value, and is replicated as the entry's `Charge`.
+//! A block is the fixed-size piece of memory in which an entry is stored. An overwrite keeps the
+//! block, so its size cannot be derived from the current value, and is replicated as the entry's
+//! `Charge`.
 //!
 //! An entry that was last written below `Level::EVICTION_CONTROL` costs its key, its value and
 //! [`ENTRY_OVERHEAD_BYTES`]. Raising the level therefore changes no cost, and evicts nothing.
 //!
-//! These numbers decide which writes a no-eviction namespace refuses, so changing one requires a new feature level.
+//! These numbers decide which writes a no-eviction namespace refuses, so changing one requires a
+//! new feature level.
 
 use super::{BLOCK_ALIGN, INLINE_CAPACITIES, size_for};
 use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
@@ -27,33 +29,38 @@ use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
 /// - 8 for the S3-FIFO table of recently evicted keys (ghosts).
 /// - 2 for its share of the chunk header.
 const INDEX_BYTES: u64 = 48;
-/// The bytes charged for a TTL timer. This is twice a timer's 24 bytes, because timers are in a B-tree, whose nodes
-/// stay half full when deadlines are inserted in increasing order.
+/// The bytes charged for a TTL timer. This is twice a timer's 24 bytes, because timers are in a
+/// B-tree, whose nodes stay half full when deadlines are inserted in increasing order.
 pub(in crate::machine::cache) const TIMER_BYTES: u64 = 48;
 
-/// The block size that an entry is charged for, in multiples of 64 bytes; 0 = the entry is charged the flat overhead.
+/// The block size that an entry is charged for, in multiples of 64 bytes; 0 = the entry is charged
+/// the flat overhead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine::cache) struct Charge(u8);
 
 impl Charge {
-    /// The charge of an entry that was last written while the feature level was below `Level::EVICTION_CONTROL`.
+    /// The charge of an entry that was last written while the feature level was below
+    /// `Level::EVICTION_CONTROL`.
     pub(in crate::machine::cache) const FLAT: Charge = Charge(0);
 
-    /// Returns an entry's charge after a write whose key and value total `bytes`. An entry that is already charged for
-    /// a block size keeps that charge. A new entry, or one from an older feature level, has [`Charge::FLAT`], and is
-    /// from now on charged for the block size that `size_for` chooses.
+    /// Returns an entry's charge after a write whose key and value total `bytes`. An entry that is
+    /// already charged for a block size keeps that charge. A new entry, or one from an older
+    /// feature level, has [`Charge::FLAT`], and is from now on charged for the block size that
+    /// `size_for` chooses.
     #[inline]
     pub(in crate::machine::cache) fn after_write(self, bytes: usize) -> Charge {
         if self == Charge::FLAT { Charge(size_for(bytes) as u8 + 1) } else { self }
     }
 
-    /// Returns the index of the charged block size in [`INLINE_CAPACITIES`], or `None` for a flat charge.
+    /// Returns the index of the charged block size in [`INLINE_CAPACITIES`], or `None` for a flat
+    /// charge.
     #[inline]
     pub(in crate::machine::cache) fn size(self) -> Option<usize> {
         usize::from(self.0).checked_sub(1)
     }
 
-    /// Returns the bytes that count against the cache budget for an entry whose key and value total `bytes`.
+    /// Returns the bytes that count against the cache budget for an entry whose key and value total
+    /// `bytes`.
     #[inline]
     pub(in crate::machine::cache) fn cost(self, bytes: usize, has_ttl: bool) -> u64 {
         if self == Charge::FLAT {
@@ -77,12 +84,14 @@ impl Charge {
     }
 }
 
-/// The cost, at the newest feature level, of a new entry without a TTL whose key and value have `bytes` in total.
+/// The cost, at the newest feature level, of a new entry without a TTL whose key and value have
+/// `bytes` in total.
 pub fn new_entry_cost(bytes: usize) -> u64 {
     Charge::FLAT.after_write(bytes).cost(bytes, false)
 }
 
-/// Rounds `bytes` up to the allocator's size class. There are four classes for each power of two, at most 64 KiB apart.
+/// Rounds `bytes` up to the allocator's size class. There are four classes for each power of two,
+/// at most 64 KiB apart.
 #[inline]
 pub(in crate::machine::cache) fn allocated(bytes: usize) -> usize {
     let step = 1 << (bytes | 64).ilog2().min(18) >> 2;

@@ -1,16 +1,16 @@
 //! The memory layout of a [`CacheEntry`]: one aligned block with its metadata, key and value.
 //!
 //! - A block is one to four CPU cache lines. A new entry gets the smallest block that it fits in.
-//! - The key and value get a separate allocation if they are too large for any block, or if a later write makes them
-//!   too large for the entry's block.
+//! - The key and value get a separate allocation if they are too large for any block, or if a later
+//!   write makes them too large for the entry's block.
 //! - A *chunk* is one allocation of up to `CHUNK` blocks of the same size. An empty chunk is freed.
 //!
-//! An entry's *slot* is its index in `Blocks`, and identifies a chunk and a block within it. Timers and the eviction
-//! order refer to an entry by slot, so the slot never changes, although compaction may change the entry's address. The
-//! slots of a freed chunk can be reused for any block size.
+//! An entry's *slot* is its index in `Blocks`, and identifies a chunk and a block within it. Timers
+//! and the eviction order refer to an entry by slot, so the slot never changes, although compaction
+//! may change the entry's address. The slots of a freed chunk can be reused for any block size.
 //!
-//! An entry that shrinks keeps its block, and is charged for it ([`cost`]). [`compaction`] reclaims the chunks and
-//! allocator pages that a few surviving entries pin.
+//! An entry that shrinks keeps its block, and is charged for it ([`cost`]). [`compaction`] reclaims
+//! the chunks and allocator pages that a few surviving entries pin.
 
 mod compaction;
 pub(in crate::machine) mod cost;
@@ -56,8 +56,9 @@ pub(super) struct CacheEntry<Room: ?Sized = [u8]> {
     key_length: u16,
     /// The index of the entry's pool, derived from the key and version.
     pub(super) pool: u8,
-    /// The entry's read count (low two bits), and a stamp that shows how [recently](crate::machine::cache::recency) it
-    /// was used. Under LRU, it is the [generation](crate::machine::cache::ages) of its last use. Not replicated.
+    /// The entry's read count (low two bits), and a stamp that shows how
+    /// [recently](crate::machine::cache::recency) it was used. Under LRU, it is the
+    /// [generation](crate::machine::cache::ages) of its last use. Not replicated.
     pub(super) reads: Cell<u8>,
     pub(super) charge: Charge,
     /// The number of inline bytes in use.
@@ -100,8 +101,9 @@ impl CacheEntry {
         self.inline.len() / BLOCK_ALIGN
     }
 
-    /// Keeps the first `kept` bytes of the current value, and appends `value` to them. Returns `None` if that was done
-    /// in place. Returns `Some` if memory was reallocated, which the caller must report to [`Blocks::on_resized`].
+    /// Keeps the first `kept` bytes of the current value, and appends `value` to them. Returns
+    /// `None` if that was done in place. Returns `Some` if memory was reallocated, which the caller
+    /// must report to [`Blocks::on_resized`].
     #[inline]
     pub(super) fn set_value(&mut self, kept: usize, value: &[u8]) -> Option<Resized> {
         let from = usize::from(self.key_length) + kept;
@@ -124,15 +126,16 @@ impl CacheEntry {
         self.used = u8::try_from(from + bytes.len()).expect("the inline capacity fits a u8");
     }
 
-    /// The slow path of [`CacheEntry::set_value`], for a value that does not fit the current allocation.
+    /// The slow path of [`CacheEntry::set_value`], for a value that does not fit the current
+    /// allocation.
     fn resize(&mut self, kept: usize, value: &[u8]) {
         assert!(kept == 0 || kept == self.value().len(), "all of the value is kept, or nothing");
         let from = usize::from(self.key_length) + kept;
         match self.spilled.take() {
             None => self.spilled = Some([&self.inline[..from], value].concat().into()),
             Some(spilled) if kept == 0 => self.fill(&spilled[..from], value),
-            // Resize the existing allocation. The allocator can usually grow it in place, so a small append does not
-            // copy a large value.
+            // Resize the existing allocation. The allocator can usually grow it in place, so a
+            // small append does not copy a large value.
             Some(spilled) => {
                 let mut bytes = spilled.into_vec();
                 bytes.reserve_exact(value.len());
@@ -153,7 +156,8 @@ impl CacheEntry {
         }
     }
 
-    /// Prefetches the entry's block. The return value exists only to keep the loads from being optimized away.
+    /// Prefetches the entry's block. The return value exists only to keep the loads from being
+    /// optimized away.
     #[inline]
     pub(super) fn touch_block(&self) -> u8 {
         INLINE_CAPACITIES
@@ -162,8 +166,8 @@ impl CacheEntry {
             .fold(0, |all, byte| all ^ byte)
     }
 
-    /// Prefetches both ends of the separately allocated key and value. The return value exists only to keep the loads
-    /// from being optimized away.
+    /// Prefetches both ends of the separately allocated key and value. The return value exists only
+    /// to keep the loads from being optimized away.
     #[inline]
     pub(super) fn touch_spilled(&self) -> u8 {
         if let Some([first, .., last]) = self.spilled.as_deref() { first ^ last } else { 0 }
@@ -181,11 +185,12 @@ impl Row for CacheEntry {
 /// The storage for cache entries, indexed by slot.
 pub(super) struct Blocks {
     chunks: Vec<EntryChunk>,
-    /// For each block size, the indices of the `chunks` that have a free block. New entries go to the lowest index, so
-    /// that the chunks with high indices tend to become empty and can be freed.
+    /// For each block size, the indices of the `chunks` that have a free block. New entries go to
+    /// the lowest index, so that the chunks with high indices tend to become empty and can be
+    /// freed.
     open: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
-    /// For each block size, the indices of the packed chunks, which have only the blocks that were in use at
-    /// compaction.
+    /// For each block size, the indices of the packed chunks, which have only the blocks that were
+    /// in use at compaction.
     packed: [BTreeSet<usize>; INLINE_CAPACITIES.len()],
     /// The indices of freed chunks, for reuse.
     unused: Vec<usize>,
@@ -260,8 +265,8 @@ impl<const ROOM: usize> ChunkBlocks for PackedBlocks<ROOM> {
     }
 }
 
-/// Allocates a chunk's blocks, with an entry for each set bit of `taken`. If `packs` is true, no memory is allocated
-/// for the free blocks.
+/// Allocates a chunk's blocks, with an entry for each set bit of `taken`. If `packs` is true, no
+/// memory is allocated for the free blocks.
 fn blocks_of<const ROOM: usize>(
     taken: u64,
     packs: bool,
@@ -296,7 +301,8 @@ fn free_block<const ROOM: usize>() -> CacheEntry<[u8; ROOM]> {
     }
 }
 
-/// The index of the smallest block size that holds `bytes` of key and value inline, or 0 if none does.
+/// The index of the smallest block size that holds `bytes` of key and value inline, or 0 if none
+/// does.
 #[inline]
 pub(super) fn size_for(bytes: usize) -> usize {
     INLINE_CAPACITIES.iter().position(|inline| bytes <= *inline).unwrap_or(0)
@@ -356,7 +362,8 @@ impl Blocks {
         }
     }
 
-    /// Reallocates a chunk: with only the blocks in use if `packs` is true, and otherwise with all its blocks.
+    /// Reallocates a chunk: with only the blocks in use if `packs` is true, and otherwise with all
+    /// its blocks.
     fn move_chunk(&mut self, number: usize, size: usize, packs: bool) {
         let EntryChunk { taken, blocks } = &mut self.chunks[number];
         let blocks = blocks.as_mut().expect("a chunk in use has blocks");
@@ -371,7 +378,8 @@ impl Blocks {
     }
 
     fn open_chunk(&mut self, size: usize) -> usize {
-        // Prefer expanding a compacted chunk back to full size over adding a chunk, so that slot numbers stay bounded.
+        // Prefer expanding a compacted chunk back to full size over adding a chunk, so that slot
+        // numbers stay bounded.
         if let Some(&number) = self.packed[size].first() {
             self.move_chunk(number, size, false);
             return number;
@@ -413,8 +421,8 @@ impl Blocks {
         self.len -= 1;
     }
 
-    /// Frees as many entries as the work budget `slice` allows, highest slots first. The storage is unusable
-    /// afterwards. Returns true once no entry is left.
+    /// Frees as many entries as the work budget `slice` allows, highest slots first. The storage is
+    /// unusable afterwards. Returns true once no entry is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while let Some(chunk) = self.chunks.last() {
             if chunk.taken == 0 {

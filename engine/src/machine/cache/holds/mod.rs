@@ -1,14 +1,17 @@
 //! Holds, with which a gateway runs an atomic group that is too large for one log entry.
 //!
-//! A hold covers the keys of one Redis database that share a hash tag, and only its owner can use them. The owner reads them
-//! in any number of requests, stages writes in bounded entries, and commits. Ticks then apply the writes, and end the hold.
+//! A hold covers the keys of one Redis database that share a hash tag, and only its owner can use
+//! them. The owner reads them in any number of requests, stages writes in bounded entries, and
+//! commits. Ticks then apply the writes, and end the hold.
 //!
 //! # Invariants
 //!
 //! - No reader sees a part of the writes, because the hold lasts until all are applied.
-//! - A committed hold is finished without its owner. Any other hold ends without effect once its owner is silent.
+//! - A committed hold is finished without its owner. Any other hold ends without effect once its
+//!   owner is silent.
 //! - Room is checked when a write is staged, so a commit cannot fail.
-//! - No near cache has a staged key. Staging invalidates it like any write, and the hold prevents a new copy.
+//! - No near cache has a staged key. Staging invalidates it like any write, and the hold prevents a
+//!   new copy.
 
 mod codec;
 
@@ -51,7 +54,8 @@ struct Head {
     session: SessionId,
     /// One of the covered keys.
     name: Arc<[u8]>,
-    /// The time at which the hold ends unless it is renewed or committed, and the latest that it can be.
+    /// The time at which the hold ends unless it is renewed or committed, and the latest that it
+    /// can be.
     until: Elapsed,
     until_max: Elapsed,
     is_committed: bool,
@@ -72,7 +76,8 @@ impl Holds {
         self.all.is_empty()
     }
 
-    /// True if some committed writes are not applied yet. A listing would then miss acknowledged keys.
+    /// True if some committed writes are not applied yet. A listing would then miss acknowledged
+    /// keys.
     pub(super) fn is_applying(&self) -> bool {
         self.all.iter().any(|it| it.head.is_committed)
     }

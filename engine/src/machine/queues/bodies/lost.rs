@@ -1,8 +1,9 @@
-//! Finds, reports and removes the messages whose bodies are lost. Bodies are stored in page files, and are lost if no
-//! readable copy of their page is left.
+//! Finds, reports and removes the messages whose bodies are lost. Bodies are stored in page files,
+//! and are lost if no readable copy of their page is left.
 //!
-//! There is no index from a page to its messages. The leader scans the queues a few messages at a time, and lists the
-//! affected messages in [`PageLoss`] log entries. So each log entry does bounded work.
+//! There is no index from a page to its messages. The leader scans the queues a few messages at a
+//! time, and lists the affected messages in [`PageLoss`] log entries. So each log entry does
+//! bounded work.
 
 use super::BodyAt;
 use crate::machine::ApplyContext;
@@ -19,8 +20,8 @@ const SCANNED_MAX: usize = 8_192;
 /// The maximum number of messages that one log entry removes.
 const REMOVED_MAX: usize = 128;
 
-/// The payload of a [`PAGE_LOST`](crate::entry::kind::PAGE_LOST) entry. It lists messages of one queue that must be
-/// removed because the page with their bodies is lost.
+/// The payload of a [`PAGE_LOST`](crate::entry::kind::PAGE_LOST) entry. It lists messages of one
+/// queue that must be removed because the page with their bodies is lost.
 ///
 /// ```text
 /// page u64 | side u8 | length of the queue's name u32 | the name | id u64...
@@ -76,8 +77,8 @@ pub struct LostMessages {
 }
 
 impl LostMessages {
-    /// Builds the summary from the lost messages' `ids`, which must be in ascending order. Returns `None` if `ids` is
-    /// empty.
+    /// Builds the summary from the lost messages' `ids`, which must be in ascending order. Returns
+    /// `None` if `ids` is empty.
     fn of(
         queue: &[u8],
         side: SubQueue,
@@ -101,14 +102,14 @@ impl fmt::Display for LostMessages {
     }
 }
 
-/// The position of a scan for the messages stored in a page: a queue's slot and a message id. After the last queue, the
-/// scan wraps around.
+/// The position of a scan for the messages stored in a page: a queue's slot and a message id. After
+/// the last queue, the scan wraps around.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct LossCursor(u32, u64);
 
 impl Queues {
-    /// Scans up to `SCANNED_MAX` queues and messages from cursor `at`, and advances the cursor. Returns messages of one
-    /// queue whose bodies are in `page`, or `None` if this call found none.
+    /// Scans up to `SCANNED_MAX` queues and messages from cursor `at`, and advances the cursor.
+    /// Returns messages of one queue whose bodies are in `page`, or `None` if this call found none.
     pub(in crate::machine) fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
         let mut left = SCANNED_MAX;
         while left > 0 && at.0 < self.queues.slots() {
@@ -133,8 +134,8 @@ impl Queues {
         None
     }
 
-    /// Applies a [`PageLoss`] entry by removing the messages that it lists. Skips any message that was removed or moved
-    /// after the leader listed it.
+    /// Applies a [`PageLoss`] entry by removing the messages that it lists. Skips any message that
+    /// was removed or moved after the leader listed it.
     pub(in crate::machine) fn lose(
         &mut self,
         registry: &mut SessionRegistry,
@@ -153,8 +154,8 @@ impl Queues {
         self.advance(registry, queue, context);
     }
 
-    /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has` reports whether a
-    /// body is available.
+    /// Summarizes, for each queue, the messages whose bodies are missing from sealed pages. `has`
+    /// reports whether a body is available.
     pub(in crate::machine) fn bodiless(&self, has: impl Fn(BodyAt) -> bool) -> Vec<LostMessages> {
         let lacks = |at: BodyAt| self.bodies.usage(at.page()).is_some() && !has(at);
         let of_queues = self.queues.iter().filter_map(|(_, row)| {
@@ -169,10 +170,12 @@ impl Queues {
         self.bodies.lost += messages;
     }
 
-    /// The body position of the newest message that `self` and `other` both have, with the same id and arrival time.
+    /// The body position of the newest message that `self` and `other` both have, with the same id
+    /// and arrival time.
     ///
-    /// The Raft logs that produced the two states both contained the entry that added this message. Logs that share an
-    /// entry also share all earlier entries, so the two states agree on every body up to this position.
+    /// The Raft logs that produced the two states both contained the entry that added this message.
+    /// Logs that share an entry also share all earlier entries, so the two states agree on every
+    /// body up to this position.
     pub(in crate::machine) fn last_shared_body(&self, other: &Queues) -> Option<BodyAt> {
         let of_queues = self.queues.iter().filter_map(|(_, row)| {
             let theirs = &other.queues[other.find(&row.name, row.side)?].backlog;

@@ -1,4 +1,5 @@
-//! The queues' rows in a snapshot. Version 10 adds the fields in brackets, and all rows other than queues and messages.
+//! The queues' rows in a snapshot. Version 10 adds the fields in brackets, and all rows other than
+//! queues and messages.
 //!
 //! ```text
 //! common:    room | sealed pages u64 {| lost messages u64} | the open page {| count u32 | count x change} | quota...
@@ -18,10 +19,11 @@
 //! schedule:  number u64 | queue u32 | `Schedule`
 //! ```
 //!
-//! A row refers to its queue by that queue's position in the snapshot. Sealed (full) pages of message bodies are stored
-//! outside the snapshot, which only refers to them. From version 11 on, most messages are stored several to a row
-//! (`runs.rs`). Version 12 adds the fields in braces, and two flags: `is_detached` is the second bit of a group's
-//! `unique` byte, and `keeps_group` that of a message's `suspect` byte. Version 20 adds the fields in angle brackets
+//! A row refers to its queue by that queue's position in the snapshot. Sealed (full) pages of
+//! message bodies are stored outside the snapshot, which only refers to them. From version 11 on,
+//! most messages are stored several to a row (`runs.rs`). Version 12 adds the fields in braces, and
+//! two flags: `is_detached` is the second bit of a group's `unique` byte, and `keeps_group` that of
+//! a message's `suspect` byte. Version 20 adds the fields in angle brackets
 //! (`topics/subscriptions/codec.rs`), and lets several messages refer to one body.
 
 pub(super) mod normal;
@@ -59,8 +61,8 @@ use wire::queues::{Body, Row, SubQueue};
 
 /// The offset of the queue reference in an encoded row.
 const QUEUE_AT: usize = 8;
-/// The number of messages that count as one row against a snapshot step's work budget (`Slice`). Messages are adjacent
-/// in memory, so they are cheaper to write than other rows.
+/// The number of messages that count as one row against a snapshot step's work budget (`Slice`).
+/// Messages are adjacent in memory, so they are cheaper to write than other rows.
 const MESSAGES_PER_ROW: usize = 12;
 
 /// The snapshot tables that store queue state, in the order in which they are written.
@@ -81,9 +83,9 @@ pub(super) struct QueuesWalk {
     level: Level,
     common: Option<Vec<u8>>,
     places: Places,
-    /// `upto` is the highest message id in the snapshot, and `at` is the next (queue slot, id) to write. `saved` keeps
-    /// the original encoding of each message that changed before it was written. It is empty for a message that was added
-    /// meanwhile under a reserved id.
+    /// `upto` is the highest message id in the snapshot, and `at` is the next (queue slot, id) to
+    /// write. `saved` keeps the original encoding of each message that changed before it was
+    /// written. It is empty for a message that was added meanwhile under a reserved id.
     upto: u64,
     at: (u32, u64),
     saved: BTreeMap<(u32, u64), Vec<u8>>,
@@ -108,13 +110,14 @@ impl Places {
         self.count += 1;
     }
 
-    /// Replaces the queue's slot in an encoded row by the queue's position, because slots are local to a replica.
+    /// Replaces the queue's slot in an encoded row by the queue's position, because slots are local
+    /// to a replica.
     pub(super) fn slot_to_position(&self, row: &mut [u8]) {
         put_u32_at(row, QUEUE_AT, self.by_slot[u32_at(row, QUEUE_AT) as usize]);
     }
 
-    /// Writes the next slice of a table to the snapshot. In each row, the queue's slot is replaced by the queue's
-    /// position in the snapshot.
+    /// Writes the next slice of a table to the snapshot. In each row, the queue's slot is replaced
+    /// by the queue's position in the snapshot.
     fn walk<R: table::Row>(
         &self,
         table: &mut Table<R>,
@@ -130,7 +133,8 @@ impl Places {
     }
 }
 
-/// Preserves a row's current state for the snapshot in progress. Must be called before the row changes.
+/// Preserves a row's current state for the snapshot in progress. Must be called before the row
+/// changes.
 #[inline]
 fn save_row<R: table::Row>(table: &mut Table<R>, slot: u32, put: impl FnOnce(&mut Vec<u8>, &R)) {
     if table.owes(slot) {
@@ -198,7 +202,8 @@ impl Queues {
         }
     }
 
-    /// Writes messages in order of queue and id, merging the unchanged ones with those that were saved before a change.
+    /// Writes messages in order of queue and id, merging the unchanged ones with those that were
+    /// saved before a change.
     fn walk_messages(
         &mut self,
         registry: &SessionRegistry,
@@ -254,7 +259,8 @@ impl Queues {
         SliceProgress::Done
     }
 
-    /// Preserves a message's current state for the snapshot in progress. Must be called before the message changes.
+    /// Preserves a message's current state for the snapshot in progress. Must be called before the
+    /// message changes.
     #[inline]
     pub(super) fn save_message(&mut self, registry: &SessionRegistry, message: &QueueMessage) {
         let at = (message.queue, message.handle.id);
@@ -263,7 +269,8 @@ impl Queues {
         }
     }
 
-    /// Keeps a new message out of the snapshot in progress, although its id was reserved before that began.
+    /// Keeps a new message out of the snapshot in progress, although its id was reserved before
+    /// that began.
     pub(super) fn omit_from_snapshot(&mut self, at: (u32, u64)) {
         if at.1 <= self.walk.upto && at >= self.walk.at {
             self.walk.saved.insert(at, Vec::new());
@@ -651,7 +658,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Frees as many rows of a table as the work budget `slice` allows. Returns true once the table is cheap to drop.
+    /// Frees as many rows of a table as the work budget `slice` allows. Returns true once the table
+    /// is cheap to drop.
     pub(in crate::machine) fn free_slice(&mut self, table: QueueTable, slice: &mut Slice) -> bool {
         match table {
             QueueTable::Common => {

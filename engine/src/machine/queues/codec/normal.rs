@@ -1,10 +1,12 @@
-//! Converts the queues' snapshot rows to a normal form that is equal on all replicas, so that they can be hashed.
+//! Converts the queues' snapshot rows to a normal form that is equal on all replicas, so that they
+//! can be hashed.
 //!
 //! The rows as written differ between replicas in two ways:
 //!
-//! - A row refers to its queue by the queue's position in the snapshot. The normal form uses a hash of the queue's row.
-//! - Several messages can share a row (a run, see `runs.rs`), and replicas may end their runs at different messages. In
-//!   the normal form, each message has its own row.
+//! - A row refers to its queue by the queue's position in the snapshot. The normal form uses a hash
+//!   of the queue's row.
+//! - Several messages can share a row (a run, see `runs.rs`), and replicas may end their runs at
+//!   different messages. In the normal form, each message has its own row.
 
 use super::runs::RunReader;
 use super::{QUEUE_AT, QueueTable};
@@ -16,8 +18,8 @@ use xxhash_rust::xxh64::xxh64;
 /// The offset of the first byte after a row's queue reference.
 const AFTER_QUEUE: usize = QUEUE_AT + 4;
 
-/// Converts one snapshot's queue rows to a form that is equal on all replicas. Rows must be passed in the order in
-/// which they were written.
+/// Converts one snapshot's queue rows to a form that is equal on all replicas. Rows must be passed
+/// in the order in which they were written.
 #[derive(Default)]
 pub(in crate::machine) struct QueueRows {
     /// The hash of each queue's snapshot row, in the order of the rows.
@@ -26,8 +28,8 @@ pub(in crate::machine) struct QueueRows {
 }
 
 impl QueueRows {
-    /// Passes a snapshot row to `each` in normalized form. If the row encodes a run of messages, passes each message
-    /// separately.
+    /// Passes a snapshot row to `each` in normalized form. If the row encodes a run of messages,
+    /// passes each message separately.
     pub(in crate::machine) fn normalize(
         &mut self,
         table: QueueTable,

@@ -1,5 +1,6 @@
-//! Runs: snapshot rows that each store several waiting messages of one queue. A message's fields are predicted from the
-//! previous message and only the differences are written, so most messages take a few bytes.
+//! Runs: snapshot rows that each store several waiting messages of one queue. A message's fields
+//! are predicted from the previous message and only the differences are written, so most messages
+//! take a few bytes.
 //!
 //! ```text
 //! run:      0 u64, which is no id | queue u32 | message...
@@ -19,7 +20,8 @@ use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::Put;
 
-/// The maximum number of messages in one run, a sequence of messages that a snapshot encodes together.
+/// The maximum number of messages in one run, a sequence of messages that a snapshot encodes
+/// together.
 const RUN_MESSAGES_MAX: usize = 32;
 const GROUP_DIFFERS: u8 = 1 << 4;
 /// The baseline against which the first message of a run is encoded.
@@ -27,17 +29,17 @@ const BEFORE_FIRST: MessageHandle =
     MessageHandle { id: 0, body: BodyAt(0), pushed: Elapsed::ZERO, group: NIL, packed: 0 };
 
 impl MessageHandle {
-    /// Returns the four numbers that a run encodes for this message: id, body position, push time, and packed size and
-    /// priority. `offset` is added to the id and the body position, so an offset of 1 predicts the next message of the
-    /// same send.
+    /// Returns the four numbers that a run encodes for this message: id, body position, push time,
+    /// and packed size and priority. `offset` is added to the id and the body position, so an
+    /// offset of 1 predicts the next message of the same send.
     fn numbers(&self, offset: u64) -> [u64; 4] {
         [self.id + offset, self.body.0.wrapping_add(offset), self.pushed.0, self.packed.into()]
     }
 }
 
 impl Queues {
-    /// Encodes `first`, and as many of `others` as fit, as one run of messages. Returns the number of messages written
-    /// and the last one's id.
+    /// Encodes `first`, and as many of `others` as fit, as one run of messages. Returns the number
+    /// of messages written and the last one's id.
     pub(in crate::machine::queues) fn put_run(
         &self,
         out: &mut Vec<u8>,
@@ -103,8 +105,8 @@ impl RunReader {
         RunReader(BEFORE_FIRST)
     }
 
-    /// Decodes the next message. Returns its handle with the group unset, and its group's name if the group differs
-    /// from the previous message's.
+    /// Decodes the next message. Returns its handle with the group unset, and its group's name if
+    /// the group differs from the previous message's.
     pub(super) fn next<'a>(
         &mut self,
         from: &mut RowReader<'a>,

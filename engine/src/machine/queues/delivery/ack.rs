@@ -50,8 +50,8 @@ impl Queues {
         Ok(())
     }
 
-    /// Ends or extends several deliveries of a session. Waiters are served only afterwards, so messages that return
-    /// together keep their order.
+    /// Ends or extends several deliveries of a session. Waiters are served only afterwards, so
+    /// messages that return together keep their order.
     pub(in crate::machine::queues) fn ack_or_nack(
         &mut self,
         registry: &mut SessionRegistry,
@@ -120,10 +120,12 @@ impl Queues {
 
     /// Finds the message that is in flight with this `id` and `delivery` number.
     ///
-    /// The visibility timeout or the consumer's session may have expired before its timer has fired. In that case this
-    /// function fails the delivery, as the timer would have, and returns `StaleDelivery`.
+    /// The visibility timeout or the consumer's session may have expired before its timer has
+    /// fired. In that case this function fails the delivery, as the timer would have, and returns
+    /// `StaleDelivery`.
     ///
-    /// If `by`, the caller's session, is given, a delivery to another principal is refused with `NotConsumer`.
+    /// If `by`, the caller's session, is given, a delivery to another principal is refused with
+    /// `NotConsumer`.
     #[inline(always)]
     pub(in crate::machine::queues) fn delivered(
         &mut self,
@@ -143,8 +145,9 @@ impl Queues {
             return Err(Code::MessageUnknown);
         }
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
-            // Report a retained message (acknowledged, and kept in `SubQueue::Kept`) as `MessageUnknown`. The lookup
-            // above returns that code if the message has no `MessageRow`, and having one must not change the answer.
+            // Report a retained message (acknowledged, and kept in `SubQueue::Kept`) as
+            // `MessageUnknown`. The lookup above returns that code if the message has no
+            // `MessageRow`, and having one must not change the answer.
             let is_retained = self.queues[message.queue].side == SubQueue::Kept
                 && registry.level() >= Level::TOPIC_INCARNATIONS;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
@@ -168,15 +171,16 @@ impl Queues {
         Err(Code::StaleDelivery)
     }
 
-    /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller must then serve that
-    /// queue's waiters.
+    /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller
+    /// must then serve that queue's waiters.
     pub(in crate::machine) fn orphan(&mut self, registry: &mut SessionRegistry, id: u64) -> u32 {
         let message = self.message_at(self.message_rows.find(&id).expect("it is in flight"));
         self.fail(registry, message, Event::Orphaned, 0);
         message.queue
     }
 
-    /// Handles the end of a message's visibility timeout, delay or time to live. Returns its queue's slot.
+    /// Handles the end of a message's visibility timeout, delay or time to live. Returns its
+    /// queue's slot.
     pub(in crate::machine::queues) fn message_due(
         &mut self,
         registry: &mut SessionRegistry,
@@ -230,7 +234,8 @@ impl Queues {
         self.record_event(registry, &message, Event::Acked, retained);
     }
 
-    /// Ends a delivery without an acknowledgement. The message returns to its queue or is dead-lettered.
+    /// Ends a delivery without an acknowledgement. The message returns to its queue or is
+    /// dead-lettered.
     pub(in crate::machine::queues) fn fail(
         &mut self,
         registry: &mut SessionRegistry,
@@ -256,9 +261,10 @@ impl Queues {
             extras.failures = extras.failures.saturating_add(1);
             extras.is_suspect |= is_lost;
             let (failures, policy) = (extras.failures, self.queues[queue].policy());
-            // Dead-letter the message once its failures reach `deliveries_max`. After a timeout or a lost consumer
-            // (`is_lost`), do so only if the message was delivered alone (`is_sole`), because another message that was
-            // delivered with it may have hung or crashed the consumer.
+            // Dead-letter the message once its failures reach `deliveries_max`. After a timeout or
+            // a lost consumer (`is_lost`), do so only if the message was delivered alone
+            // (`is_sole`), because another message that was delivered with it may have hung or
+            // crashed the consumer.
             let is_spent = (1..=failures).contains(&policy.deliveries_max) && (!is_lost || is_sole);
             if is_spent || event == Event::Rejected {
                 if policy.on_failure == OnFailure::Bury && group != NIL {
@@ -286,8 +292,8 @@ impl Queues {
         self.link(registry, message);
     }
 
-    /// Returns the state for a message that is delayed until `deadline`. Meanwhile it holds back the later messages of
-    /// its message group, unless the queue's policy has `OnFailure::Skip`.
+    /// Returns the state for a message that is delayed until `deadline`. Meanwhile it holds back
+    /// the later messages of its message group, unless the queue's policy has `OnFailure::Skip`.
     pub(in crate::machine::queues) fn delayed(
         &self,
         queue: u32,
@@ -306,14 +312,16 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
-        // The subscription's filter may reject this message, so it must not become one of its dead letters.
+        // The subscription's filter may reject this message, so it must not become one of its dead
+        // letters.
         if registry.level() >= Level::UNFILTERED_EXPIRY && self.is_unfiltered_copy(&message) {
             return self.discard(&message);
         }
 
-        // A queue without a policy has no dead-letter queue, so discard the message. Otherwise, delivery halts at
-        // `dead_max` dead letters. A partition managed by the topic's coordinator leaves expired messages out of that
-        // count, so cap them here: keep at most `dead_max`, and discard the rest.
+        // A queue without a policy has no dead-letter queue, so discard the message. Otherwise,
+        // delivery halts at `dead_max` dead letters. A partition managed by the topic's coordinator
+        // leaves expired messages out of that count, so cap them here: keep at most `dead_max`, and
+        // discard the rest.
         let partition = self.queues[message.queue].partition.as_ref();
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
@@ -354,8 +362,8 @@ impl Queues {
         let group = self.group_name(message).into();
         let is_grouped = message.handle.group != NIL
             && !self.groups[message.handle.group].group_state.is_detached;
-        // Record that this dead letter keeps its message group in this partition even if the topic grows, so that a
-        // redrive can return the message to its group.
+        // Record that this dead letter keeps its message group in this partition even if the topic
+        // grows, so that a redrive can return the message to its group.
         let keeps_group = is_grouped && self.partition(message.queue).is_managed;
         let mut extras = self.take(message).expect("a dead letter has a history");
         (extras.group, extras.expires, extras.is_suspect) = (group, None, false);
@@ -370,12 +378,12 @@ impl Queues {
     }
 }
 
-/// True if the sessions `by` and `consumer` belong to different principals, neither of them anonymous. Always false
-/// below `Level::PROVISIONAL_GRANTS`.
+/// True if the sessions `by` and `consumer` belong to different principals, neither of them
+/// anonymous. Always false below `Level::PROVISIONAL_GRANTS`.
 ///
-/// The leader also compares the principals before it proposes an acknowledgement, but that is not enough. A client can
-/// guess the receipt of a delivery whose entry is not applied yet, and whose consumer the leader therefore does not
-/// know.
+/// The leader also compares the principals before it proposes an acknowledgement, but that is not
+/// enough. A client can guess the receipt of a delivery whose entry is not applied yet, and whose
+/// consumer the leader therefore does not know.
 #[inline(never)]
 fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
     let (by, consumer) = (registry.principal(by), registry.principal(consumer));

@@ -1,4 +1,5 @@
-//! Message delivery: chooses the next message and its consumer. The code that ends a delivery is in `ack.rs`.
+//! Message delivery: chooses the next message and its consumer. The code that ends a delivery is in
+//! `ack.rs`.
 
 mod ack;
 pub(in crate::machine) mod receipts;
@@ -64,7 +65,8 @@ impl Queues {
             return Verdict::NotYet;
         }
         let found = self.find_cached(name, options.side).ok();
-        // Deliver immediately only if no earlier call is waiting, because a new call must not overtake waiters.
+        // Deliver immediately only if no earlier call is waiting, because a new call must not
+        // overtake waiters.
         let serves = |row: &Queue| {
             row.waitlist.is_empty()
                 && self.serves(row, options)
@@ -95,7 +97,8 @@ impl Queues {
         Verdict::Later(registry.start_wait(self.waitlist(queue, ask), Resource::Queue(queue), wait))
     }
 
-    /// Serves the waiters of a queue and of its sub-queues. Removes the row of a plain queue that is now unused.
+    /// Serves the waiters of a queue and of its sub-queues. Removes the row of a plain queue that
+    /// is now unused.
     #[inline]
     pub(in crate::machine) fn advance(
         &mut self,
@@ -157,8 +160,8 @@ impl Queues {
             && (!options.is_overflow || row.counts.ready >= row.policy().overflow_min.into())
     }
 
-    /// Schedules a deferred job to serve the queue if a message is available for its first waiter. Otherwise cancels
-    /// that job.
+    /// Schedules a deferred job to serve the queue if a message is available for its first waiter.
+    /// Otherwise cancels that job.
     #[inline]
     pub(super) fn update_unserved(&mut self, registry: &mut SessionRegistry, queue: u32) {
         let row = &self.queues[queue];
@@ -199,8 +202,8 @@ impl Queues {
         heads.min_by_key(|head| head.handle.pushed + step * head.handle.priority().into())
     }
 
-    /// Returns the next deliverable message in round-robin order. Searches `priority` first, then the less urgent
-    /// priorities.
+    /// Returns the next deliverable message in round-robin order. Searches `priority` first, then
+    /// the less urgent priorities.
     fn head_from(&self, queue: u32, priority: u8) -> Option<QueueMessage> {
         let row = &self.queues[queue];
         let ungrouped = row.ungrouped.from(u64::from(priority) << ID_BITS).next();
@@ -216,11 +219,12 @@ impl Queues {
         }
     }
 
-    /// Counts the deliverable messages at each priority, up to `most` per priority. The priorities are in no particular
-    /// order.
+    /// Counts the deliverable messages at each priority, up to `most` per priority. The priorities
+    /// are in no particular order.
     ///
-    /// The counts are estimates, because each group that can deliver is assumed to supply as many messages as its
-    /// in-flight limit. The set of priorities is exact: one is listed only if it has a deliverable message.
+    /// The counts are estimates, because each group that can deliver is assumed to supply as many
+    /// messages as its in-flight limit. The set of priorities is exact: one is listed only if it
+    /// has a deliverable message.
     pub(super) fn deliverable(
         &self,
         queue: u32,
@@ -251,8 +255,8 @@ impl Queues {
             .is_some_and(|slot| self.message_rows[slot].expires() <= registry.expiry_clock())
     }
 
-    /// Expires the next message if its time to live has ended but its timer has not fired yet. Returns true if the
-    /// message expired.
+    /// Expires the next message if its time to live has ended but its timer has not fired yet.
+    /// Returns true if the message expired.
     fn expire_next(
         &mut self,
         registry: &mut SessionRegistry,
@@ -266,7 +270,8 @@ impl Queues {
         true
     }
 
-    /// Expires all overdue messages at the head of a queue. Returns false if the step budget ran out.
+    /// Expires all overdue messages at the head of a queue. Returns false if the step budget ran
+    /// out.
     #[cold]
     fn expire_named(
         &mut self,
@@ -286,8 +291,8 @@ impl Queues {
         true
     }
 
-    /// Delivers the next message for a pop request, or several for a receive request. The queue must have a deliverable
-    /// message.
+    /// Delivers the next message for a pop request, or several for a receive request. The queue
+    /// must have a deliverable message.
     #[inline]
     fn deliver(
         &mut self,
@@ -352,7 +357,8 @@ impl Queues {
         Outcome::Deliveries(rows)
     }
 
-    /// Chooses the next message to add to a reply whose first message is `first`, and returns its id.
+    /// Chooses the next message to add to a reply whose first message is `first`, and returns its
+    /// id.
     #[inline(always)]
     fn next_in_reply(&self, first: &QueueMessage, fill: Fill) -> Option<u64> {
         let next = match (fill, first.handle.group) {
@@ -365,8 +371,8 @@ impl Queues {
         next.map(|it| it.handle.id)
     }
 
-    /// True if there is memory to deliver a message. A delivery needs a `MessageRow`. The row is kept if the delivery
-    /// fails, so a redelivery needs no more memory.
+    /// True if there is memory to deliver a message. A delivery needs a `MessageRow`. The row is
+    /// kept if the delivery fails, so a redelivery needs no more memory.
     #[inline]
     fn has_room_for(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
         self.affords_delivery(message.queue)
@@ -380,8 +386,8 @@ impl Queues {
         message_row.is_some_and(|it| it.delivery == number && it.state.stage() == Stage::InFlight)
     }
 
-    /// True if an earlier delivery of the message timed out or lost its consumer. The message may have caused that
-    /// failure, so it is not batched with other messages.
+    /// True if an earlier delivery of the message timed out or lost its consumer. The message may
+    /// have caused that failure, so it is not batched with other messages.
     fn is_suspect(&self, message: &QueueMessage) -> bool {
         self.extras(message).is_some_and(|it| it.is_suspect)
     }

@@ -1,13 +1,13 @@
-//! Receipts: the per-message results of a call that acts on several messages, in the compact form that the caller's
-//! session stores.
+//! Receipts: the per-message results of a call that acts on several messages, in the compact form
+//! that the caller's session stores.
 
 use crate::machine::queues::Queues;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use wire::queues::Receipt;
 
-/// An immutable list of receipts. Usually the ids are consecutive and all `number` fields are equal, and such a list is
-/// stored without allocating. Cloning never allocates.
+/// An immutable list of receipts. Usually the ids are consecutive and all `number` fields are
+/// equal, and such a list is stored without allocating. Cloning never allocates.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Receipts(Packed);
 
@@ -54,8 +54,8 @@ impl Receipts {
 }
 
 impl Queues {
-    /// Calls `gather` with an empty scratch buffer, and returns the receipts that it appended. The buffer is reused
-    /// between calls.
+    /// Calls `gather` with an empty scratch buffer, and returns the receipts that it appended. The
+    /// buffer is reused between calls.
     #[inline]
     pub(in crate::machine::queues) fn gather(
         &mut self,

@@ -7,8 +7,9 @@ use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 
 impl Queues {
-    /// Makes every message in flight ready again after a restore. The consumers are not at fault, so no delivery counts
-    /// as a failure, either for the delivery limit or for the circuit breaker.
+    /// Makes every message in flight ready again after a restore. The consumers are not at fault,
+    /// so no delivery counts as a failure, either for the delivery limit or for the circuit
+    /// breaker.
     pub(in crate::machine) fn return_deliveries(
         &mut self,
         registry: &mut SessionRegistry,

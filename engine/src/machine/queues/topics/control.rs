@@ -1,4 +1,5 @@
-//! Control messages: the cross-shard messages between a topic's coordinator (partition 0) and its other partitions.
+//! Control messages: the cross-shard messages between a topic's coordinator (partition 0) and its
+//! other partitions.
 //!
 //! ```text
 //! message:  kind u8 | topic | place u32 | what the kind adds
@@ -31,7 +32,8 @@ const ADOPT_SUBSCRIBED: u8 = 0x87;
 const FETCH: u8 = 0x88;
 const CHANGES: u8 = 0x89;
 
-/// A control message between a topic's coordinator (partition 0) and one of the topic's other partitions.
+/// A control message between a topic's coordinator (partition 0) and one of the topic's other
+/// partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::machine) struct Control<'a> {
     pub(in crate::machine::queues) topic: &'a [u8],
@@ -43,14 +45,15 @@ pub(in crate::machine) struct Control<'a> {
 pub(in crate::machine::queues) enum Verb<'a> {
     /// Asks the receiver to reserve the new partition's name, unless another queue uses it.
     Reserve { attempt: u64 },
-    /// Asks the partition to stop accepting messages before its deletion. It refuses if it has messages or schedules.
+    /// Asks the partition to stop accepting messages before its deletion. It refuses if it has
+    /// messages or schedules.
     Seal { attempt: u64 },
-    /// Announces that the partition belongs to the topic, with this policy. If `Reserve` or `Seal` had blocked new
-    /// messages, the partition accepts messages again. `subscriptions` is the version of the last change of the
-    /// topic's subscriptions, or 0 if there was none.
+    /// Announces that the partition belongs to the topic, with this policy. If `Reserve` or `Seal`
+    /// had blocked new messages, the partition accepts messages again. `subscriptions` is the
+    /// version of the last change of the topic's subscriptions, or 0 if there was none.
     Adopt { incarnation: u64, version: u64, policy: Policy, subscriptions: u64 },
-    /// Announces that the topic has no such partition. If `Reserve` or `Seal` had blocked new messages to the queue
-    /// with that name, the queue accepts messages again.
+    /// Announces that the topic has no such partition. If `Reserve` or `Seal` had blocked new
+    /// messages to the queue with that name, the queue accepts messages again.
     Release,
     /// The answer to `Reserve` or `Seal`.
     Vote { attempt: u64, refusal: Option<Code> },
@@ -62,7 +65,8 @@ pub(in crate::machine::queues) enum Verb<'a> {
     Changes { incarnation: u64, page: &'a [u8] },
 }
 
-/// The feature level that a shard needs to accept a control message. `None` for any other cross-shard message.
+/// The feature level that a shard needs to accept a control message. `None` for any other
+/// cross-shard message.
 pub fn control_message_level(bytes: &[u8]) -> Option<Level> {
     match *bytes.first()? {
         RESERVE..=INQUIRE => Some(Level::TOPIC_INCARNATIONS),
@@ -182,8 +186,9 @@ impl<'a> Control<'a> {
     }
 }
 
-/// The maximum number of partitions for a topic with this name. A partition's name is the topic's name plus the
-/// partition's index, and must not exceed the length limit. So a long topic name leaves room for fewer digits.
+/// The maximum number of partitions for a topic with this name. A partition's name is the topic's
+/// name plus the partition's index, and must not exceed the length limit. So a long topic name
+/// leaves room for fewer digits.
 pub(in crate::machine::queues) fn partitions_named(topic: &[u8]) -> u32 {
     let fits = |count: &u32| name::is_valid(&partition::name(topic, count - 1));
     [PARTITIONS_MAX, 100, 10].into_iter().find(fits).unwrap_or(1)

@@ -1,27 +1,32 @@
-//! The coordinator of a topic, partition 0. It creates, grows and deletes the topic atomically, and distributes its policy.
+//! The coordinator of a topic, partition 0. It creates, grows and deletes the topic atomically, and
+//! distributes its policy.
 //!
 //! # How it works
 //!
 //! Creation, growth and deletion are two-phase commits over control messages (`control.rs`):
 //!
 //! 1. The call starts a [`Change`] and is answered `busy`. Its client retries.
-//! 2. Each affected partition votes. If it agrees, it is *held*: the queue with its name accepts no new messages until
-//!    step 4 (`participant.rs`).
-//! 3. Once all partitions have agreed, the retried call commits the change. If a partition has refused, the retried
-//!    call gets that error. If the client does not retry, the change times out.
-//! 4. However the change ended, the coordinator *announces* the result: each partition adopts the policy, or is told
-//!    that it is not part of the topic.
+//! 2. Each affected partition votes. If it agrees, it is *held*: the queue with its name accepts no
+//!    new messages until step 4 (`participant.rs`).
+//! 3. Once all partitions have agreed, the retried call commits the change. If a partition has
+//!    refused, the retried call gets that error. If the client does not retry, the change times
+//!    out.
+//! 4. However the change ended, the coordinator *announces* the result: each partition adopts the
+//!    policy, or is told that it is not part of the topic.
 //!
-//! Any other policy change needs only step 4. Applying a client's call sends no control messages itself. It marks them
-//! as due, and a [`TOPICS`](crate::entry::kind::TOPICS) log entry sends them when the outbox has room.
+//! Any other policy change needs only step 4. Applying a client's call sends no control messages
+//! itself. It marks them as due, and a [`TOPICS`](crate::entry::kind::TOPICS) log entry sends them
+//! when the outbox has room.
 //!
 //! # Invariants
 //!
-//! - A policy includes a new partition only after that partition has agreed in step 2. So no client sends a topic's
-//!   messages to an unrelated queue that happens to have the partition's name.
+//! - A policy includes a new partition only after that partition has agreed in step 2. So no client
+//!   sends a topic's messages to an unrelated queue that happens to have the partition's name.
 //! - A topic is deleted only while all its partitions are empty and held.
-//! - A topic has one change at a time, and the next starts after the result was announced. The outbox preserves that order.
-//! - A partition that is held for a change stays held until the result of that same change is announced.
+//! - A topic has one change at a time, and the next starts after the result was announced. The
+//!   outbox preserves that order.
+//! - A partition that is held for a change stays held until the result of that same change is
+//!   announced.
 
 use super::control::{Control, Verb, partitions_named};
 use super::{Partition, PolicyId};
@@ -43,7 +48,8 @@ pub(in crate::machine::queues) struct Change {
     /// The indices of the partitions that vote on the change.
     pub(in crate::machine::queues) places: Range<u32>,
     pub(in crate::machine::queues) phase: Phase,
-    /// The time of the coordinator's next step: sending the vote requests or, if they were sent, announcing the result.
+    /// The time of the coordinator's next step: sending the vote requests or, if they were sent,
+    /// announcing the result.
     pub(in crate::machine::queues) due: Elapsed,
 }
 
@@ -70,13 +76,13 @@ impl Queues {
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
     }
 
-    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` distinguishes a topic from
-    /// earlier, deleted topics of the same name. Only `on_inquiry` passes one, to recreate a missing topic for a
-    /// partition that is still in use.
+    /// Creates a topic, or changes its policy. Returns the new version. `incarnation` distinguishes
+    /// a topic from earlier, deleted topics of the same name. Only `on_inquiry` passes one, to
+    /// recreate a missing topic for a partition that is still in use.
     ///
     /// # Errors
-    /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the reservation, its error
-    /// code is returned.
+    /// [`Code::Busy`] while new partitions are being reserved. If a new partition refuses the
+    /// reservation, its error code is returned.
     pub(in crate::machine::queues) fn configure_topic(
         &mut self,
         registry: &mut SessionRegistry,
@@ -110,7 +116,8 @@ impl Queues {
         Ok(version)
     }
 
-    /// Makes the coordinator in `queue` announce its policy and the version of its subscriptions soon.
+    /// Makes the coordinator in `queue` announce its policy and the version of its subscriptions
+    /// soon.
     pub(in crate::machine::queues) fn schedule_announcement(
         &mut self,
         registry: &SessionRegistry,
@@ -124,8 +131,8 @@ impl Queues {
     /// Deletes a topic whose partitions are all empty.
     ///
     /// # Errors
-    /// [`Code::Busy`] while the other partitions are voting on the deletion, and [`Code::TopicInUse`] if a partition
-    /// still has a message or a schedule.
+    /// [`Code::Busy`] while the other partitions are voting on the deletion, and
+    /// [`Code::TopicInUse`] if a partition still has a message or a schedule.
     pub(in crate::machine::queues) fn delete_topic(
         &mut self,
         registry: &mut SessionRegistry,
@@ -149,9 +156,10 @@ impl Queues {
         self.delete(registry, queue, context)
     }
 
-    /// Asks the partitions in `places` to vote on a topic change, or checks the vote in progress. Returns `Ok` once all
-    /// have agreed; the caller must then commit the change in the same log entry. If a partition has refused, returns
-    /// its error code. Until the vote is decided, returns `Busy`.
+    /// Asks the partitions in `places` to vote on a topic change, or checks the vote in progress.
+    /// Returns `Ok` once all have agreed; the caller must then commit the change in the same log
+    /// entry. If a partition has refused, returns its error code. Until the vote is decided,
+    /// returns `Busy`.
     fn poll_change(
         &mut self,
         registry: &mut SessionRegistry,
@@ -182,10 +190,10 @@ impl Queues {
         (change.phase, change.due) = (Phase::Ended, change.due.min(registry.clock()));
     }
 
-    /// True if a pending `Change` will announce the topic's policy to the partitions, in which case the caller must not
-    /// announce it too. This is the case for a change in `Phase::Ended`, and for any deletion. Partitions that have
-    /// agreed to a deletion refuse new messages so that they stay empty, and an extra announcement would make them
-    /// accept messages again.
+    /// True if a pending `Change` will announce the topic's policy to the partitions, in which case
+    /// the caller must not announce it too. This is the case for a change in `Phase::Ended`, and
+    /// for any deletion. Partitions that have agreed to a deletion refuse new messages so that they
+    /// stay empty, and an extra announcement would make them accept messages again.
     fn will_announce(&self, topic: &[u8]) -> bool {
         self.changes.get(topic).is_some_and(|it| it.deletes || it.phase == Phase::Ended)
     }
@@ -202,20 +210,21 @@ impl Queues {
         {
             change.phase = refusal.map_or(Phase::Voting { missing: missing - 1 }, Phase::Refused);
             assert!(missing as usize <= change.places.len(), "each partition votes once");
-            // Each vote extends the timeout, so that a change on a slow cluster is not aborted while it makes progress.
+            // Each vote extends the timeout, so that a change on a slow cluster is not aborted
+            // while it makes progress.
             change.due = now + millis(TOPIC_CHANGE_MS_MAX);
         }
     }
 
-    /// Handles a partition's question whether it still belongs to `topic`. `orphan` is the partition's incarnation and
-    /// policy, or `None` if the partition is empty.
+    /// Handles a partition's question whether it still belongs to `topic`. `orphan` is the
+    /// partition's incarnation and policy, or `None` if the partition is empty.
     ///
-    /// If the partition is outside the topic and is not empty, the topic is recreated or grown to include it. A topic
-    /// change takes two calls: one starts the vote, and a later one commits. Normally a client's retry is the later
-    /// call. Here it is the partition's next inquiry.
+    /// If the partition is outside the topic and is not empty, the topic is recreated or grown to
+    /// include it. A topic change takes two calls: one starts the vote, and a later one commits.
+    /// Normally a client's retry is the later call. Here it is the partition's next inquiry.
     ///
-    /// Returns `Release` if the partition stays outside the topic and no change is pending. Otherwise there is no
-    /// reply.
+    /// Returns `Release` if the partition stays outside the topic and no change is pending.
+    /// Otherwise there is no reply.
     pub(in crate::machine::queues) fn on_inquiry(
         &mut self,
         registry: &mut SessionRegistry,
@@ -226,8 +235,9 @@ impl Queues {
     ) -> Option<Verb<'static>> {
         let current = self.coordinator(topic).map(|(_, it)| it.policy);
         if current.is_some_and(|policy| place < policy.partitions) {
-            // The partition still belongs to the topic. It needs no reply, because whatever made it ask (a restore, or
-            // reaching feature level 14) also makes the coordinator announce its policy.
+            // The partition still belongs to the topic. It needs no reply, because whatever made it
+            // ask (a restore, or reaching feature level 14) also makes the coordinator announce its
+            // policy.
             return None;
         }
         let is_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
@@ -246,8 +256,8 @@ impl Queues {
         (!self.changes.contains_key(topic)).then_some(Verb::Release)
     }
 
-    /// Returns the time at which the next [`TOPICS`](crate::entry::kind::TOPICS) log entry is needed, or
-    /// [`Elapsed::MAX`] if no topic work is pending.
+    /// Returns the time at which the next [`TOPICS`](crate::entry::kind::TOPICS) log entry is
+    /// needed, or [`Elapsed::MAX`] if no topic work is pending.
     #[inline]
     pub(in crate::machine) fn topics_due(&self) -> Elapsed {
         if self.due_partitions.is_empty() && self.changes.is_empty() {
@@ -257,8 +267,9 @@ impl Queues {
         self.changes.values().map(|it| it.due).fold(first, Elapsed::min)
     }
 
-    /// Does one piece of due topic work, which sends at most one control message to each partition of a topic. Returns
-    /// false if no work is due. Pending topic changes go first, because clients wait for them.
+    /// Does one piece of due topic work, which sends at most one control message to each partition
+    /// of a topic. Returns false if no work is due. Pending topic changes go first, because clients
+    /// wait for them.
     pub(in crate::machine) fn drive_next(
         &mut self,
         registry: &mut SessionRegistry,
@@ -294,7 +305,8 @@ impl Queues {
             return places.for_each(|place| send(Control { topic, place, verb }));
         }
         self.changes.remove(topic);
-        // Announce the result even if the change timed out, so that the partitions that voted accept messages again.
+        // Announce the result even if the change timed out, so that the partitions that voted
+        // accept messages again.
         self.announce(topic, places.end, send);
     }
 
@@ -308,8 +320,9 @@ impl Queues {
         let (topic, it) = (self.queues[queue].name.clone(), self.partition(queue));
         assert!(it.place == 0, "only partition 0 announces");
         if !it.is_managed {
-            // Below feature level 14, clients copied the policy to the partitions, and may have stopped halfway.
-            // Reissue the policy under a new version, so that it replaces whichever copy each partition has.
+            // Below feature level 14, clients copied the policy to the partitions, and may have
+            // stopped halfway. Reissue the policy under a new version, so that it replaces
+            // whichever copy each partition has.
             let partitions = it.policy.partitions.min(partitions_named(&topic));
             let policy =
                 Policy { partitions, settled: it.policy.settled.min(partitions), ..it.policy };
@@ -323,8 +336,8 @@ impl Queues {
         }
     }
 
-    /// Sends the policy to each of the topic's other partitions. A partition index below `end` that is not part of the
-    /// topic gets `Release` instead.
+    /// Sends the policy to each of the topic's other partitions. A partition index below `end` that
+    /// is not part of the topic gets `Release` instead.
     fn announce(&self, topic: &[u8], end: u32, send: &mut impl FnMut(Control<'_>)) {
         let (queue, current) = self.coordinator(topic).unzip();
         let subscriptions = queue.map_or(0, |queue| self.queues[queue].subscriptions_version());
@@ -340,11 +353,11 @@ impl Queues {
         }
     }
 
-    /// Reconciles topics after a restore from a backup. A topic's partitions may disagree, because the shards were
-    /// backed up at different times and their cross-shard messages are dropped.
+    /// Reconciles topics after a restore from a backup. A topic's partitions may disagree, because
+    /// the shards were backed up at different times and their cross-shard messages are dropped.
     ///
-    /// Pending topic changes are aborted. Every coordinator will announce its policy under a new version, and every
-    /// other partition will ask whether it still belongs to its topic.
+    /// Pending topic changes are aborted. Every coordinator will announce its policy under a new
+    /// version, and every other partition will ask whether it still belongs to its topic.
     pub(in crate::machine) fn reconcile_topics(&mut self, registry: &mut SessionRegistry) {
         self.changes.clear();
         for queue in 0..self.queues.slots() {

@@ -1,5 +1,5 @@
-//! Counts of a partition's dead letters: how many expired, and how many belong to each message group. The counts are
-//! derived from the dead letters, and are not stored in snapshots.
+//! Counts of a partition's dead letters: how many expired, and how many belong to each message
+//! group. The counts are derived from the dead letters, and are not stored in snapshots.
 
 use crate::limits::DEAD_GROUPS_SCANNED_MAX;
 use crate::machine::queues::Queues;
@@ -12,8 +12,8 @@ use wire::queues::{Event, Failure, Row, SubQueue, partition};
 pub(in crate::machine::queues) struct DeadLetters {
     /// The number of messages that were dead-lettered because their time to live ended.
     pub(in crate::machine::queues) expired: u64,
-    /// The number of dead letters in each message group. A group with dead letters stays in this partition, so that a
-    /// redrive finds the group here.
+    /// The number of dead letters in each message group. A group with dead letters stays in this
+    /// partition, so that a redrive finds the group here.
     pub(in crate::machine::queues) groups: BTreeMap<Box<[u8]>, u64>,
 }
 
@@ -37,8 +37,8 @@ impl DeadLetters {
         }
     }
 
-    /// True if a group with dead letters here maps to a partition other than `place`, in a topic of `partitions`
-    /// partitions. Also true if there are too many groups to check.
+    /// True if a group with dead letters here maps to a partition other than `place`, in a topic of
+    /// `partitions` partitions. Also true if there are too many groups to check.
     pub(in crate::machine::queues) fn has_unmigrated_keys(
         &self,
         place: u32,
@@ -50,8 +50,8 @@ impl DeadLetters {
 }
 
 impl Queues {
-    /// Updates the dead-letter counts when a message enters (1) or leaves (-1) `queue`. Does nothing unless `queue` is
-    /// a dead-letter queue.
+    /// Updates the dead-letter counts when a message enters (1) or leaves (-1) `queue`. Does
+    /// nothing unless `queue` is a dead-letter queue.
     pub(in crate::machine::queues) fn count_dead(
         &mut self,
         queue: u32,

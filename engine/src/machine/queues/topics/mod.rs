@@ -1,12 +1,12 @@
-//! Topics. A queue with a policy is a partition of a topic: it has dead letters and a circuit breaker, and may retain
-//! acknowledged messages.
+//! Topics. A queue with a policy is a partition of a topic: it has dead letters and a circuit
+//! breaker, and may retain acknowledged messages.
 //!
-//! From level 14 on, partition 0 coordinates the others (`coordinator.rs`, `participant.rs`) with control messages
-//! (`control.rs`).
+//! From level 14 on, partition 0 coordinates the others (`coordinator.rs`, `participant.rs`) with
+//! control messages (`control.rs`).
 //!
-//! A message's routing key selects its partition. When a topic grows, the policy assigns some keys to the new
-//! partitions. Such a key is *unmigrated* while its old partition still has messages or deduplication ids for it
-//! ([`wire::queues::partition`]).
+//! A message's routing key selects its partition. When a topic grows, the policy assigns some keys
+//! to the new partitions. Such a key is *unmigrated* while its old partition still has messages or
+//! deduplication ids for it ([`wire::queues::partition`]).
 
 pub(in crate::machine) mod control;
 pub(super) mod coordinator;
@@ -33,24 +33,26 @@ use wire::queues::{Event, Halt, Policy, PolicyAction, Row, SubQueue, partition};
 /// The additional state of a queue that is a partition of a topic.
 pub(super) struct Partition {
     pub(super) number: u64,
-    /// The version of the topic's first policy. It distinguishes the topic from earlier, deleted topics of the same
-    /// name, which had lower values. It is 0 if the topic was created below feature level 14.
+    /// The version of the topic's first policy. It distinguishes the topic from earlier, deleted
+    /// topics of the same name, which had lower values. It is 0 if the topic was created below
+    /// feature level 14.
     pub(super) incarnation: u64,
     pub(super) version: u64,
-    /// True if the topic's coordinator (partition 0) set the policy, as it does from feature level 14 on. In a managed
-    /// partition, expired dead letters do not count towards halting delivery. Also, a message group cannot move to
-    /// another partition while it has dead letters in this one.
+    /// True if the topic's coordinator (partition 0) set the policy, as it does from feature level
+    /// 14 on. In a managed partition, expired dead letters do not count towards halting delivery.
+    /// Also, a message group cannot move to another partition while it has dead letters in this
+    /// one.
     pub(super) is_managed: bool,
-    /// The time of the next control message: partition 0 announces its policy, and any other partition asks whether it
-    /// still belongs to the topic. [`Elapsed::MAX`] = never.
+    /// The time of the next control message: partition 0 announces its policy, and any other
+    /// partition asks whether it still belongs to the topic. [`Elapsed::MAX`] = never.
     pub(super) due: Elapsed,
     /// The partition's index in its topic.
     pub(super) place: u32,
     pub(super) policy: Policy,
     pub(super) breaker: Breaker,
-    /// Tracks the routing keys that are still in this partition although the topic has grown and the policy assigns
-    /// them to another. The first value is the highest message id that may have one of these keys. The second is the
-    /// time by which all their deduplication ids have expired.
+    /// Tracks the routing keys that are still in this partition although the topic has grown and
+    /// the policy assigns them to another. The first value is the highest message id that may have
+    /// one of these keys. The second is the time by which all their deduplication ids have expired.
     pub(super) unmigrated_keys: (u64, Elapsed),
     /// The longest deduplication window that the partition has ever had, in milliseconds.
     pub(super) dedup_ms_max: u32,
@@ -58,7 +60,8 @@ pub(super) struct Partition {
     pub(super) armed: Elapsed,
     pub(super) is_halted: bool,
     pub(super) dead: DeadLetters,
-    /// Set if the partition belongs to a subscription. `incarnation`, `version` and `policy` are then the subscription's.
+    /// Set if the partition belongs to a subscription. `incarnation`, `version` and `policy` are
+    /// then the subscription's.
     pub(super) subscription: Option<Box<Subscriber>>,
 }
 
@@ -71,8 +74,9 @@ pub(super) struct PolicyId {
 }
 
 impl Partition {
-    /// Creates a partition whose policy is not yet managed by a coordinator (the topic's partition 0). `due` is zero,
-    /// so the partition starts to exchange control messages as soon as the shard is at feature level 14.
+    /// Creates a partition whose policy is not yet managed by a coordinator (the topic's partition
+    /// 0). `due` is zero, so the partition starts to exchange control messages as soon as the shard
+    /// is at feature level 14.
     pub(super) fn new(number: u64, id: PolicyId, policy: Policy) -> Partition {
         Partition {
             number,
@@ -92,15 +96,16 @@ impl Partition {
         }
     }
 
-    /// True if this partition's topic was created after policy `version` was issued. That version then belongs to an
-    /// earlier, deleted topic with the same name.
+    /// True if this partition's topic was created after policy `version` was issued. That version
+    /// then belongs to an earlier, deleted topic with the same name.
     pub(super) fn is_newer_than(&self, version: u64) -> bool {
         (1..self.incarnation).contains(&version)
     }
 
-    /// True if the policy `id` belongs to another topic of the same name, because this partition's topic was deleted
-    /// and created again. Normally the `incarnation` fields show that. A partition that a client created below feature
-    /// level 14 has none, and counts as replaced if its policy predates the creation of `id`'s topic.
+    /// True if the policy `id` belongs to another topic of the same name, because this partition's
+    /// topic was deleted and created again. Normally the `incarnation` fields show that. A
+    /// partition that a client created below feature level 14 has none, and counts as replaced if
+    /// its policy predates the creation of `id`'s topic.
     pub(super) fn is_replaced_by(&self, id: PolicyId) -> bool {
         match self.is_managed {
             true => self.incarnation != id.incarnation,
@@ -122,7 +127,8 @@ pub(super) struct Breaker {
 impl Breaker {
     const CLOSED: Breaker = Breaker { until: Elapsed::ZERO, is_open: false, ended: 0, failed: 0 };
 
-    /// True if the window has enough deliveries, and their failure rate exceeds the policy's threshold.
+    /// True if the window has enough deliveries, and their failure rate exceeds the policy's
+    /// threshold.
     fn trips(&self, policy: &Policy) -> bool {
         let too_many = self.failed * 100 > self.ended * u64::from(policy.breaker_percent);
         self.ended >= policy.breaker_min.into() && too_many
@@ -162,8 +168,8 @@ impl Queues {
         }
     }
 
-    /// Returns the policy that an `Open` or `Set` request would give to a topic's partition 0. `found` is that
-    /// partition's slot, if it exists.
+    /// Returns the policy that an `Open` or `Set` request would give to a topic's partition 0.
+    /// `found` is that partition's slot, if it exists.
     pub(super) fn requested_policy(
         &self,
         it: &QueueConfigure<'_>,
@@ -177,14 +183,15 @@ impl Queues {
             _ if it.version != known => return Err(Code::TopicChanged),
             _ => decode_policy(it.policy)?,
         };
-        // Refuse the policy if the queue is a partition of another topic, or if the policy would reduce the number of
-        // partitions.
+        // Refuse the policy if the queue is a partition of another topic, or if the policy would
+        // reduce the number of partitions.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
         if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
             return Err(Code::PolicyUnfit);
         }
-        // `settled` is the number of partitions over which all keys have already been spread. Cap it at the current
-        // count, because no key can have moved yet to the partitions that this policy adds.
+        // `settled` is the number of partitions over which all keys have already been spread. Cap
+        // it at the current count, because no key can have moved yet to the partitions that this
+        // policy adds.
         if let Some(queue) = found.filter(|queue| known > 0 || self.has_rows(*queue)) {
             policy.settled = policy.settled.min(self.queues[queue].policy().partitions);
         }
@@ -192,7 +199,8 @@ impl Queues {
         Ok(policy)
     }
 
-    /// True if a queue has messages, groups, schedules or `Memo` records. Records left by a deleted topic do not count.
+    /// True if a queue has messages, groups, schedules or `Memo` records. Records left by a deleted
+    /// topic do not count.
     pub(super) fn has_rows(&self, queue: u32) -> bool {
         let row = &self.queues[queue];
         !row.backlog.is_empty() || row.groups > 0 || row.memos > 0 || self.has_schedules(queue)
@@ -319,7 +327,8 @@ impl Queues {
         }
     }
 
-    /// Counts a finished delivery; `failed` is 1 if it failed. Returns true if the circuit breaker is open.
+    /// Counts a finished delivery; `failed` is 1 if it failed. Returns true if the circuit breaker
+    /// is open.
     pub(super) fn count_for_breaker(
         &mut self,
         registry: &SessionRegistry,
@@ -346,15 +355,17 @@ impl Queues {
         breaker.is_open
     }
 
-    /// Returns the sub-queue slot, the id and the retention deadline of a partition's oldest retained message.
+    /// Returns the sub-queue slot, the id and the retention deadline of a partition's oldest
+    /// retained message.
     fn oldest_retained(&self, row: &Queue) -> Option<(u32, u64, Elapsed)> {
         let retained = row.side(SubQueue::Kept)?;
         let first = self.queues[retained].backlog.first()?;
         Some((retained, first.id, first.pushed + millis(row.policy().retain_ms)))
     }
 
-    /// The deadline for a partition's timer: when its open circuit breaker closes, its oldest retained message expires,
-    /// or it has work as a subscription, whichever is first. The expiry time is rounded up, so that one firing drops many messages.
+    /// The deadline for a partition's timer: when its open circuit breaker closes, its oldest
+    /// retained message expires, or it has work as a subscription, whichever is first. The expiry
+    /// time is rounded up, so that one firing drops many messages.
     pub(super) fn partition_deadline(&self, row: &Queue) -> Elapsed {
         let round = |at: Elapsed| Elapsed(at.0.next_multiple_of(RETENTION_LATE_MS_MAX * 1_000_000));
         let retained = self.oldest_retained(row).map_or(Elapsed::MAX, |(.., until)| round(until));
@@ -379,7 +390,8 @@ impl Queues {
         }
     }
 
-    /// Handles a partition's timer: closes its circuit breaker if due, and drops some expired retained messages.
+    /// Handles a partition's timer: closes its circuit breaker if due, and drops some expired
+    /// retained messages.
     pub(super) fn partition_due(&mut self, registry: &mut SessionRegistry, queue: u32) -> u32 {
         let (now, it) = (registry.clock(), self.partition_mut(queue));
         assert!(core::mem::replace(&mut it.armed, Elapsed::MAX) <= now, "it is due");
@@ -407,16 +419,16 @@ impl Queues {
         it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
     }
 
-    /// Called when a message with `key` is accepted. If the policy assigns the key to another partition, extends
-    /// `Partition::unmigrated_keys` to cover the message.
+    /// Called when a message with `key` is accepted. If the policy assigns the key to another
+    /// partition, extends `Partition::unmigrated_keys` to cover the message.
     pub(super) fn note_key(&mut self, registry: &SessionRegistry, queue: u32, key: &[u8]) {
         if self.is_unmigrated_key(queue, key) {
             self.note_unmigrated_key(registry, queue);
         }
     }
 
-    /// Records that the partition's current messages and deduplication ids may have keys that the policy assigns to
-    /// another partition.
+    /// Records that the partition's current messages and deduplication ids may have keys that the
+    /// policy assigns to another partition.
     fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: u32) {
         let it = self.partition_mut(queue);
         it.unmigrated_keys = (registry.issued(), registry.clock() + millis(it.dedup_ms_max));
@@ -429,7 +441,8 @@ pub(super) fn decode_policy(bytes: &[u8]) -> Result<Policy, Code> {
 }
 
 impl Queues {
-    /// True if the partition or one of its subscriptions may still have a key that the policy assigns to another partition.
+    /// True if the partition or one of its subscriptions may still have a key that the policy
+    /// assigns to another partition.
     pub(super) fn has_unmigrated_keys(&self, row: &Queue, now: Elapsed) -> bool {
         let Some(it) = &row.partition else { return false };
         let ((upto, until), Policy { partitions, settled, .. }) = (it.unmigrated_keys, it.policy);
@@ -444,8 +457,9 @@ impl Queues {
     }
 }
 
-/// True if the dead letters have reached `dead_max`, the limit that halts delivery. If the partition `is_managed`,
-/// messages that were dead-lettered because their TTL expired do not count, as they do not indicate failing consumers.
+/// True if the dead letters have reached `dead_max`, the limit that halts delivery. If the
+/// partition `is_managed`, messages that were dead-lettered because their TTL expired do not count,
+/// as they do not indicate failing consumers.
 fn is_full(dead: &Queue, it: &Partition) -> bool {
     let failed = dead.counts.messages() - if it.is_managed { it.dead.expired } else { 0 };
     failed >= it.policy.dead_max

@@ -1,11 +1,13 @@
-//! The participants of a topic: the partitions other than 0, which follow their coordinator (`coordinator.rs`).
+//! The participants of a topic: the partitions other than 0, which follow their coordinator
+//! (`coordinator.rs`).
 //!
-//! From level 14 on, only control messages create such a partition, change its policy or remove it. A client's request to adopt a policy
-//! or to delete the partition changes nothing, and waits for the coordinator.
+//! From level 14 on, only control messages create such a partition, change its policy or remove it.
+//! A client's request to adopt a policy or to delete the partition changes nothing, and waits for
+//! the coordinator.
 //!
-//! A partition that was restored, or that a client created below level 14, may be an *orphan*: its topic is gone, or
-//! has too few partitions to include it. So such a partition keeps asking the coordinator whether it belongs to the
-//! topic, until it receives a policy or is removed.
+//! A partition that was restored, or that a client created below level 14, may be an *orphan*: its
+//! topic is gone, or has too few partitions to include it. So such a partition keeps asking the
+//! coordinator whether it belongs to the topic, until it receives a policy or is removed.
 
 use super::PolicyId;
 use super::control::{Control, Verb};
@@ -69,8 +71,8 @@ impl Queues {
         reply.map(|verb| Control { topic, place, verb })
     }
 
-    /// Returns the slot of the queue `name` if that queue is a topic partition with index `place`. Returns `None` for
-    /// any other queue.
+    /// Returns the slot of the queue `name` if that queue is a topic partition with index `place`.
+    /// Returns `None` for any other queue.
     fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
         assert!(place > 0, "partition 0 is the coordinator");
         let is_it = |queue: &u32| {
@@ -80,9 +82,9 @@ impl Queues {
         self.queues.find(name).filter(is_it)
     }
 
-    /// True if this queue's name is unavailable for a new partition: the queue is already a partition, or has messages
-    /// or schedules. Waiting consumers do not count. They keep waiting after their topic is deleted, and must not
-    /// prevent its recreation.
+    /// True if this queue's name is unavailable for a new partition: the queue is already a
+    /// partition, or has messages or schedules. Waiting consumers do not count. They keep waiting
+    /// after their topic is deleted, and must not prevent its recreation.
     pub(in crate::machine::queues) fn is_taken(&self, queue: u32) -> bool {
         self.queues[queue].partition.is_some() || self.is_in_use(queue)
     }
@@ -109,8 +111,9 @@ impl Queues {
         Ok(())
     }
 
-    /// Applies the coordinator's policy to a partition, and creates the partition if necessary. No earlier `Reserve` is
-    /// required: after a restore, a partition may be missing although clients already use its name.
+    /// Applies the coordinator's policy to a partition, and creates the partition if necessary. No
+    /// earlier `Reserve` is required: after a restore, a partition may be missing although clients
+    /// already use its name.
     fn adopt(
         &mut self,
         registry: &mut SessionRegistry,
@@ -126,8 +129,9 @@ impl Queues {
         if before.is_some_and(|it| it.place != id.place) {
             return;
         }
-        // Skip the coordinator's policy if the partition already has a newer one, which a client may have set while
-        // this shard was below feature level 14. The coordinator will send the newer policy too.
+        // Skip the coordinator's policy if the partition already has a newer one, which a client
+        // may have set while this shard was below feature level 14. The coordinator will send the
+        // newer policy too.
         if before.is_none_or(|it| it.version <= id.version) {
             if before.is_none_or(|it| it.is_replaced_by(id)) {
                 self.void_memos(registry, queue);
@@ -153,12 +157,14 @@ impl Queues {
         if self.participant(name, place).is_none() {
             self.prune_queue(queue);
         } else if self.delete(registry, queue, context).is_err() {
-            // An orphaned partition that still has messages keeps them, and asks the coordinator again later.
+            // An orphaned partition that still has messages keeps them, and asks the coordinator
+            // again later.
             self.set_due(queue, registry.clock() + millis(ORPHAN_INQUIRY_MS));
         }
     }
 
-    /// Asks the coordinator for the changes of subscriptions that the partition lacks, or else whether it belongs to the topic.
+    /// Asks the coordinator for the changes of subscriptions that the partition lacks, or else
+    /// whether it belongs to the topic.
     pub(in crate::machine::queues) fn inquire(
         &mut self,
         now: Elapsed,
@@ -173,8 +179,9 @@ impl Queues {
         };
         let name = &self.queues[queue].name;
         let topic = partition::topic(name, it.place);
-        // The topic's name is derived from the partition's name. That can fail, because below feature level 14 a client
-        // could turn a queue of any name into a partition. There is then no coordinator to ask, so stop inquiring.
+        // The topic's name is derived from the partition's name. That can fail, because below
+        // feature level 14 a client could turn a queue of any name into a partition. There is then
+        // no coordinator to ask, so stop inquiring.
         let has_topic = (1..name.len()).contains(&topic.len());
         if has_topic {
             send(Control { topic, place: it.place, verb });
@@ -182,12 +189,12 @@ impl Queues {
         self.set_due(queue, if has_topic { now + millis(TOPIC_INQUIRY_MS) } else { Elapsed::MAX });
     }
 
-    /// Answers a client's request to adopt a policy, without changing anything: only the coordinator sets policies.
-    /// Returns the partition's policy version if it is at least the requested one, or 0 if the queue is neither a
-    /// partition nor reserved as one.
+    /// Answers a client's request to adopt a policy, without changing anything: only the
+    /// coordinator sets policies. Returns the partition's policy version if it is at least the
+    /// requested one, or 0 if the queue is neither a partition nor reserved as one.
     ///
-    /// Fails with `Busy` while the policy has yet to arrive from the coordinator (partition 0), and with `PolicyUnfit`
-    /// if the queue is partition 0 or has a different index.
+    /// Fails with `Busy` while the policy has yet to arrive from the coordinator (partition 0), and
+    /// with `PolicyUnfit` if the queue is partition 0 or has a different index.
     pub(in crate::machine::queues) fn await_policy(
         &self,
         it: &QueueConfigure<'_>,
@@ -205,9 +212,10 @@ impl Queues {
         }
     }
 
-    /// Answers a client's request to delete a partition, without changing anything: only the coordinator deletes
-    /// partitions. Succeeds if the partition is empty, is gone, or belongs to a newer topic of the same name. A client
-    /// sends this request twice: before and after it deletes partition 0.
+    /// Answers a client's request to delete a partition, without changing anything: only the
+    /// coordinator deletes partitions. Succeeds if the partition is empty, is gone, or belongs to a
+    /// newer topic of the same name. A client sends this request twice: before and after it deletes
+    /// partition 0.
     pub(in crate::machine::queues) fn await_deletion(
         &self,
         it: &QueueConfigure<'_>,
@@ -220,7 +228,8 @@ impl Queues {
         }
     }
 
-    /// True while a queue accepts no message or schedule, because a change of its topic is in progress.
+    /// True while a queue accepts no message or schedule, because a change of its topic is in
+    /// progress.
     pub(in crate::machine) fn is_held(&self, name: &[u8]) -> bool {
         self.queues.find(name).is_some_and(|queue| self.queues[queue].is_held)
     }

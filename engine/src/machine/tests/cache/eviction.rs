@@ -1,5 +1,5 @@
-//! Tests of cache budgets at feature level 14 and above: the leader's choice of entries to evict, and namespaces that
-//! never evict.
+//! Tests of cache budgets at feature level 14 and above: the leader's choice of entries to evict,
+//! and namespaces that never evict.
 
 use crate::entry::kind;
 use crate::level::Level;
@@ -50,8 +50,9 @@ fn left(kit: &Kit, keys: &[String]) -> usize {
     keys.iter().filter(|key| kit.machine.entry_deadline(key.as_bytes()).is_some()).count()
 }
 
-/// Runs one round of the leader's background work on the cache: eviction and adoption. Adoption moves the keys that
-/// were written before their namespace had a budget into that budget. `copied` lists the keys that near caches hold.
+/// Runs one round of the leader's background work on the cache: eviction and adoption. Adoption
+/// moves the keys that were written before their namespace had a budget into that budget. `copied`
+/// lists the keys that near caches hold.
 fn round(kit: &mut Kit, copied: &BTreeSet<Vec<u8>>, awaits_readers: bool) -> EvictionRound {
     let mut choice =
         EvictionRound { awaits_readers, victims: vec![0; 8], ..EvictionRound::default() };
@@ -309,8 +310,8 @@ fn a_budget_covers_older_keys_across_rounds_restarts_and_writes() {
     round(&mut kit, &BTreeSet::new(), false);
     restart(&mut kit);
     kit.machine.begin_leading();
-    // Simulate a lost `ADOPT` entry: let the leader choose existing keys to charge to the namespace's budget, and
-    // discard its choice. A later round must choose those keys again.
+    // Simulate a lost `ADOPT` entry: let the leader choose existing keys to charge to the
+    // namespace's budget, and discard its choice. A later round must choose those keys again.
     kit.machine.choose_adopted(&mut Vec::new());
     write_all(&mut kit, &own[..1]);
     lead(&mut kit);

@@ -86,8 +86,8 @@ fn below_level_14_the_entries_written_longest_ago_make_room() {
     assert_eq!(kit.put(1, "e", &vec![0; largest + 1]), refused(Code::OverBudget));
 }
 
-/// Lets the leader choose entries to evict, and returns the payload of the `EVICT` entry. `copied` is a key that a near
-/// cache holds.
+/// Lets the leader choose entries to evict, and returns the payload of the `EVICT` entry. `copied`
+/// is a key that a near cache holds.
 fn choose(kit: &mut Kit, copied: &str) -> Vec<u8> {
     assert!(kit.machine.needs_eviction());
     let mut choice = EvictionRound { victims: alloc::vec![0; 8], ..EvictionRound::default() };
@@ -105,8 +105,9 @@ fn the_leader_evicts_unread_entries() {
     for number in [0, 1, 2] {
         assert!(kit.get(key(number).as_bytes()).is_some());
     }
-    // The leader must spare keys 0 to 2, which were read, and key 3, which a near cache holds. It chooses key 4, but
-    // key 4 is overwritten before the eviction is applied, and so must survive too.
+    // The leader must spare keys 0 to 2, which were read, and key 3, which a near cache holds. It
+    // chooses key 4, but key 4 is overwritten before the eviction is applied, and so must survive
+    // too.
     let payload = choose(&mut kit, "03");
     let chosen: Vec<&[u8]> = read_victims(&payload[8..]).map(|(_, key)| key).collect();
     assert_eq!(chosen, [b"04", b"05", b"06"]);

@@ -21,8 +21,9 @@ fn large(level: Level) -> Kit {
 
 #[test]
 fn a_namespace_with_a_budget_makes_room_among_its_own_entries_also_after_a_restore() {
-    // The puts below overflow the budget of namespace "n", so some of its keys are evicted. Below feature level 14, the
-    // budget covers only keys written after it was set, so "n/before" survives only at the older level.
+    // The puts below overflow the budget of namespace "n", so some of its keys are evicted. Below
+    // feature level 14, the budget covers only keys written after it was set, so "n/before"
+    // survives only at the older level.
     for (level, is_older_there) in [(Level::BACKLOG_BUDGETS, true), (Level::NEWEST, false)] {
         let mut kit = large(level);
         token(kit.put(1, "other", b"v"));

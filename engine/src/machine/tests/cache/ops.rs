@@ -1,5 +1,5 @@
-//! Tests of `CacheApply`, which applies a list of cache operations, and of `CacheFetch`, which reads entries with their
-//! TTLs.
+//! Tests of `CacheApply`, which applies a list of cache operations, and of `CacheFetch`, which
+//! reads entries with their TTLs.
 
 use super::eviction::lead;
 use crate::entry::kind;

@@ -13,8 +13,8 @@ use wire::{Call, Code};
 
 const KEY: &str = "n/{t}";
 
-/// Builds a state machine with one entry that a near cache owns, and returns it with that entry's version. The
-/// namespace has no room for a second entry.
+/// Builds a state machine with one entry that a near cache owns, and returns it with that entry's
+/// version. The namespace has no room for a second entry.
 fn owned() -> (Kit, u64) {
     let mut kit = kit();
     let (call, near_cache, key) = (Call::NONE, [9; 16], KEY.as_bytes());

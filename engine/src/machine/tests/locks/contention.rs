@@ -1,4 +1,5 @@
-//! Tests with random lock histories in which transactions spend most of their time waiting for each other.
+//! Tests with random lock histories in which transactions spend most of their time waiting for each
+//! other.
 
 use crate::level::Level;
 use crate::machine::tests::oracle::Op;
@@ -26,8 +27,8 @@ fn every_cycle_is_broken_at_once_by_its_youngest() {
         }
         for _ in 0..60 {
             let (session, op) = (rng.u32(1..5) as u8, contended_op(&mut rng));
-            // `step` compares each outcome with the reference model's. That proves that only members of a cycle are
-            // refused. The assertion adds that no cycle is missed.
+            // `step` compares each outcome with the reference model's. That proves that only
+            // members of a cycle are refused. The assertion adds that no cycle is missed.
             trio.step(Step::Call { session, again: 0, forget: u64::MAX, op });
             assert!(!trio.oracle.has_cycle(), "seed {seed}: a cycle remains");
         }

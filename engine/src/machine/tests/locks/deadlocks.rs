@@ -52,7 +52,8 @@ fn break_cycle(kit: &mut Kit, sequence: u64, holder: u8) -> Vec<(u8, u64, Outcom
     kit.wakes()
 }
 
-/// Sets up a lock that session 1 holds. Session 2 waits for it in call 5, and session 3 waits behind session 2.
+/// Sets up a lock that session 1 holds. Session 2 waits for it in call 5, and session 3 waits
+/// behind session 2.
 fn waiting() -> Kit {
     let mut kit = Kit::open_to(3);
     token(acquire(&mut kit, 1, 1, "lock"));

@@ -150,8 +150,9 @@ fn a_waiter_whose_session_is_over_is_not_granted() {
     let mut kit = Kit::open_to(1);
     kit.open_for(2, 1_000);
     kit.open_for(3, 60_000);
-    // Session 1's lock lease and session 2 expire in the same entry. The lease's timer fires first, so the lock is
-    // freed while session 2 is overdue but still queued. The lock must go to session 3.
+    // Session 1's lock lease and session 2 expire in the same entry. The lease's timer fires first,
+    // so the lock is freed while session 2 is overdue but still queued. The lock must go to
+    // session 3.
     token(kit.acquire(1, "l", EXCLUSIVE, 0, 1_000));
     assert_eq!(kit.acquire(2, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);
     assert_eq!(kit.acquire(3, "l", EXCLUSIVE, 60_000, 0), Applied::Waiting);

@@ -5,7 +5,8 @@ use crate::machine::{Applied, ReadAsk, ReadAt, View};
 use wire::message::{LockConvert, LockMode, LockNotice, LockTake, LockWatch};
 use wire::{Code, Detail};
 
-/// Returns the `LockNotice` that session `n` gets when it watches a lock that it holds with the fencing token `fence`.
+/// Returns the `LockNotice` that session `n` gets when it watches a lock that it holds with the
+/// fencing token `fence`.
 fn notice_for(
     kit: &Kit,
     n: u8,

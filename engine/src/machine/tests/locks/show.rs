@@ -13,8 +13,8 @@ use wire::random::Random;
 
 const TENURE: u64 = 5;
 
-/// Performs a read, and returns the reply's body. Returns `None` if a tick must be applied before the read can be
-/// answered.
+/// Performs a read, and returns the reply's body. Returns `None` if a tick must be applied before
+/// the read can be answered.
 fn read(kit: &Kit, (kind, body): (wire::Kind, Vec<u8>), tenure: u64) -> Option<Vec<u8>> {
     let at = ReadAt { clock: kit.now, tenure };
     match kit.machine.read(None, ReadAsk { kind, body: &body }, at) {
@@ -41,7 +41,8 @@ fn show(kit: &Kit, name: &str) -> Option<Shown> {
     Some((held, queued))
 }
 
-/// Reads all pages of a lock list, and calls `between` between pages. Returns the listed names and owners.
+/// Reads all pages of a lock list, and calls `between` between pages. Returns the listed names and
+/// owners.
 fn list(
     kit: &mut Kit,
     all: LockList<'_>,

@@ -6,9 +6,9 @@ use crate::machine::{Applied, Outcome};
 use wire::{Code, Detail};
 
 impl Oracle {
-    /// Applies a call of session `n`. In a generated `Op`, the `back` field selects an earlier fence, delivery or
-    /// version by counting backwards. The caller must already have replaced it with the selected value
-    /// (`Trio::concrete`).
+    /// Applies a call of session `n`. In a generated `Op`, the `back` field selects an earlier
+    /// fence, delivery or version by counting backwards. The caller must already have replaced it
+    /// with the selected value (`Trio::concrete`).
     pub fn call(&mut self, n: u8, sequence: u64, answered_below: u64, op: Op) -> Applied {
         let Some(session) = self.sessions.get_mut(&n) else {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));

@@ -1,4 +1,5 @@
-//! The reference model's lock conversions and deadlock detection. Detection tries every wait-for path, shortest first.
+//! The reference model's lock conversions and deadlock detection. Detection tries every wait-for
+//! path, shortest first.
 
 use super::{Hold, Oracle, OwnerId, Wait, begun, take};
 use crate::machine::Outcome;
@@ -101,7 +102,8 @@ impl Oracle {
         }
     }
 
-    /// Aborts the wait of the youngest transaction in each deadlock cycle that the last log entry created.
+    /// Aborts the wait of the youngest transaction in each deadlock cycle that the last log entry
+    /// created.
     pub fn break_cycles(&mut self) {
         while let Some(who) = self.suspects.pop() {
             while let Some(mut cycle) = self.cycle(who) {
@@ -123,8 +125,8 @@ impl Oracle {
         }
     }
 
-    /// True if the wait-for graph has a cycle. It repeatedly removes the edges to transactions that are not waiting;
-    /// any remaining edge implies a cycle.
+    /// True if the wait-for graph has a cycle. It repeatedly removes the edges to transactions that
+    /// are not waiting; any remaining edge implies a cycle.
     pub fn has_cycle(&self) -> bool {
         let mut waits: Vec<(OwnerId, OwnerId)> = Vec::new();
         for (name, all) in &self.lock_waits {
@@ -145,14 +147,15 @@ impl Oracle {
         }
     }
 
-    /// Returns the shortest deadlock cycle that includes the owner `who`, found by exhaustive search.
+    /// Returns the shortest deadlock cycle that includes the owner `who`, found by exhaustive
+    /// search.
     fn cycle(&self, who: OwnerId) -> Option<Vec<(u8, Wait)>> {
         let lengths = if self.has_cycle() { 1..9 } else { 0..0 };
         lengths.into_iter().find_map(|length| self.path(who, who, length))
     }
 
-    /// Finds a chain of `length` waits that leads from owner `from` to owner `to`. Returns each wait with its lock's
-    /// name.
+    /// Finds a chain of `length` waits that leads from owner `from` to owner `to`. Returns each
+    /// wait with its lock's name.
     fn path(&self, from: OwnerId, to: OwnerId, length: usize) -> Option<Vec<(u8, Wait)>> {
         let all = self.lock_waits.iter().flat_map(|(name, waits)| waits.iter().map(|w| (*name, w)));
         let mut own: Vec<_> = all.filter(|(_, wait)| wait.who() == from).collect();

@@ -1,5 +1,5 @@
-//! Tests of restoring a backup into a new cluster. No data is lost, all locks and in-flight messages are released, and
-//! no fence, version or message id is issued twice.
+//! Tests of restoring a backup into a new cluster. No data is lost, all locks and in-flight
+//! messages are released, and no fence, version or message id is issued twice.
 
 use crate::entry::kind;
 use crate::level::Level;
@@ -92,8 +92,9 @@ fn every_message_is_there_once_at_its_place_with_its_deliveries() {
         let view = other.machine.delivery((id, delivery)).expect("it is in flight");
         popped.push((view.label.priority, view.label.delivery, view.body.unwrap().payload[0]));
     }
-    // Each tuple is (priority, delivery count, payload byte), in priority order. The first two messages were also
-    // delivered before the backup, once and twice. Priority 7 is missing because that message is still delayed.
+    // Each tuple is (priority, delivery count, payload byte), in priority order. The first two
+    // messages were also delivered before the backup, once and twice. Priority 7 is missing because
+    // that message is still delayed.
     assert_eq!(popped, [(5, 2, 5), (6, 3, 4), (8, 1, 2), (9, 1, 1), (10, 1, 0)]);
     let (_, deliveries) = delivered(other.pop(9, "single", 0, 60_000));
     assert_eq!(deliveries, 2, "nobody who waited got it on his way out");
@@ -125,9 +126,9 @@ fn numbers_go_on_above_all_that_can_have_been_issued_meanwhile() {
     let behind = Times { now_us: 5, ..TIMES };
     let first = issued(&mut kit.restored_from_backup(behind));
     assert!(first > TIMES.taken_us + TOKENS_SKIPPED, "a clock that went back counts for nothing");
-    // Restore a backup whose token counter is far above both Unix times in `late`. The new counter must then start from
-    // the old counter instead of the time. The restore adds one token for each of the 10 microseconds since the backup,
-    // and then `TOKENS_SKIPPED`.
+    // Restore a backup whose token counter is far above both Unix times in `late`. The new counter
+    // must then start from the old counter instead of the time. The restore adds one token for each
+    // of the 10 microseconds since the backup, and then `TOKENS_SKIPPED`.
     let mut ahead = kit.restored_from_backup(TIMES);
     let bytes = ahead.snapshot();
     let before = issued(&mut ahead);

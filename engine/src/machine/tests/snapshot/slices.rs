@@ -1,4 +1,5 @@
-//! Tests of incremental snapshot writing and loading, on larger states than the randomized tests produce.
+//! Tests of incremental snapshot writing and loading, on larger states than the randomized tests
+//! produce.
 
 use crate::machine::tests::kit::*;
 use crate::machine::{
@@ -110,7 +111,8 @@ fn slices_give_the_rows_of_their_beginning_whatever_is_written_meanwhile() {
     for seed in 0..12 {
         let mut busy = Busy::new(seed);
         let (rows, between) = (1 + busy.draw(60) as usize, busy.draw(30));
-        // Write two snapshots in turn, to check that the first leaves no state that affects the second.
+        // Write two snapshots in turn, to check that the first leaves no state that affects the
+        // second.
         for _ in 0..2 {
             let (whole, mut bytes) = (busy.kit.snapshot(), Vec::new());
             busy.kit.machine.snapshot_begin(&mut bytes);
@@ -188,7 +190,8 @@ fn a_machine_is_restored_in_slices_from_pieces_of_any_size() {
         let mut again = Vec::new();
         machine.snapshot(&mut again);
         assert!(again == bytes, "pieces of {size}");
-        // Also check that freeing the state machine in slices finishes, even while a snapshot is in progress.
+        // Also check that freeing the state machine in slices finishes, even while a snapshot is in
+        // progress.
         machine.snapshot_begin(&mut Vec::new());
         (0..1_000_000)
             .find(|_| machine.free_slice(Slice::SHORT) == SliceProgress::Done)
@@ -201,8 +204,8 @@ fn a_machine_is_restored_in_slices_from_pieces_of_any_size() {
     assert!(Machine::restore(config, &bytes).is_ok());
 }
 
-/// Builds a state with twelve sessions, five of them ended, and a hundred cache entries. Each live session holds ten
-/// locks, shares another, and has popped five messages.
+/// Builds a state with twelve sessions, five of them ended, and a hundred cache entries. Each live
+/// session holds ten locks, shares another, and has popped five messages.
 fn crowd() -> Kit {
     let mut kit = Kit::open_to(12);
     for n in 1..=7 {

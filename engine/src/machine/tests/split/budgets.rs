@@ -1,4 +1,5 @@
-//! Tests of how cache budgets and a shard's limits change when the shard splits or gets new settings.
+//! Tests of how cache budgets and a shard's limits change when the shard splits or gets new
+//! settings.
 
 use super::*;
 use crate::machine::ShardSettings;
@@ -22,8 +23,8 @@ fn never_evict(kit: &mut Kit, bytes_max: u64) -> Applied {
     kit.ask(Policy { bytes_max, ..Policy::DEFAULT }.request_with(OnFull::Refuse, Call::NONE, b"n"))
 }
 
-/// Writes 10 kB entries whose keys start with `prefix`, until a write is refused or 200 have succeeded. Returns how
-/// many were written.
+/// Writes 10 kB entries whose keys start with `prefix`, until a write is refused or 200 have
+/// succeeded. Returns how many were written.
 fn fill(kit: &mut Kit, prefix: &str) -> usize {
     let mut is_written = |n: &usize| {
         kit.answered_below = kit.sequences.get(&1).copied().unwrap_or(0);

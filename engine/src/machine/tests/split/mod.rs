@@ -13,7 +13,8 @@ use wire::{Call, Request};
 
 const WHOLE: Range = Range { shard: 0, modulus: 1 };
 
-/// Returns the `nth` name with this prefix that belongs to `shard` (0 or 1) once [`WHOLE`] is split in two.
+/// Returns the `nth` name with this prefix that belongs to `shard` (0 or 1) once [`WHOLE`] is split
+/// in two.
 fn name_in(shard: u32, prefix: &str, nth: usize) -> String {
     let names = (0..).map(|n| format!("{prefix}{n}"));
     names.filter(|name| wire::name::shard(name.as_bytes(), 2) == shard).nth(nth).unwrap()
@@ -43,8 +44,9 @@ impl Kit {
         Kit { machine, wakes: Vec::new(), sequences: self.sequences.clone(), ..*self }
     }
 
-    /// Starts splitting this shard, and returns the new child shard. It freezes this shard, copies its state to the
-    /// child, and makes each of the two take its half of the hash range. The later phases are left to the caller.
+    /// Starts splitting this shard, and returns the new child shard. It freezes this shard, copies
+    /// its state to the child, and makes each of the two take its half of the hash range. The later
+    /// phases are left to the caller.
     fn cut(&mut self) -> Kit {
         let range = self.machine.range().unwrap();
         self.propose_split(range);
@@ -57,7 +59,8 @@ impl Kit {
         child
     }
 
-    /// Applies the split's log entries until `phase` is reached. Returns the number of entries applied.
+    /// Applies the split's log entries until `phase` is reached. Returns the number of entries
+    /// applied.
     fn lead_to(&mut self, phase: Phase) -> usize {
         let (mut cursor, mut payload, mut entries) = (SplitCursor::default(), Vec::new(), 0);
         while self.machine.phase() != phase {

@@ -17,9 +17,9 @@ fn group_of(kit: &Kit) -> GroupId {
 }
 
 impl Shards {
-    /// Delivers messages from the shard at index `at` to other shards, as their leaders would. The shard first queues
-    /// its due topic control messages in its outbox. Each receiver then gets up to three messages, and those that it
-    /// accepts are acknowledged to the sender.
+    /// Delivers messages from the shard at index `at` to other shards, as their leaders would. The
+    /// shard first queues its due topic control messages in its outbox. Each receiver then gets up
+    /// to three messages, and those that it accepts are acknowledged to the sender.
     fn carry(&mut self, at: usize) {
         if self.0[at].machine.topics_due().is_some_and(|due| due <= self.0[at].now) {
             self.0[at].apply(kind::TOPICS, &1_u32.to_le_bytes());
@@ -49,8 +49,8 @@ impl Shards {
         }
     }
 
-    /// Retries a change of the topic's policy until it is no longer refused as `Busy`. Then runs random steps so that
-    /// all outboxes drain. Returns the new policy version.
+    /// Retries a change of the topic's policy until it is no longer refused as `Busy`. Then runs
+    /// random steps so that all outboxes drain. Returns the new policy version.
     fn configure(
         &mut self,
         rng: &mut Random,

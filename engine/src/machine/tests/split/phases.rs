@@ -95,9 +95,9 @@ fn a_list_whose_keys_a_split_separates_is_refused_unless_it_was_applied_before_t
 #[test]
 fn the_pause_expires_no_session_and_revives_none() {
     let mut kit = whole();
-    // Applying one entry ends only a limited number of expired sessions, so open more than the `SPLIT` entry can end.
-    // Some are then expired but still present when the split pauses the shard. Resuming renews the live sessions, and
-    // must not renew the expired ones.
+    // Applying one entry ends only a limited number of expired sessions, so open more than the
+    // `SPLIT` entry can end. Some are then expired but still present when the split pauses the
+    // shard. Resuming renews the live sessions, and must not renew the expired ones.
     for n in 6..=u8::MAX {
         kit.open_for(n, 1_000);
         token(kit.acquire(n, "l", SHARED, 0, 0));

@@ -1,8 +1,9 @@
-//! Runs the same random calls on a cluster whose shards split and on one that keeps a single shard, and compares the
-//! results.
+//! Runs the same random calls on a cluster whose shards split and on one that keeps a single shard,
+//! and compares the results.
 //!
-//! After a split, each half issues tokens from its own counter, so token values differ between the two clusters. A
-//! token is therefore compared by its position among the tokens seen for the same name.
+//! After a split, each half issues tokens from its own counter, so token values differ between the
+//! two clusters. A token is therefore compared by its position among the tokens seen for the same
+//! name.
 
 use super::*;
 use crate::machine::{MachineConfig, Outcome, Slice, SliceProgress};
@@ -46,9 +47,9 @@ impl Draw<'_> {
         let (is_counted, by) = (u32::from(mode == LockMode::Counted), self.rng.u32(..3));
         LockAcquireFor {
             call: Call::NONE,
-            // Derive the transaction id from the lock's name, so that each transaction uses only one lock and cannot
-            // deadlock across shards. Resolving such a deadlock would need the leaders' deadlock detector, which this
-            // test does not run.
+            // Derive the transaction id from the lock's name, so that each transaction uses only
+            // one lock and cannot deadlock across shards. Resolving such a deadlock would need the
+            // leaders' deadlock detector, which this test does not run.
             transaction: u64::from(self.name[2]) * 4 + u64::from(by),
             begun_ms: by.into(),
             wait_ms: self.time(),
@@ -197,7 +198,8 @@ impl World {
         World { shards: Shards(vec![kit]), tokens: Default::default(), calls: BTreeMap::new() }
     }
 
-    /// Formats an outcome for comparison. Each token is replaced by its position among the tokens seen for this name.
+    /// Formats an outcome for comparison. Each token is replaced by its position among the tokens
+    /// seen for this name.
     fn describe(&mut self, name: usize, outcome: &Outcome) -> String {
         let tokens = &mut self.tokens[name];
         let mut rank = |token: u64| {
@@ -233,8 +235,9 @@ impl World {
         }
     }
 
-    /// Returns the state on which the two clusters are compared, as sorted lines. There is a line for each waiting call
-    /// that ended since the previous `observe`, and for each lock, key and queue.
+    /// Returns the state on which the two clusters are compared, as sorted lines. There is a line
+    /// for each waiting call that ended since the previous `observe`, and for each lock, key and
+    /// queue.
     fn observe(&mut self) -> Vec<String> {
         self.shards.0.iter_mut().for_each(|kit| kit.tick(0));
         let mut wakes: Vec<_> = self.shards.0.iter_mut().flat_map(Kit::wakes).collect();
@@ -275,12 +278,14 @@ impl World {
     }
 }
 
-/// Applies a split's next entry on `kit` and on a replica restored from its snapshot, and checks that they agree. The
-/// entry is applied zero to two times, to simulate lost and duplicate proposals.
+/// Applies a split's next entry on `kit` and on a replica restored from its snapshot, and checks
+/// that they agree. The entry is applied zero to two times, to simulate lost and duplicate
+/// proposals.
 fn sweep(kit: &mut Kit, cursor: &mut SplitCursor, rng: &mut Random) {
     let mut payload = Vec::new();
     let Some(kind) = kit.machine.next_split_entry(cursor, &mut payload) else { return };
-    // Truncate the entry's list of rows at random. The next pass must drop the rows that were cut off.
+    // Truncate the entry's list of rows at random. The next pass must drop the rows that were cut
+    // off.
     payload.truncate(rng.usize(..=payload.len()) + 12);
     let (before, mut sliced) = (kit.snapshot(), Vec::new());
     let config = MachineConfig { secret: Secret::new([3; 16]), ..CONFIG };

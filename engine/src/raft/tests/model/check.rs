@@ -6,8 +6,8 @@ use super::space::View;
 pub const TERMS_MAX: usize = 4;
 pub const COMMITTED_MAX: usize = 6;
 
-/// The facts about the path to a state that are needed to check the invariants, and to enforce the search limits in
-/// `Scope`.
+/// The facts about the path to a state that are needed to check the invariants, and to enforce the
+/// search limits in `Scope`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct History {
     pub proposed: u8,
@@ -44,8 +44,9 @@ impl History {
                 ));
             }
             *elected = name as u8;
-            // Check that the new leader has the entries committed in earlier terms. It may lack those of later terms,
-            // because delayed votes can elect it after a later term has begun.
+            // Check that the new leader has the entries committed in earlier terms. It may lack
+            // those of later terms, because delayed votes can elect it after a later term has
+            // begun.
             let before = self.counted().iter().take_while(|c| **c < after.term).count();
             if !after.log.starts_with(&self.committed_log()[..before]) {
                 return Err(format!(
@@ -54,8 +55,8 @@ impl History {
                 ));
             }
         }
-        // Record the entries that a leader committed in this step. The node need not lead any more: a leader that is
-        // not a voter commits and steps down in the same step.
+        // Record the entries that a leader committed in this step. The node need not lead any more:
+        // a leader that is not a voter commits and steps down in the same step.
         let led = after.leads() || before.leads() && before.term == after.term;
         if led && after.commit > self.committed {
             self.commit(name, after)?;
@@ -95,8 +96,9 @@ pub fn holds(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that each committed entry is durable on two of the three initial voters. This must hold even if the fourth
-/// node votes, because a quorum is then three of four, and so still includes two initial voters.
+/// Checks that each committed entry is durable on two of the three initial voters. This must hold
+/// even if the fourth node votes, because a quorum is then three of four, and so still includes two
+/// initial voters.
 fn durable_on_majority(history: &History, nodes: [&View; SLOTS]) -> Result<(), String> {
     let committed_log = history.committed_log();
     for upto in 1..=committed_log.len() {
@@ -109,7 +111,8 @@ fn durable_on_majority(history: &History, nodes: [&View; SLOTS]) -> Result<(), S
     Ok(())
 }
 
-/// Checks log matching: if two logs have an entry with the same index and term, they are identical up to that entry.
+/// Checks log matching: if two logs have an entry with the same index and term, they are identical
+/// up to that entry.
 fn logs_match(a: usize, b: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     let (x, y) = (&nodes[a].log, &nodes[b].log);
     let agree = (0..x.len().min(y.len())).rev().find(|i| x[*i].0 == y[*i].0);
@@ -121,8 +124,8 @@ fn logs_match(a: usize, b: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     }
 }
 
-/// Checks that the node at index `slot` cannot be elected if it lacks a committed entry. The voters whose logs are no
-/// newer than its own, and that could thus vote for it, must not be a majority.
+/// Checks that the node at index `slot` cannot be elected if it lacks a committed entry. The voters
+/// whose logs are no newer than its own, and that could thus vote for it, must not be a majority.
 fn cannot_win(history: &History, slot: usize, nodes: [&View; SLOTS]) -> Result<(), String> {
     if nodes[slot].log.starts_with(history.committed_log()) {
         return Ok(());

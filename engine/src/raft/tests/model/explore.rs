@@ -1,11 +1,13 @@
 //! The model checker's search through all reachable states.
 //!
-//! State A *covers* state B if they have the same nodes and history, and A has all of B's messages in flight. Any
-//! message may be lost, so A can reach everything that B can. The search therefore skips covered states.
+//! State A *covers* state B if they have the same nodes and history, and A has all of B's messages
+//! in flight. Any message may be lost, so A can reach everything that B can. The search therefore
+//! skips covered states.
 //!
-//! To find the covering states early, the search takes states in ascending order of their progress score, which
-//! estimates how far their nodes have advanced. Among equal scores, it takes the state with the most messages first. If
-//! the `Scope` limits the number of steps, the search is breadth-first instead.
+//! To find the covering states early, the search takes states in ascending order of their progress
+//! score, which estimates how far their nodes have advanced. Among equal scores, it takes the state
+//! with the most messages first. If the `Scope` limits the number of steps, the search is
+//! breadth-first instead.
 
 use super::check::{self, History};
 use super::key::{MEMBERS, RENAMINGS, mix};
@@ -15,9 +17,9 @@ use super::survivors::Survivors;
 use super::{Beats, Scope};
 use std::collections::BTreeMap;
 
-/// The amount that a crash adds to a state's progress score. The search expands states with lower scores first. A crash
-/// loses unsynced state, which would lower the score. This amount outweighs any such loss, so the state after a crash
-/// is ordered after the state before it.
+/// The amount that a crash adds to a state's progress score. The search expands states with lower
+/// scores first. A crash loses unsynced state, which would lower the score. This amount outweighs
+/// any such loss, so the state after a crash is ordered after the state before it.
 const CRASH_PROGRESS: u32 = 1 << 12;
 
 /// A state of the whole cluster.
@@ -26,7 +28,8 @@ struct State {
     /// The number of steps from the initial state.
     depth: u32,
     nodes: [u32; SLOTS],
-    /// The sent messages that can still have an effect, sorted. Each may arrive at any time, repeatedly or never.
+    /// The sent messages that can still have an effect, sorted. Each may arrive at any time,
+    /// repeatedly or never.
     net: Box<[u16]>,
     history: History,
 }
@@ -38,8 +41,8 @@ pub struct Action {
     pub input: Input,
 }
 
-/// Counts the interesting cases that the search has reached. Tests assert that the counts are positive, because a
-/// search that never reaches these cases proves nothing.
+/// Counts the interesting cases that the search has reached. Tests assert that the counts are
+/// positive, because a search that never reaches these cases proves nothing.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Seen {
     pub elections: u64,
@@ -57,7 +60,8 @@ pub struct Seen {
     pub changes: u64,
     /// Counts elections that the learner won.
     pub learner_elections: u64,
-    /// Counts node losses after which the survivors had to elect the learner before they could elect a voter.
+    /// Counts node losses after which the survivors had to elect the learner before they could
+    /// elect a voter.
     pub learner_rescues: u64,
 }
 
@@ -104,16 +108,16 @@ type Net = (u32, Box<[u16]>);
 pub struct Explorer {
     scope: Scope,
     space: Space,
-    /// The visited states that no other state covers (see `visit`), keyed by the fingerprint of their nodes and
-    /// history.
+    /// The visited states that no other state covers (see `visit`), keyed by the fingerprint of
+    /// their nodes and history.
     visited: QuickMap<u64, Vec<Net>>,
     /// Maps each state's number to its predecessor's number and the action that led from there.
     reached: Vec<(u32, Action)>,
-    /// For each state number, true if a later state covers that state: it has the same nodes and history, and a
-    /// superset of the messages in flight.
+    /// For each state number, true if a later state covers that state: it has the same nodes and
+    /// history, and a superset of the messages in flight.
     covered: Vec<bool>,
-    /// The states that remain to be expanded. They are ordered by ascending progress score (or depth, if the number of
-    /// steps is limited), and then by descending number of messages.
+    /// The states that remain to be expanded. They are ordered by ascending progress score (or
+    /// depth, if the number of steps is limited), and then by descending number of messages.
     next: BTreeMap<(u32, usize), Vec<State>>,
     survivors: Survivors,
     steps: u64,
@@ -184,9 +188,9 @@ impl Explorer {
     }
 
     fn expand(&mut self, state: &State) -> Result<(), Violation> {
-        // Skip this state if another covers it, that is, differs only by having more messages in flight. If the `Scope`
-        // limits the number of steps, skip nothing: the covering state may have fewer steps left, and so reach fewer
-        // states.
+        // Skip this state if another covers it, that is, differs only by having more messages in
+        // flight. If the `Scope` limits the number of steps, skip nothing: the covering state may
+        // have fewer steps left, and so reach fewer states.
         let is_covered =
             |it: &Explorer| it.covered[state.number as usize] && !it.scope.is_limited();
         if is_covered(self) {
@@ -212,9 +216,9 @@ impl Explorer {
         Ok(())
     }
 
-    /// Returns all possible next actions, starting with those that leave their node unchanged. If one of those sends a
-    /// new message, the resulting state can reach everything that `state` can. `expand` then skips the remaining
-    /// actions of `state`.
+    /// Returns all possible next actions, starting with those that leave their node unchanged. If
+    /// one of those sends a new message, the resulting state can reach everything that `state` can.
+    /// `expand` then skips the remaining actions of `state`.
     fn actions(&mut self, state: &State) -> Vec<Action> {
         let mut actions = Vec::with_capacity(state.net.len() + 12);
         for (slot, node) in state.nodes.iter().enumerate().take(self.scope.nodes()) {
@@ -281,8 +285,9 @@ impl Explorer {
         Ok(())
     }
 
-    /// Records a state, and marks the earlier states that it covers: those with the same fingerprint and a subset of
-    /// its in-flight messages. Returns false if an earlier state covers the new one.
+    /// Records a state, and marks the earlier states that it covers: those with the same
+    /// fingerprint and a subset of its in-flight messages. Returns false if an earlier state covers
+    /// the new one.
     fn visit(&mut self, state: &State) -> bool {
         let (fingerprint, renaming) = self.fingerprint(state);
         let mut net: Box<[u16]> =
@@ -318,8 +323,9 @@ impl Explorer {
         net.into_boxed_slice()
     }
 
-    /// Hashes the nodes and the history under each permutation of node ids, so that symmetric states get the same
-    /// result. Returns the smallest hash, and the index of its permutation in `RENAMINGS`.
+    /// Hashes the nodes and the history under each permutation of node ids, so that symmetric
+    /// states get the same result. Returns the smallest hash, and the index of its permutation in
+    /// `RENAMINGS`.
     fn fingerprint(&self, state: &State) -> (u64, usize) {
         let mut all: Hashes = [0; RENAMINGS.len()];
         for node in state.nodes {

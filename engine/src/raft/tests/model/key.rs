@@ -1,8 +1,8 @@
-//! Keys by which the model checker recognizes equivalent node states and messages. A key contains everything that
-//! affects future behaviour.
+//! Keys by which the model checker recognizes equivalent node states and messages. A key contains
+//! everything that affects future behaviour.
 //!
-//! The initial voters are symmetric, so permuting their ids gives an equivalent state. Each key is computed under all
-//! [`RENAMINGS`], and the explorer takes the smallest.
+//! The initial voters are symmetric, so permuting their ids gives an equivalent state. Each key is
+//! computed under all [`RENAMINGS`], and the explorer takes the smallest.
 
 use super::node::{COMMAND, Envelope, Node, SLOTS, WalBatch};
 use crate::ids::{Index, NodeId};
@@ -19,12 +19,14 @@ use wire::peer;
 pub type Renaming = [u8; SLOTS];
 pub const RENAMINGS: [Renaming; 6] =
     [[0, 1, 2, 3], [0, 2, 1, 3], [1, 0, 2, 3], [1, 2, 0, 3], [2, 0, 1, 3], [2, 1, 0, 3]];
-/// The base of a configuration entry's code. The model summarizes each entry's payload as a one-byte code.
-/// A configuration's code is `MEMBERS + 8 * members + voters`, from its numbers of members and voters.
+/// The base of a configuration entry's code. The model summarizes each entry's payload as a
+/// one-byte code. A configuration's code is `MEMBERS + 8 * members + voters`, from its numbers of
+/// members and voters.
 pub const MEMBERS: u8 = 0x80;
 
-/// Returns the key that identifies a node's state, after renaming the nodes according to `to`. The omitted fields are
-/// constant, reset after each input ([`Node::forget_time`]), or only used for reporting.
+/// Returns the key that identifies a node's state, after renaming the nodes according to `to`. The
+/// omitted fields are constant, reset after each input ([`Node::forget_time`]), or only used for
+/// reporting.
 pub fn node(node: &Node, to: &Renaming) -> String {
     let Raft {
         group: _,
@@ -146,7 +148,8 @@ pub fn envelope(envelope: &Envelope, to: &Renaming) -> String {
     format!("{from} {target} {} {:x?}", packet.kind.0, nameless(packet))
 }
 
-/// Encodes a message without the sender's incarnation, because the sender's node id determines the incarnation.
+/// Encodes a message without the sender's incarnation, because the sender's node id determines the
+/// incarnation.
 fn nameless(packet: &Packet) -> Vec<u8> {
     let mut bytes = Vec::new();
     match packet.kind {
@@ -185,8 +188,8 @@ pub fn slots(slots: VoterSet, to: &Renaming) -> [bool; SLOTS] {
     all
 }
 
-/// Summarizes each entry of a log as (term, payload code). A command's code is its number, a configuration's code is
-/// [`MEMBERS`] or higher, and any other entry's code is 0.
+/// Summarizes each entry of a log as (term, payload code). A command's code is its number, a
+/// configuration's code is [`MEMBERS`] or higher, and any other entry's code is 0.
 pub fn entries(restored: &crate::raft::Log) -> Vec<(u8, u8)> {
     let mut entries = Vec::new();
     let mut index = Index::ZERO.next();

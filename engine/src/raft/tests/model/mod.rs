@@ -1,44 +1,46 @@
-//! A model checker that runs the production code through every state that three voters and a learner can reach within
-//! small limits on terms, commands and crashes (a `Scope`).
+//! A model checker that runs the production code through every state that three voters and a
+//! learner can reach within small limits on terms, commands and crashes (a `Scope`).
 //!
 //! # How it works
 //!
-//! *A state* consists of the nodes (each with its replica, its durable records and its unsynced ones), all messages
-//! ever sent, and a history of elections and commits. [`explore`] visits every state, but skips a state if another has
-//! the same nodes and history and a superset of its messages.
+//! *A state* consists of the nodes (each with its replica, its durable records and its unsynced
+//! ones), all messages ever sent, and a history of elections and commits. [`explore`] visits every
+//! state, but skips a state if another has the same nodes and history and a superset of its
+//! messages.
 //!
-//! *The network* keeps every message. Each may arrive at any later time, any number of times, or never. That models
-//! loss, duplication and reordering.
+//! *The network* keeps every message. Each may arrive at any later time, any number of times, or
+//! never. That models loss, duplication and reordering.
 //!
-//! *The disk* makes batches durable one by one, at any time, and a power failure loses the rest. An unsynced write that
-//! survives needs no step of its own: it equals a sync whose resulting messages never arrive. Likewise, a node that is
-//! down equals one that receives nothing.
+//! *The disk* makes batches durable one by one, at any time, and a power failure loses the rest. An
+//! unsynced write that survives needs no step of its own: it equals a sync whose resulting messages
+//! never arrive. Likewise, a node that is down equals one that receives nothing.
 //!
-//! *Time* is abstracted away ([`node`]): any election timeout may expire at any time, there is no leader stickiness,
-//! and pre-votes are always granted. That allows more than reality does, so elections must be safe without clocks. The
-//! lease depends on clocks, and is not checked here.
+//! *Time* is abstracted away ([`node`]): any election timeout may expire at any time, there is no
+//! leader stickiness, and pre-votes are always granted. That allows more than reality does, so
+//! elections must be safe without clocks. The lease depends on clocks, and is not checked here.
 //!
-//! *Membership.* A scope with a learner begins with an established leader. Any leader may promote or remove the
-//! learner. The learner may campaign whenever its log is not empty. In every state, the other nodes must elect a leader
-//! after the loss of any one node ([`survivors`]).
+//! *Membership.* A scope with a learner begins with an established leader. Any leader may promote
+//! or remove the learner. The learner may campaign whenever its log is not empty. In every state,
+//! the other nodes must elect a leader after the loss of any one node ([`survivors`]).
 //!
-//! *Reductions.* Node states and messages are interned, and each step of a replica is computed once ([`space`]). States
-//! that differ only in node ids are merged ([`key`]). A reply that can never affect its receiver again is dropped. For
-//! example, a vote for a campaign that has ended is useless, because a node campaigns once per term and its durable
-//! term never falls. A request is dropped too if its term is below the receiver's durable term and the receiver ignores
-//! it. A scope may limit the number of steps. States are compared by a 64-bit hash. Among ten million, the probability
-//! of any collision is about 1 in 400,000.
+//! *Reductions.* Node states and messages are interned, and each step of a replica is computed once
+//! ([`space`]). States that differ only in node ids are merged ([`key`]). A reply that can never
+//! affect its receiver again is dropped. For example, a vote for a campaign that has ended is
+//! useless, because a node campaigns once per term and its durable term never falls. A request is
+//! dropped too if its term is below the receiver's durable term and the receiver ignores it. A
+//! scope may limit the number of steps. States are compared by a 64-bit hash. Among ten million,
+//! the probability of any collision is about 1 in 400,000.
 //!
 //! # Not modelled
 //!
-//! The reply that tells a deposed leader of a newer term (it still learns the term from other messages), snapshots,
-//! leadership transfer, adding a node, removing an initial member, reads, broken links, and several messages in one
-//! iteration. The simulations cover these.
+//! The reply that tells a deposed leader of a newer term (it still learns the term from other
+//! messages), snapshots, leadership transfer, adding a node, removing an initial member, reads,
+//! broken links, and several messages in one iteration. The simulations cover these.
 //!
 //! # Why not a library
 //!
-//! These scopes fit in memory only because a state is a few numbers and symmetric states are merged. A library such as
-//! stateright would replace only the short loop in [`explore`].
+//! These scopes fit in memory only because a state is a few numbers and symmetric states are
+//! merged. A library such as stateright would replace only the short loop in [`explore`].
 
 mod check;
 mod explore;
@@ -79,8 +81,8 @@ pub struct Scope {
     pub terms: u8,
     pub commands: u8,
     pub crashes: u8,
-    /// True if a fourth node takes part as a learner. The search then checks that the group recovers from the loss of
-    /// any one node.
+    /// True if a fourth node takes part as a learner. The search then checks that the group
+    /// recovers from the loss of any one node.
     pub learner: bool,
     /// The maximum number of promotions and removals of the learner.
     pub changes: u8,
@@ -92,8 +94,8 @@ pub struct Scope {
 }
 
 impl Scope {
-    /// Parses a scope such as "2 1 1 11 slow beats". The four numbers limit the terms, commands, crashes and steps (0
-    /// steps = unlimited). Any of these words may follow:
+    /// Parses a scope such as "2 1 1 11 slow beats". The four numbers limit the terms, commands,
+    /// crashes and steps (0 steps = unlimited). Any of these words may follow:
     /// - "one": each append message carries one entry.
     /// - "slow": writes become durable at any later time.
     /// - "beats": a leader may send any number of heartbeats.

@@ -1,7 +1,7 @@
 //! One node of the model: the production replica with a disk, and the effect of one input on both.
 //!
-//! All clock-dependent state is reset between inputs ([`Node::forget_time`]). So any timer may fire at any time, and
-//! equal nodes behave equally.
+//! All clock-dependent state is reset between inputs ([`Node::forget_time`]). So any timer may fire
+//! at any time, and equal nodes behave equally.
 
 use super::super::config;
 use super::super::disk::{Record, cut};
@@ -23,7 +23,8 @@ use wire::{Kind, peer};
 
 /// The number of initial voters, which are nodes 1 to 3.
 pub const VOTERS: usize = 3;
-/// The number of nodes, including the learner. Only some model-checking configurations use the learner.
+/// The number of nodes, including the learner. Only some model-checking configurations use the
+/// learner.
 pub const SLOTS: usize = VOTERS + 1;
 const LEARNER: NodeId = NodeId(SLOTS as u32);
 const GROUP: GroupId = GroupId(1);
@@ -40,10 +41,11 @@ pub enum Input {
     Deliver(u16),
     /// The oldest unsynced batch becomes durable.
     Sync,
-    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are granted.
+    /// The node times out and campaigns, after stepping down if it leads. All its pre-votes are
+    /// granted.
     ///
-    /// A timeout alone does not make a learner campaign. To prompt it, the model also sends it a pre-vote request from
-    /// a candidate with an empty log.
+    /// A timeout alone does not make a learner campaign. To prompt it, the model also sends it a
+    /// pre-vote request from a candidate with an empty log.
     Campaign,
     /// The node's election timeout passes, and it asks for pre-votes as in production.
     Timeout,
@@ -67,7 +69,8 @@ pub struct Envelope {
     pub packet: Packet,
 }
 
-/// The WAL records of one loop iteration, and the messages that are held until those records are synced.
+/// The WAL records of one loop iteration, and the messages that are held until those records are
+/// synced.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Debug)]
 pub struct WalBatch {
     pub records: Vec<Record>,
@@ -121,7 +124,8 @@ impl Node {
             assert!(batch.held.is_empty(), "what is held waits for something");
             return;
         }
-        // The commit record is read only after a crash, so model configurations without crashes omit it.
+        // The commit record is read only after a crash, so model configurations without crashes
+        // omit it.
         if self.raft.commit() > Index::ZERO && self.scope.crashes > 0 {
             batch.records.push(Record::Commit(self.raft.commit()));
         }
@@ -141,8 +145,8 @@ impl Node {
         self.call(batch, sent, |raft, out| raft.on_tick(LATER, out));
     }
 
-    /// Starts an election as if all pre-votes were granted. Pre-votes can only prevent elections, so the model explores
-    /// a superset of the real behaviour.
+    /// Starts an election as if all pre-votes were granted. Pre-votes can only prevent elections,
+    /// so the model explores a superset of the real behaviour.
     fn campaign(&mut self, batch: &mut WalBatch, sent: &mut Vec<Envelope>) {
         let (mut pre_votes, term) = (Vec::new(), self.raft.term().next().0);
         self.time_out(batch, &mut pre_votes);
@@ -192,7 +196,8 @@ impl Node {
         self.forget_time();
     }
 
-    /// Runs `call` on the Raft replica. Adds the resulting WAL records to `batch`, and the outgoing messages to `sent`.
+    /// Runs `call` on the Raft replica. Adds the resulting WAL records to `batch`, and the outgoing
+    /// messages to `sent`.
     fn call(
         &mut self,
         batch: &mut WalBatch,
@@ -208,8 +213,8 @@ impl Node {
         if !out.persist.is_empty() {
             self.raft.on_appended(Position(self.batches.len() as u64 + 1));
         }
-        // Drop two kinds of message. `Leave` is handled by the engine, not by Raft. `TimeoutNow` adds nothing, since
-        // the model lets any voter campaign at any time.
+        // Drop two kinds of message. `Leave` is handled by the engine, not by Raft. `TimeoutNow`
+        // adds nothing, since the model lets any voter campaign at any time.
         let matters = |body: &Body| !matches!(body, Body::Leave(_) | Body::TimeoutNow(_));
         for message in out.messages.iter().filter(|message| matters(&message.body)) {
             let packet = Packet::encode(&message.body, self.raft.log(), &[]);
@@ -217,7 +222,8 @@ impl Node {
             let last =
                 if batch.records.is_empty() { self.batches.back_mut() } else { Some(&mut *batch) };
             match last {
-                // Hold only one copy of a message, because the model can deliver any sent message repeatedly.
+                // Hold only one copy of a message, because the model can deliver any sent message
+                // repeatedly.
                 Some(batch) if message.hold == Hold::AfterSync => {
                     batch.held.retain(|l| *l != envelope);
                     batch.held.push(envelope);
@@ -243,13 +249,14 @@ impl Node {
         }
     }
 
-    /// Resets all clock-dependent state, so that no vote is withheld because a leader was heard recently, and no
-    /// rejection is ignored as stale. Randomness needs no reset: it affects only timing, and the model allows any
-    /// timing.
+    /// Resets all clock-dependent state, so that no vote is withheld because a leader was heard
+    /// recently, and no rejection is ignored as stale. Randomness needs no reset: it affects only
+    /// timing, and the model allows any timing.
     fn forget_time(&mut self) {
         let raft = &mut self.raft;
         raft.now = Time::ZERO;
-        // Stop the clock that timestamps entries, so that states do not differ only in their entries' timestamps.
+        // Stop the clock that timestamps entries, so that states do not differ only in their
+        // entries' timestamps.
         raft.clock = Clock::new(Elapsed::ZERO, Time::MAX);
         raft.sticky_until = Time::ZERO;
         raft.campaign_at = Time::ZERO;
@@ -261,8 +268,8 @@ impl Node {
             (follower.echoed, follower.heard_at) = (None, None);
             follower.floor = Time::ZERO;
             if follower.state == ProgressState::Replicate {
-                // Reset `sent_after`, so that it does not distinguish equivalent states. It affects only the limit on
-                // entries in flight, which the model never reaches.
+                // Reset `sent_after`, so that it does not distinguish equivalent states. It affects
+                // only the limit on entries in flight, which the model never reaches.
                 follower.sent_after = Index::ZERO;
             }
         }
@@ -295,7 +302,8 @@ fn start(id: NodeId, scope: Scope, restored: PersistentState) -> Raft {
     raft
 }
 
-/// Rebuilds a node's persistent Raft state by replaying WAL records through the production recovery code.
+/// Rebuilds a node's persistent Raft state by replaying WAL records through the production recovery
+/// code.
 fn replay<'a>(records: impl Iterator<Item = &'a Record>) -> PersistentState {
     let mut restored =
         PersistentState { log: crate::raft::Log::new(512), ..PersistentState::default() };

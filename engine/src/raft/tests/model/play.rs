@@ -85,8 +85,8 @@ fn state(view: &View) -> String {
     format!("{role} term {term} log {here} durable {durable} commit {commit}")
 }
 
-/// Formats a log. A command is shown as `term:command`, a configuration as `term:voters/members`, and any other entry
-/// as `term`.
+/// Formats a log. A command is shown as `term:command`, a configuration as `term:voters/members`,
+/// and any other entry as `term`.
 fn log(entries: &[(u8, u8)]) -> String {
     let words: Vec<String> = entries
         .iter()

@@ -1,5 +1,6 @@
-//! Interns node states and messages, and memoizes the effect of each input on a node state. A cluster state is then a
-//! few numbers, and the production code runs only for new pairs of state and input.
+//! Interns node states and messages, and memoizes the effect of each input on a node state. A
+//! cluster state is then a few numbers, and the production code runs only for new pairs of state
+//! and input.
 
 use super::Scope;
 use super::check::History;
@@ -31,10 +32,11 @@ pub struct View {
     pub durable_term: u8,
     /// The number of write batches that have not been synced to disk.
     pub pending: u8,
-    /// The number of voters according to the node's log. The voters are the nodes with the lowest indexes.
+    /// The number of voters according to the node's log. The voters are the nodes with the lowest
+    /// indexes.
     pub voters: u8,
-    /// A score of how far the node has advanced, which rarely falls except in a crash. It decides only the order in
-    /// which states are searched.
+    /// A score of how far the node has advanced, which rarely falls except in a crash. It decides
+    /// only the order in which states are searched.
     pub progress: u32,
     granted: [bool; SLOTS],
     matched: [u64; SLOTS],
@@ -67,7 +69,8 @@ pub struct Space {
     nodes: Vec<Known>,
     by_hash: QuickMap<u64, u32>,
     envelopes: Vec<Envelope>,
-    /// For each message id, the ids of the messages that result from each permutation of the node ids in `RENAMINGS`.
+    /// For each message id, the ids of the messages that result from each permutation of the node
+    /// ids in `RENAMINGS`.
     renamed: Vec<[u16; RENAMINGS.len()]>,
     by_key: HashMap<String, u16>,
     by_envelope: HashMap<Envelope, u16>,
@@ -90,8 +93,8 @@ impl Space {
         }
     }
 
-    /// Builds the initial state. If the scope has a learner, node 1 already leads term 1, and all nodes know that its
-    /// first entry is committed.
+    /// Builds the initial state. If the scope has a learner, node 1 already leads term 1, and all
+    /// nodes know that its first entry is committed.
     pub fn initial_state(&mut self) -> ([u32; SLOTS], History) {
         let mut nodes: [Node; SLOTS] =
             core::array::from_fn(|slot| Node::new(NodeId(slot as u32 + 1), self.scope));
@@ -121,8 +124,8 @@ impl Space {
         &self.envelopes[envelope as usize]
     }
 
-    /// Returns a message's id after the node ids are permuted by `RENAMINGS[renaming]`. Messages that are equal after
-    /// the permutation get the same id.
+    /// Returns a message's id after the node ids are permuted by `RENAMINGS[renaming]`. Messages
+    /// that are equal after the permutation get the same id.
     pub fn renamed(&self, envelope: u16, renaming: usize) -> u16 {
         self.renamed[envelope as usize][renaming]
     }
@@ -169,9 +172,9 @@ impl Space {
         dead
     }
 
-    /// True if a vote or append request can be dropped from the network: its term is below the receiver's durable term,
-    /// and a trial delivery leaves the receiver unchanged. The receiver would reply with its newer term, but the model
-    /// omits that reply.
+    /// True if a vote or append request can be dropped from the network: its term is below the
+    /// receiver's durable term, and a trial delivery leaves the receiver unchanged. The receiver
+    /// would reply with its newer term, but the model omits that reply.
     fn is_stale(&mut self, envelope: u16, node: u32) -> bool {
         let Envelope { packet, .. } = &self.envelopes[envelope as usize];
         let term = match packet.decode() {
@@ -257,10 +260,10 @@ fn progress(node: &Node, view: &View) -> u32 {
     terms + of_log(&view.log) + of_log(&view.durable) + rest
 }
 
-/// True if a reply can never again affect its receiver, whose state is `view`. The reply's term must not exceed the
-/// receiver's durable term, and one of these must hold:
-/// - The receiver is not the candidate or leader of that term. It cannot return to that role, because a durable term
-///   never falls and a node campaigns once per term.
+/// True if a reply can never again affect its receiver, whose state is `view`. The reply's term
+/// must not exceed the receiver's durable term, and one of these must hold:
+/// - The receiver is not the candidate or leader of that term. It cannot return to that role,
+///   because a durable term never falls and a node campaigns once per term.
 /// - The reply refuses a vote, or grants one that is already counted.
 /// - The reply acknowledges less than the leader already knows of.
 fn is_obsolete_reply(envelope: &Envelope, view: &View) -> bool {
@@ -278,8 +281,9 @@ fn is_obsolete_reply(envelope: &Envelope, view: &View) -> bool {
             let m = peer::AppendReply::decode(body).expect("an answer");
             let (term, durable) = (m.term, u64::from(view.durable_term));
             let leads = view.leads() && u64::from(view.term) == term;
-            // An acknowledgement below the leader's match index is redundant. The reply that raised the match index is
-            // still in the model's network, and can be delivered again in place of this one.
+            // An acknowledgement below the leader's match index is redundant. The reply that raised
+            // the match index is still in the model's network, and can be delivered again in place
+            // of this one.
             let surpassed = m.reject == 0 && m.index < view.matched[from];
             term <= durable && (!leads || surpassed)
         }

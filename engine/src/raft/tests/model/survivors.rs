@@ -1,7 +1,8 @@
-//! The model checker's liveness check: after the loss of any one node, the surviving nodes elect a leader that commits.
+//! The model checker's liveness check: after the loss of any one node, the surviving nodes elect a
+//! leader that commits.
 //!
-//! The survivors run on a lossless network, with real pre-votes, and time out one at a time. The check is skipped if
-//! survivors with the same roles, terms, votes and logs have already passed it.
+//! The survivors run on a lossless network, with real pre-votes, and time out one at a time. The
+//! check is skipped if survivors with the same roles, terms, votes and logs have already passed it.
 
 use super::key::{self, Quick, mix};
 use super::node::{Input, Node, SLOTS};
@@ -9,9 +10,10 @@ use super::space::Space;
 use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
 
-/// The number of election timeouts that each surviving node is given, one per round. The worst case needs three rounds.
-/// In the first, all nodes learn the highest term. The second elects the learner, which has the newest log, and steps
-/// down after its first commit. The third elects a voter.
+/// The number of election timeouts that each surviving node is given, one per round. The worst case
+/// needs three rounds. In the first, all nodes learn the highest term. The second elects the
+/// learner, which has the newest log, and steps down after its first commit. The third elects a
+/// voter.
 const ROUNDS: usize = 3;
 
 /// A cache of the sets of surviving nodes that are already known to elect a leader.
@@ -20,7 +22,8 @@ pub struct Survivors {
     tried: HashSet<u64, BuildHasherDefault<Quick>>,
     /// The hash of the role, term, vote and log of each interned node state.
     keys: Vec<u64>,
-    /// The number of simulated node losses after which the learner was the first node to be elected.
+    /// The number of simulated node losses after which the learner was the first node to be
+    /// elected.
     pub by_learner: u64,
 }
 
@@ -67,7 +70,8 @@ fn key_of(node: &Node) -> u64 {
     key::hash(&format!("{:?}", (node.id, role, raft.term(), raft.vote, raft.commit(), log)))
 }
 
-/// Gives `input` to the node at index `at`, then delivers all resulting messages among `nodes` in order.
+/// Gives `input` to the node at index `at`, then delivers all resulting messages among `nodes` in
+/// order.
 pub fn run(nodes: &mut [Node], at: usize, input: Input) {
     let mut sent = Vec::new();
     nodes[at].step(input, None, &mut sent);

@@ -1,5 +1,5 @@
-//! Tracks the client calls that the leader has proposed but not answered. A call waits either for its log entry to be
-//! applied, or, after that, for the lock or queue message that it asked for.
+//! Tracks the client calls that the leader has proposed but not answered. A call waits either for
+//! its log entry to be applied, or, after that, for the lock or queue message that it asked for.
 
 use crate::ids::Index;
 use crate::secret::Secret;
@@ -23,7 +23,8 @@ struct Waiting {
 pub struct Calls {
     /// The proposed calls, in log order.
     proposed: VecDeque<Proposed>,
-    /// The calls that wait in the state machine. When a call is retried, the new caller replaces the stored one.
+    /// The calls that wait in the state machine. When a call is retried, the new caller replaces
+    /// the stored one.
     waiting: HashTable<Waiting>,
     /// The hash key, which is secret because clients choose session ids.
     secret: Secret,
@@ -51,8 +52,8 @@ impl Calls {
         self.proposed.push_back(Proposed { index, caller, call });
     }
 
-    /// Removes and returns the next caller that awaits the log entry at `index`. Returns `None` if this leader did not
-    /// propose that entry for a client.
+    /// Removes and returns the next caller that awaits the log entry at `index`. Returns `None` if
+    /// this leader did not propose that entry for a client.
     #[inline]
     pub fn take(&mut self, index: Index) -> Option<(Caller, CallId)> {
         let first = self.proposed.front()?;
@@ -63,7 +64,8 @@ impl Calls {
         self.proposed.pop_front().map(|p| (p.caller, p.call))
     }
 
-    /// Records that a call waits in the state machine. Returns the replaced caller if this is a retry.
+    /// Records that a call waits in the state machine. Returns the replaced caller if this is a
+    /// retry.
     pub fn wait(&mut self, call: CallId, caller: Caller) -> Option<Caller> {
         let (secret, key) = (self.secret, hash(&self.secret, &call));
         let found = self.waiting.find_mut(key, |w| w.call == call);
@@ -80,7 +82,8 @@ impl Calls {
         Some(found.remove().0.caller)
     }
 
-    /// Returns the callers of all calls, both those that are proposed and those that wait in the state machine.
+    /// Returns the callers of all calls, both those that are proposed and those that wait in the
+    /// state machine.
     pub fn into_callers(self) -> impl Iterator<Item = Caller> {
         let waiting = self.waiting.into_iter().map(|it| it.caller);
         self.proposed.into_iter().map(|it| it.caller).chain(waiting)

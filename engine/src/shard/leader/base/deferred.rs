@@ -1,11 +1,13 @@
 //! Deferred replies: large replies that cannot be sent yet.
 //!
-//! A reply is deferred until its client has read what was sent before, until the unsent output of all connections has
-//! shrunk, or until the next loop iteration if this one has used up its output budget.
+//! A reply is deferred until its client has read what was sent before, until the unsent output of
+//! all connections has shrunk, or until the next loop iteration if this one has used up its output
+//! budget.
 //!
-//! The request is stored instead of the reply. A deferred read has already waited for leadership to be confirmed, so
-//! answering it from a later state is still linearizable. Queue messages are looked up again when their reply is sent.
-//! Each stored `Item` is therefore small, and the connections' flow-control credit bounds the number of items.
+//! The request is stored instead of the reply. A deferred read has already waited for leadership to
+//! be confirmed, so answering it from a later state is still linearizable. Queue messages are
+//! looked up again when their reply is sent. Each stored `Item` is therefore small, and the
+//! connections' flow-control credit bounds the number of items.
 
 use crate::ids::ConnId;
 use crate::machine::Receipts;
@@ -91,8 +93,8 @@ impl Deferred {
         !self.ready.is_empty()
     }
 
-    /// Defers a reply. If the connection accepts large replies, the reply is retried in the next loop iteration,
-    /// because only this iteration's output budget blocked it.
+    /// Defers a reply. If the connection accepts large replies, the reply is retried in the next
+    /// loop iteration, because only this iteration's output budget blocked it.
     pub fn put(&mut self, item: Item, conns: &mut Conns) {
         let conn = item.caller().conn;
         self.backlogs.entry(key_of(conn)).or_default().items.push_back(item);
@@ -111,8 +113,8 @@ impl Deferred {
         }
     }
 
-    /// Marks a connection as ready if it has deferred replies and can accept large replies again. Checks every
-    /// connection.
+    /// Marks a connection as ready if it has deferred replies and can accept large replies again.
+    /// Checks every connection.
     pub fn mark_all_ready(&mut self, conns: &mut Conns) {
         for (key, backlog) in &mut self.backlogs {
             let conn = ConnId { index: key.0, generation: key.1 };
@@ -128,7 +130,8 @@ impl Deferred {
         self.ready.len()
     }
 
-    /// Takes the replies of the next ready connection. Return any that cannot be sent with [`Deferred::put_back`].
+    /// Takes the replies of the next ready connection. Return any that cannot be sent with
+    /// [`Deferred::put_back`].
     pub fn take_ready(&mut self) -> Option<(ConnId, VecDeque<Item>)> {
         let conn = self.ready.pop_front()?;
         Some((conn, self.backlogs.remove(&key_of(conn))?.items))

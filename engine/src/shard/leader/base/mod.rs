@@ -1,7 +1,7 @@
 //! The leader state and operations that locks, queues and the cache have in common.
 //!
-//! Each of these services gets a [`Context`], through which it reads the replica, proposes entries, and makes requests
-//! wait.
+//! Each of these services gets a [`Context`], through which it reads the replica, proposes entries,
+//! and makes requests wait.
 
 pub mod calls;
 pub mod deferred;
@@ -27,8 +27,8 @@ use stage::{Awaited, Proposal, Stage};
 use wire::Code;
 use wire::peer::Probe;
 
-/// The leader state that locks, queues and the cache share: waiting requests, session renewals, and the progress of
-/// internal proposals.
+/// The leader state that locks, queues and the cache share: waiting requests, session renewals, and
+/// the progress of internal proposals.
 pub struct Base {
     /// The term in which this replica is the leader.
     pub term: Term,
@@ -38,13 +38,15 @@ pub struct Base {
     pub deferred: Deferred,
     pub outage: Outage,
     renewals: Renewals,
-    /// The log index of the last proposed tick. No further tick is proposed until this index is applied.
+    /// The log index of the last proposed tick. No further tick is proposed until this index is
+    /// applied.
     pub ticked: Index,
     /// The time at which to propose again after a tick or renewal entry was refused.
     retry_at: Time,
     /// The log index of the last entry that was proposed to raise the feature level.
     raised: Index,
-    /// The log index of the last entry that this leader proposed to set the shard's hash range or settings.
+    /// The log index of the last entry that this leader proposed to set the shard's hash range or
+    /// settings.
     pub configured: Index,
 }
 
@@ -101,7 +103,8 @@ impl Base {
 
     /// Answers all waiting requests when the replica loses leadership.
     pub fn depose(mut self, replica: &Replica, step: &mut Step<'_>, hint: Hint) {
-        // A staged request was never proposed, so its client can safely be redirected to the next leader.
+        // A staged request was never proposed, so its client can safely be redirected to the next
+        // leader.
         let node =
             replica.raft.leader().filter(|leader| *leader != replica.node).or(replica.transferee);
         let redirect = Hint { node, engine: step.shared.engine, retry_ms: 0 };
@@ -123,8 +126,8 @@ impl Base {
 }
 
 impl Context<'_> {
-    /// Delays proposing a write until the event `awaited` occurs. Refuses the write as busy if there is no room in
-    /// `Stage`, the buffer of delayed writes.
+    /// Delays proposing a write until the event `awaited` occurs. Refuses the write as busy if
+    /// there is no room in `Stage`, the buffer of delayed writes.
     pub fn hold_back(&mut self, step: &mut Step<'_>, awaited: Awaited, proposal: &Proposal<'_>) {
         assert!(
             awaited != Awaited::Transfer || self.replica.raft.is_transferring(),
@@ -135,14 +138,16 @@ impl Context<'_> {
         }
     }
 
-    /// Sends a probe to another shard's leader. A probe is neither logged nor retransmitted. False if it was not sent.
+    /// Sends a probe to another shard's leader. A probe is neither logged nor retransmitted. False
+    /// if it was not sent.
     pub fn probe(&mut self, step: &mut Step<'_>, to: GroupId, bytes: &[u8]) -> bool {
         let probe = Probe { from: self.replica.group.0, bytes };
         self.allows_cross_shard() && step.shared.envelopes.put(to, Probe::KIND, |b| probe.encode(b))
     }
 
-    /// True if this replica may send and accept cross-shard messages. It must belong to a data shard at `Level::OUTBOX`
-    /// or above. As a new leader, it must also have finished adding any downtime of the shard to the expiry clock.
+    /// True if this replica may send and accept cross-shard messages. It must belong to a data
+    /// shard at `Level::OUTBOX` or above. As a new leader, it must also have finished adding any
+    /// downtime of the shard to the expiry clock.
     pub fn allows_cross_shard(&self) -> bool {
         self.replica.group != GroupId::META
             && !self.base.outage.is_pending()

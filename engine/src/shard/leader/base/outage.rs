@@ -1,11 +1,12 @@
-//! Before it serves, a new leader *counts* any outage: it advances the expiry clock, which times TTLs and delays, by
-//! the time for which the shard was down. [`crate::outage`] describes how nodes measure that time.
+//! Before it serves, a new leader *counts* any outage: it advances the expiry clock, which times
+//! TTLs and delays, by the time for which the shard was down. [`crate::outage`] describes how nodes
+//! measure that time.
 //!
-//! Each node's *measurement* is its estimate of what the expiry clock should show now. The leader polls the voters for
-//! their measurements if its own is missing, was restored from disk, or is ahead of the expiry clock. If a majority
-//! measured a time later than the expiry clock, the leader commits that time in an [`kind::OUTAGE`] entry. Meanwhile it
-//! delays reads, refuses writes as busy, and proposes nothing else. An ordinary election needs no poll, so it delays no
-//! request.
+//! Each node's *measurement* is its estimate of what the expiry clock should show now. The leader
+//! polls the voters for their measurements if its own is missing, was restored from disk, or is
+//! ahead of the expiry clock. If a majority measured a time later than the expiry clock, the leader
+//! commits that time in an [`kind::OUTAGE`] entry. Meanwhile it delays reads, refuses writes as
+//! busy, and proposes nothing else. An ordinary election needs no poll, so it delays no request.
 
 use super::Context;
 use crate::effects::Note;
@@ -24,8 +25,9 @@ use wire::peer::{OutageAsk, OutageReply};
 
 /// The interval at which voters that have not answered are asked again.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// The longest time that a new leader's poll for the length of an outage waits for the remaining voters. It applies
-/// when a majority has answered, but their measurements differ by more than `MARGIN`.
+/// The longest time that a new leader's poll for the length of an outage waits for the remaining
+/// voters. It applies when a majority has answered, but their measurements differ by more than
+/// `MARGIN`.
 const DISAGREEMENT_WAIT: Duration = Duration::from_millis(250);
 
 /// A new leader's progress in adding an outage's duration to the expiry clock.
@@ -48,8 +50,9 @@ pub struct Poll {
 }
 
 impl Outage {
-    /// True while a new leader asks the voters how long the shard was down, or commits the result. The leader must not
-    /// serve requests meanwhile, because keys that expired during the outage would still be visible.
+    /// True while a new leader asks the voters how long the shard was down, or commits the result.
+    /// The leader must not serve requests meanwhile, because keys that expired during the outage
+    /// would still be visible.
     #[inline]
     pub fn is_pending(&self) -> bool {
         matches!(self, Outage::Asking(_) | Outage::Committing(_))
@@ -62,8 +65,8 @@ impl Outage {
 }
 
 impl Context<'_> {
-    /// Decides whether to ask the voters how long the shard was down. Called after an election, and when the shard
-    /// reaches `Level::OUTAGES`.
+    /// Decides whether to ask the voters how long the shard was down. Called after an election, and
+    /// when the shard reaches `Level::OUTAGES`.
     pub fn begin_outage(&mut self, step: &mut Step<'_>) {
         self.base.outage = Outage::Counted;
         if self.replica.group.shard().is_none() {
@@ -71,8 +74,9 @@ impl Context<'_> {
         }
         let is_live =
             step.shared.readings.get(self.replica.group).is_some_and(|it| !it.is_from_stamp);
-        // Skip the poll if this leader itself raised the feature level. Outages are counted only from `Level::OUTAGES`
-        // on. This leader has led ever since the shard reached that level, so there is no outage to count.
+        // Skip the poll if this leader itself raised the feature level. Outages are counted only
+        // from `Level::OUTAGES` on. This leader has led ever since the shard reached that level, so
+        // there is no outage to count.
         let has_raised = self.base.raised > Index::ZERO;
         if self.replica.state.level() < Level::OUTAGES {
             self.base.outage = Outage::BelowLevel;
@@ -93,8 +97,8 @@ impl Context<'_> {
         }
     }
 
-    /// Updates the outage state after entries were applied, which may include the `OUTAGE` entry or a higher feature
-    /// level.
+    /// Updates the outage state after entries were applied, which may include the `OUTAGE` entry or
+    /// a higher feature level.
     #[inline]
     pub fn review_outage(&mut self, step: &mut Step<'_>) {
         match self.base.outage {
@@ -120,8 +124,8 @@ impl Context<'_> {
         }
     }
 
-    /// Asks the voters for their outage measurements, and proposes an `OUTAGE` entry once a majority confirms an
-    /// outage.
+    /// Asks the voters for their outage measurements, and proposes an `OUTAGE` entry once a
+    /// majority confirms an outage.
     #[cold]
     fn poll_voters(&mut self, step: &mut Step<'_>) {
         assert!(self.replica.group.shard().is_some(), "the meta group has no expiry clock");
@@ -156,8 +160,8 @@ impl Context<'_> {
 
     /// The highest expiry clock value such that a majority of voters measured at least that much.
     ///
-    /// Returns `None` until a majority has answered. It also returns `None`, for up to `DISAGREEMENT_WAIT`, while the
-    /// missing answers might raise the result by more than `MARGIN`.
+    /// Returns `None` until a majority has answered. It also returns `None`, for up to
+    /// `DISAGREEMENT_WAIT`, while the missing answers might raise the result by more than `MARGIN`.
     fn measured_by_majority(&self, step: &Step<'_>) -> Option<Elapsed> {
         let Outage::Asking(poll) = &self.base.outage else { unreachable!("it is asking") };
         let configuration = self.replica.raft.configuration();

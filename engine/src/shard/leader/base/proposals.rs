@@ -1,6 +1,7 @@
-//! Entries that a leader proposes by itself: session renewals, clock ticks, the stickiness period (for which followers
-//! refuse votes), the meta shard's bootstrap entries, and feature level changes. Locks, queues and the cache propose
-//! their internal entries through [`Context::propose_own`].
+//! Entries that a leader proposes by itself: session renewals, clock ticks, the stickiness period
+//! (for which followers refuse votes), the meta shard's bootstrap entries, and feature level
+//! changes. Locks, queues and the cache propose their internal entries through
+//! [`Context::propose_own`].
 //!
 //! An entry that is refused remains due, and is proposed again shortly afterwards.
 
@@ -13,17 +14,19 @@ use crate::shard::step::{ENTRY_ROOM_BYTES, Step};
 use crate::time::{Duration, Time};
 use wire::Kind;
 
-/// The delay before the leader proposes a tick or session renewal entry again, after Raft refused it.
+/// The delay before the leader proposes a tick or session renewal entry again, after Raft refused
+/// it.
 const OWN_RETRY: Duration = Duration::from_millis(5);
-/// The interval at which an idle leader proposes a tick to replicate its clock, while the state machine has a pending
-/// deadline.
+/// The interval at which an idle leader proposes a tick to replicate its clock, while the state
+/// machine has a pending deadline.
 pub const CLOCK_REPLICATED_EVERY: Duration = Duration::from_secs(10);
-/// Ended sessions are removed from the renewal table once it has more than `2 * live sessions + RENEWAL_TABLE_SLACK`
-/// rows.
+/// Ended sessions are removed from the renewal table once it has more than
+/// `2 * live sessions + RENEWAL_TABLE_SLACK` rows.
 const RENEWAL_TABLE_SLACK: usize = 1024;
 
 impl Context<'_> {
-    /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, and bootstrap entries.
+    /// Proposes the entries that are due: renewals first, then a tick, the stickiness period, and
+    /// bootstrap entries.
     pub fn propose_due_entries(&mut self, step: &mut Step<'_>) {
         if self.base.renewals.is_due() {
             let mut renewals = core::mem::take(&mut step.shared.scratch);
@@ -49,7 +52,8 @@ impl Context<'_> {
             .replica
             .due
             .is_some_and(|due| due <= time || self.is_clock_replication_due(step.now));
-        // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the next client call.
+        // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the
+        // next client call.
         if due && step.now >= self.base.retry_at {
             self.propose_tick(step);
         }
@@ -75,8 +79,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes the stickiness period: the time for which a follower refuses votes after hearing from its leader. A
-    /// refused proposal is retried later.
+    /// Proposes the stickiness period: the time for which a follower refuses votes after hearing
+    /// from its leader. A refused proposal is retried later.
     fn propose_stickiness(&mut self, step: &mut Step<'_>) {
         if step
             .shared
@@ -88,25 +92,27 @@ impl Context<'_> {
         }
     }
 
-    /// True if a tick is needed to record the clock in the log: the state machine has a pending deadline, and the
-    /// newest entry is at least [`CLOCK_REPLICATED_EVERY`] old. If all nodes fail, the clock resumes from the newest
-    /// entry's timestamp, so the tick limits how far the clock can fall back.
+    /// True if a tick is needed to record the clock in the log: the state machine has a pending
+    /// deadline, and the newest entry is at least [`CLOCK_REPLICATED_EVERY`] old. If all nodes
+    /// fail, the clock resumes from the newest entry's timestamp, so the tick limits how far the
+    /// clock can fall back.
     fn is_clock_replication_due(&self, now: Time) -> bool {
         let replicated = self.replica.raft.log().last_time();
         self.replica.due.is_some()
             && self.replica.raft.clock(now) >= replicated + CLOCK_REPLICATED_EVERY
     }
 
-    /// Proposes a tick to record the clock in the log, if the state machine has a pending deadline. A restarted
-    /// replica's clock resumes from its newest log entry, so it would be far behind if that entry were old.
+    /// Proposes a tick to record the clock in the log, if the state machine has a pending deadline.
+    /// A restarted replica's clock resumes from its newest log entry, so it would be far behind if
+    /// that entry were old.
     pub fn replicate_clock(&mut self, step: &mut Step<'_>) {
         if self.replica.due.is_some() {
             self.propose_tick(step);
         }
     }
 
-    /// Proposes a tick, which advances the state's clock, unless one is in flight. A refused tick is retried after a
-    /// delay, because the log may stay full for a while.
+    /// Proposes a tick, which advances the state's clock, unless one is in flight. A refused tick
+    /// is retried after a delay, because the log may stay full for a while.
     pub fn propose_tick(&mut self, step: &mut Step<'_>) {
         if self.base.ticked > self.replica.applied {
             return;
@@ -117,8 +123,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes a higher feature level, unless an earlier level proposal is not applied yet. If the proposal is
-    /// refused, the caller must retry.
+    /// Proposes a higher feature level, unless an earlier level proposal is not applied yet. If the
+    /// proposal is refused, the caller must retry.
     pub fn raise_level(&mut self, step: &mut Step<'_>, level: Level) {
         assert!(self.base.raised <= self.replica.raft.last_index(), "a leader's log is never cut");
         if self.base.raised <= self.replica.applied
@@ -128,8 +134,8 @@ impl Context<'_> {
         }
     }
 
-    /// Proposes an internal entry. Returns `None` if the WAL is full, the feature level is too low, an `OUTAGE` entry
-    /// must come first, or Raft refuses. The caller must then retry.
+    /// Proposes an internal entry. Returns `None` if the WAL is full, the feature level is too low,
+    /// an `OUTAGE` entry must come first, or Raft refuses. The caller must then retry.
     pub fn propose_own(
         &mut self,
         step: &mut Step<'_>,
@@ -148,7 +154,8 @@ impl Context<'_> {
         if !self.replica.is_at(since) || self.base.outage.is_pending() && kind != kind::OUTAGE {
             return None;
         }
-        // Raft reserves log space for `propose_internal`, so client entries cannot crowd out this entry.
+        // Raft reserves log space for `propose_internal`, so client entries cannot crowd out this
+        // entry.
         let index = self.replica.raft.propose_internal(step.now, kind, payload).ok()?;
         assert!(index > self.replica.applied, "what is proposed is still to be applied");
         step.take_room(payload.len());

@@ -1,10 +1,12 @@
-//! The leader's queue of reads that wait to be answered, and [`read`], which answers one from the applied state.
+//! The leader's queue of reads that wait to be answered, and [`read`], which answers one from the
+//! applied state.
 //!
-//! A read is held until the end of the loop iteration. It is held longer if the leader lease has run out, if every read
-//! must be confirmed by a majority, or if the item that it reads has expired and the expiry is not applied yet.
+//! A read is held until the end of the loop iteration. It is held longer if the leader lease has
+//! run out, if every read must be confirmed by a majority, or if the item that it reads has expired
+//! and the expiry is not applied yet.
 //!
-//! A read of any service is stored as its kind and its body, which the state machine interprets. The bodies share one
-//! buffer that is reused.
+//! A read of any service is stored as its kind and its body, which the state machine interprets.
+//! The bodies share one buffer that is reused.
 
 use crate::level::Level;
 use crate::machine::{Probe, ReadAsk, ReadAt, View};
@@ -53,7 +55,8 @@ pub struct HeldRead {
 #[derive(Default)]
 pub struct HeldReads {
     held: VecDeque<HeldRead>,
-    /// The concatenated request bodies. The bytes before `taken` belong to reads that were already dequeued.
+    /// The concatenated request bodies. The bytes before `taken` belong to reads that were already
+    /// dequeued.
     bodies: Vec<u8>,
     taken: usize,
 }
@@ -118,8 +121,8 @@ pub enum Served {
     Quiet,
 }
 
-/// Answers a read from the applied state. The caller must first wait for the read barrier, which ensures that the state
-/// is recent enough.
+/// Answers a read from the applied state. The caller must first wait for the read barrier, which
+/// ensures that the state is recent enough.
 #[inline]
 pub fn read(
     state: &State,
@@ -140,8 +143,8 @@ pub fn read(
         View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
             return Served::Deferred;
         }
-        // This path does not record the near cache as a holder of the key, so a later write would not invalidate its
-        // copy. Reply with a keep time of 0, which forbids caching the value.
+        // This path does not record the near cache as a holder of the key, so a later write would
+        // not invalidate its copy. Reply with a keep time of 0, which forbids caching the value.
         View::Entry { version, value }
             if matches!(ask.kind, CacheFill::KIND | CacheLookup::KIND) =>
         {
@@ -198,8 +201,9 @@ fn answer(
     Served::Yes
 }
 
-/// True if a long-polling cache watch should keep waiting, because it has found only changes that its caller may not
-/// see. An empty reply would reveal the timing of those changes, and use up the caller's quota.
+/// True if a long-polling cache watch should keep waiting, because it has found only changes that
+/// its caller may not see. An empty reply would reveal the timing of those changes, and use up the
+/// caller's quota.
 fn keeps_waiting(state: &State, ask: ReadAsk<'_>, reply: &[u8]) -> bool {
     let is_empty = |it: CacheChanges<'_>| it.rows.is_empty() && it.cursor > state.machine().mark();
     CacheWatch::decode(ask.body).is_ok_and(|watch| watch.wait_ms > 0)

@@ -1,23 +1,25 @@
 //! The stage: the leader's buffer for writes that cannot be proposed yet.
 //!
-//! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make room, for a loan, or for a
-//! leadership transfer to end. It leaves the stage in one of three ways: it is proposed, it is refused, or its caller
-//! is redirected to the new leader.
+//! A write may have to wait for near caches to acknowledge an invalidation, for eviction to make
+//! room, for a loan, or for a leadership transfer to end. It leaves the stage in one of three ways:
+//! it is proposed, it is refused, or its caller is redirected to the new leader.
 //!
 //! # How it works
 //!
-//! A write that need not wait goes straight to Raft. One that waits is copied. One tree orders the writes by
-//! (condition, ticket), where the ticket is the arrival order, and another orders those with a deadline by (deadline,
-//! ticket). So every operation is logarithmic in the number of staged writes.
+//! A write that need not wait goes straight to Raft. One that waits is copied. One tree orders the
+//! writes by (condition, ticket), where the ticket is the arrival order, and another orders those
+//! with a deadline by (deadline, ticket). So every operation is logarithmic in the number of staged
+//! writes.
 //!
 //! # Invariants
 //!
-//! - Writes that wait for the same condition leave in their order of arrival. Writes that wait for different conditions
-//!   may overtake each other.
-//! - A write is proposed in the term in which it arrived, or not at all, because its condition concerns leader state,
-//!   which is dropped when the term ends.
-//! - At most [`STAGED_MAX`] writes and [`STAGED_BYTES_MAX`] bytes are staged. Writes that release a resource, such as a
-//!   lock, may use [`STAGED_RESERVED`] more slots. This mirrors their reserve of flow-control credit on a connection.
+//! - Writes that wait for the same condition leave in their order of arrival. Writes that wait for
+//!   different conditions may overtake each other.
+//! - A write is proposed in the term in which it arrived, or not at all, because its condition
+//!   concerns leader state, which is dropped when the term ends.
+//! - At most [`STAGED_MAX`] writes and [`STAGED_BYTES_MAX`] bytes are staged. Writes that release a
+//!   resource, such as a lock, may use [`STAGED_RESERVED`] more slots. This mirrors their reserve
+//!   of flow-control credit on a connection.
 
 use crate::level::Level;
 use crate::limits::{STAGED_BYTES_MAX, STAGED_MAX, STAGED_RESERVED};
@@ -34,13 +36,15 @@ use wire::Kind;
 pub enum Awaited {
     /// The write waits for a leadership transfer to succeed or fail.
     Transfer,
-    /// The write waits until near caches have dropped a key. The field is the ticket that identifies the invalidation.
-    /// Ticket 0 means all keys cached under earlier leaders. See [`near`](crate::shard::leader::cache::near).
+    /// The write waits until near caches have dropped a key. The field is the ticket that
+    /// identifies the invalidation. Ticket 0 means all keys cached under earlier leaders. See
+    /// [`near`](crate::shard::leader::cache::near).
     Invalidation(u64),
     /// The write waits until eviction has freed enough space in the cache. See
     /// [`evictions`](crate::shard::leader::cache::evictions).
     Room,
-    /// The write waits for budget that other shards may lend. See [`borrowing`](crate::shard::leader::borrowing).
+    /// The write waits for budget that other shards may lend. See
+    /// [`borrowing`](crate::shard::leader::borrowing).
     Loan,
 }
 
@@ -92,7 +96,8 @@ impl Staged {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StageFull;
 
-/// The writes of one Raft group that the leader cannot propose yet, each waiting for an `Awaited` condition.
+/// The writes of one Raft group that the leader cannot propose yet, each waiting for an `Awaited`
+/// condition.
 #[derive(Default)]
 pub struct Stage {
     waiting: BTreeMap<(Awaited, u64), Staged>,
@@ -121,13 +126,14 @@ impl Stage {
     /// Stages a write behind all others that wait for the same condition.
     ///
     /// # Errors
-    /// [`StageFull`] if the write would exceed the stage's limit on requests or bytes, or its principal's share of the
-    /// stage.
+    /// [`StageFull`] if the write would exceed the stage's limit on requests or bytes, or its
+    /// principal's share of the stage.
     pub fn put(&mut self, awaited: Awaited, request: &Proposal<'_>) -> Result<(), StageFull> {
         let facts = wire::Request::facts_of(request.kind);
         let gives_back = facts.is_some_and(|facts| facts.gives_back);
         let slots = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
-        // Requests that release a resource, such as a lock, are small, so they are exempt from the byte limit.
+        // Requests that release a resource, such as a lock, are small, so they are exempt from the
+        // byte limit.
         let full = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
         if full || self.waiting.len() >= slots || !(gives_back || self.is_within_share(request)) {
             return Err(StageFull);
@@ -160,7 +166,8 @@ impl Stage {
         self.remove(key)
     }
 
-    /// Removes and returns the staged request with the earliest deadline, if that deadline has passed.
+    /// Removes and returns the staged request with the earliest deadline, if that deadline has
+    /// passed.
     pub fn take_due(&mut self, now: Time) -> Option<Staged> {
         let (at, awaited, ticket) = *self.deadlines.first()?;
         if now < at {
@@ -187,7 +194,8 @@ impl Stage {
         Some(staged)
     }
 
-    /// The staged calls, grouped by the condition that they wait for, in the order in which they will leave the stage.
+    /// The staged calls, grouped by the condition that they wait for, in the order in which they
+    /// will leave the stage.
     #[cfg(any(test, feature = "simulator"))]
     pub fn calls(&self) -> impl Iterator<Item = (Awaited, Caller, CallId)> {
         self.waiting.iter().map(|((awaited, _), it)| (*awaited, it.caller, it.call))

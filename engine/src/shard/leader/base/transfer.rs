@@ -1,4 +1,5 @@
-//! Leadership transfers: on request, when the node stops, and to [`balance`](crate::shard::balance) the leaders.
+//! Leadership transfers: on request, when the node stops, and to [`balance`](crate::shard::balance)
+//! the leaders.
 
 use super::Context;
 use crate::ids::NodeId;
@@ -35,7 +36,8 @@ impl Context<'_> {
         }
     }
 
-    /// Starts a leadership transfer that an operator asked for. The caller must then process Raft's pending output.
+    /// Starts a leadership transfer that an operator asked for. The caller must then process Raft's
+    /// pending output.
     ///
     /// # Errors
     /// The reason why `to` cannot take over now.

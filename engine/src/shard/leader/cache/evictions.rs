@@ -1,8 +1,10 @@
-//! Cache eviction. Only the leader sees reads, so the leader chooses the keys to evict and lists them in a log entry.
+//! Cache eviction. Only the leader sees reads, so the leader chooses the keys to evict and lists
+//! them in a log entry.
 //!
-//! Only one eviction entry is in flight at a time. If writes fill the cache faster than eviction frees it, the leader
-//! delays them in its [stage](crate::shard::leader::base::stage), in their order of arrival. So writes cannot outrun
-//! the eviction policy. Memory use exceeds a budget by at most 1/16 of it, plus the writes that were already proposed.
+//! Only one eviction entry is in flight at a time. If writes fill the cache faster than eviction
+//! frees it, the leader delays them in its [stage](crate::shard::leader::base::stage), in their
+//! order of arrival. So writes cannot outrun the eviction policy. Memory use exceeds a budget by at
+//! most 1/16 of it, plus the writes that were already proposed.
 
 use super::keys::keys_written;
 use super::near::Directory;
@@ -22,17 +24,18 @@ use wire::{Kind, Request};
 
 /// The pause after an eviction round that found nothing to evict, or whose log entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
-/// The time for which eviction waits to see which keys are read, so that it does not evict keys in use. The wait starts
-/// at the election, because a new leader has seen no reads. The leader does not see reads from near caches either, so
-/// eviction invalidates cached keys to test whether clients fetch them again. That restarts the wait.
+/// The time for which eviction waits to see which keys are read, so that it does not evict keys in
+/// use. The wait starts at the election, because a new leader has seen no reads. The leader does
+/// not see reads from near caches either, so eviction invalidates cached keys to test whether
+/// clients fetch them again. That restarts the wait.
 const READERS_GRACE: Duration = Duration::from_secs(1);
 /// The size of the first field of an eviction log entry, which is the leader's last applied index.
 const APPLIED_BYTES: usize = size_of::<u64>();
 
 /// The leader's eviction state.
 pub struct Evictions {
-    /// True if the applied state has cache entries to evict, or to move under their namespace's budget. A cached result
-    /// of `Machine::needs_eviction`.
+    /// True if the applied state has cache entries to evict, or to move under their namespace's
+    /// budget. A cached result of `Machine::needs_eviction`.
     pub is_crowded: bool,
     /// True if writes may be waiting for [`Awaited::Room`].
     has_waiters: bool,
@@ -62,8 +65,8 @@ impl Evictions {
         self.is_crowded | self.has_waiters
     }
 
-    /// Returns true if a write must wait for eviction. In that case the write has been queued in the leader's `Stage`,
-    /// or refused because the `Stage` is full.
+    /// Returns true if a write must wait for eviction. In that case the write has been queued in
+    /// the leader's `Stage`, or refused because the `Stage` is full.
     #[inline]
     pub fn awaits_room(
         &mut self,
@@ -106,16 +109,16 @@ impl Evictions {
         self.has_waiters && !replica.state.machine().is_overfull()
     }
 
-    /// The start time of the next eviction round. `None` if none is needed, or if the previous round is not applied
-    /// yet.
+    /// The start time of the next eviction round. `None` if none is needed, or if the previous
+    /// round is not applied yet.
     fn next_round(&self, replica: &Replica) -> Option<Time> {
         let Evictions { is_crowded, proposed, round_at, .. } = *self;
         (is_crowded && proposed <= replica.applied && replica.is_at(Level::LEADER_EVICTION))
             .then_some(round_at)
     }
 
-    /// Runs a round of eviction if one is due. Returns true if staged writes were waiting for cache space and may now
-    /// be proposed.
+    /// Runs a round of eviction if one is due. Returns true if staged writes were waiting for cache
+    /// space and may now be proposed.
     #[inline]
     pub fn evict_if_needed(
         &mut self,
@@ -165,8 +168,8 @@ impl Evictions {
         self.propose_round(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
     }
 
-    /// Runs one round of adoption, which moves keys from the common memory budget to their namespace's own budget.
-    /// Returns true if the next round may start immediately.
+    /// Runs one round of adoption, which moves keys from the common memory budget to their
+    /// namespace's own budget. Returns true if the next round may start immediately.
     fn adopt(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         let mut payload = self.begin_payload(cx.replica, step);
         let adopts = cx.replica.state.machine_mut().choose_adopted(&mut payload);
@@ -180,8 +183,8 @@ impl Evictions {
         payload
     }
 
-    /// Proposes the log entry for one eviction round, and returns whether the proposal was accepted. Returns `None` if
-    /// the round chose no keys.
+    /// Proposes the log entry for one eviction round, and returns whether the proposal was
+    /// accepted. Returns `None` if the round chose no keys.
     fn propose_round(
         &mut self,
         cx: &mut Context<'_>,

@@ -5,8 +5,8 @@ use wire::limits::APPLY_OPS_MAX;
 use wire::message::{CacheRequest, LockRequest};
 use wire::{Kind, Request, batch};
 
-/// Returns the cache keys that a request writes. This covers single writes, batches, lists of operations, and writes
-/// guarded by a lock.
+/// Returns the cache keys that a request writes. This covers single writes, batches, lists of
+/// operations, and writes guarded by a lock.
 pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let request = &without_key(request);
     let (writes, ops): (&[u8], &[u8]) = match request {
@@ -16,13 +16,14 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
     };
     let single = (writes.is_empty() && ops.is_empty()).then_some(*request);
     let batched = batch::read(writes).map_while(Result::ok);
-    // Include the keys that a `CacheApply` only checks or reads. If such a key was evicted, the request sees it as
-    // missing, so near caches must first stop serving its old value.
+    // Include the keys that a `CacheApply` only checks or reads. If such a key was evicted, the
+    // request sees it as missing, so near caches must first stop serving its old value.
     let listed = Keyed::each(ops).take(APPLY_OPS_MAX).map_while(Result::ok).map(|it| it.key);
     single.into_iter().chain(batched).filter_map(key_written).chain(listed)
 }
 
-/// Unwraps a `CacheOnce`, which adds an idempotency key to a write. Any other request is returned unchanged.
+/// Unwraps a `CacheOnce`, which adds an idempotency key to a write. Any other request is returned
+/// unchanged.
 fn without_key<'a>(request: &Request<'a>) -> Request<'a> {
     match request {
         Request::Cache(CacheRequest::CacheOnce(it)) => {

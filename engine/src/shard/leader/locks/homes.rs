@@ -1,8 +1,9 @@
 //! Records in which shards each transaction waits for a lock, for cross-shard deadlock detection.
 //!
-//! A deadlock search must find out where a lock's holder is itself waiting, which could be in any shard. So each
-//! transaction has a *home*: a shard that is derived from the transaction's id. Leaders report the transaction's waits
-//! to its home, and a search asks only there. A report expires unless it is repeated.
+//! A deadlock search must find out where a lock's holder is itself waiting, which could be in any
+//! shard. So each transaction has a *home*: a shard that is derived from the transaction's id.
+//! Leaders report the transaction's waits to its home, and a search asks only there. A report
+//! expires unless it is repeated.
 
 use crate::ids::GroupId;
 use crate::limits::CYCLE_WAITS_MAX;
@@ -14,15 +15,15 @@ use wire::layout::Layout;
 
 /// Returns a transaction's home: the shard that records where the transaction waits.
 ///
-/// The home is chosen by hash, so a split can change it. While leaders disagree about the layout, a deadlock search may
-/// ask the wrong shard and fail. That only delays detection, because leaders periodically report their waits and search
-/// again.
+/// The home is chosen by hash, so a split can change it. While leaders disagree about the layout, a
+/// deadlock search may ask the wrong shard and fail. That only delays detection, because leaders
+/// periodically report their waits and search again.
 pub fn home(of: &TransactionId, layout: Layout) -> GroupId {
     GroupId::of_shard(layout.shard_of_hash(detail::owner(of.session.0).wrapping_add(of.number)))
 }
 
-/// The reported lock waits of the transactions that the function `home` assigns to this shard. A transaction may wait
-/// in several calls and several shards.
+/// The reported lock waits of the transactions that the function `home` assigns to this shard. A
+/// transaction may wait in several calls and several shards.
 #[derive(Default)]
 pub struct Homes {
     /// Maps (wait, shard in which it waits) to the time at which the record expires.
@@ -31,7 +32,8 @@ pub struct Homes {
 }
 
 impl Homes {
-    /// Records that a transaction waits in a shard. If the table is full, the record that expires first is dropped.
+    /// Records that a transaction waits in a shard. If the table is full, the record that expires
+    /// first is dropped.
     pub fn remember(&mut self, now: Time, wait: WaitId, group: GroupId, lasts: Duration) {
         while self.ends.first().is_some_and(|(end, ..)| *end <= now) {
             self.forget_first();

@@ -1,47 +1,54 @@
 //! Detection of deadlock cycles that span shards, so that no single shard sees the whole cycle.
 //!
-//! A cycle within one shard is broken by the log entry that completes it (`machine/locks/deadlocks.rs`). Leaders find
-//! the other cycles by edge chasing, followed by a confirmation round. They use *probes*: messages between leaders that
-//! are neither logged nor retransmitted.
+//! A cycle within one shard is broken by the log entry that completes it
+//! (`machine/locks/deadlocks.rs`). Leaders find the other cycles by edge chasing, followed by a
+//! confirmation round. They use *probes*: messages between leaders that are neither logged nor
+//! retransmitted.
 //!
 //! # How it works
 //!
-//! 1. A transaction waits in shard A for a lock that has had the same holder for [`SAME_HOLDER_MS`]. A's leader reports
-//!    the wait to the transaction's *home*, a shard that is derived from its id ([`homes`]). A's leader checks the wait
-//!    again at growing intervals ([`CHECK_DELAYS_MS`]) for as long as the wait lasts.
-//! 2. A's leader also starts a search. It asks the home of the lock's holder where the holder waits, and the search
-//!    continues there. Each shard adds an edge to the search's path: a wait, and the grant that blocks it.
-//! 3. The search reaches a lock that a transaction on the path holds. That cycle may never have existed as a whole,
-//!    because its edges were observed at different times. So the path is sent to the shard in which the cycle's
-//!    youngest transaction waits, and from there around the cycle once more. This is the confirmation round.
-//! 4. Each leader on the way verifies that it still leads (a read barrier), and then that the edges in its shard still
-//!    exist. An edge that has gone never returns, so all confirmed edges existed at the moment at which the
-//!    confirmation round began.
-//! 5. The leader of the youngest member's shard proposes a [`Deadlock`] entry, which ends that member's wait if it is
-//!    unchanged.
+//! 1. A transaction waits in shard A for a lock that has had the same holder for
+//!    [`SAME_HOLDER_MS`]. A's leader reports the wait to the transaction's *home*, a shard that is
+//!    derived from its id ([`homes`]). A's leader checks the wait again at growing intervals
+//!    ([`CHECK_DELAYS_MS`]) for as long as the wait lasts.
+//! 2. A's leader also starts a search. It asks the home of the lock's holder where the holder
+//!    waits, and the search continues there. Each shard adds an edge to the search's path: a wait,
+//!    and the grant that blocks it.
+//! 3. The search reaches a lock that a transaction on the path holds. That cycle may never have
+//!    existed as a whole, because its edges were observed at different times. So the path is sent
+//!    to the shard in which the cycle's youngest transaction waits, and from there around the cycle
+//!    once more. This is the confirmation round.
+//! 4. Each leader on the way verifies that it still leads (a read barrier), and then that the edges
+//!    in its shard still exist. An edge that has gone never returns, so all confirmed edges existed
+//!    at the moment at which the confirmation round began.
+//! 5. The leader of the youngest member's shard proposes a [`Deadlock`] entry, which ends that
+//!    member's wait if it is unchanged.
 //!
-//! Any probe may be lost, duplicated or delayed, and leaders may change: the next search finds what the last one
-//! missed. Several searches may find the same cycle. They all choose the same wait of the same transaction, and that
-//! wait ends once.
+//! Any probe may be lost, duplicated or delayed, and leaders may change: the next search finds what
+//! the last one missed. Several searches may find the same cycle. They all choose the same wait of
+//! the same transaction, and that wait ends once.
 //!
 //! # Invariants
 //!
-//! - A wait is ended only if it is the youngest member's wait in a cycle whose edges all existed at one moment, at most
-//!   [`CYCLE_AGE_MS_MAX`] ago.
-//! - Only transactions that may hold several locks cause work, and only while they wait. No search starts from a wait
-//!   for a lock that changes hands quickly, because a holder that releases the lock is in no cycle.
-//! - A search causes at most [`CYCLE_PROBES_MAX`] probes, however many holders the locks on its way have.
+//! - A wait is ended only if it is the youngest member's wait in a cycle whose edges all existed at
+//!   one moment, at most [`CYCLE_AGE_MS_MAX`] ago.
+//! - Only transactions that may hold several locks cause work, and only while they wait. No search
+//!   starts from a wait for a lock that changes hands quickly, because a holder that releases the
+//!   lock is in no cycle.
+//! - A search causes at most [`CYCLE_PROBES_MAX`] probes, however many holders the locks on its way
+//!   have.
 //!
 //! # Limitations
 //!
-//! A cycle of more than [`CYCLE_MEMBERS_MAX`] members is not detected; its waits end by their timeouts. Each search
-//! follows only some holders of a widely shared lock, in rotation, so a cycle through two such locks may take long to
-//! find.
+//! A cycle of more than [`CYCLE_MEMBERS_MAX`] members is not detected; its waits end by their
+//! timeouts. Each search follows only some holders of a widely shared lock, in rotation, so a cycle
+//! through two such locks may take long to find.
 //!
 //! # Sources
 //!
-//! Chandy, Misra, Haas: Distributed deadlock detection, 1983. Obermarck: Distributed deadlock detection algorithm,
-//! 1982, in which a path lists its transactions, and one of them is the victim.
+//! Chandy, Misra, Haas: Distributed deadlock detection, 1983. Obermarck: Distributed deadlock
+//! detection algorithm, 1982, in which a path lists its transactions, and one of them is the
+//! victim.
 
 mod homes;
 mod probes;
@@ -70,50 +77,53 @@ use wire::Detail;
 use wire::detail::{self, Member};
 use wire::limits::DETAIL_BYTES_MAX;
 
-/// The delay before each deadlock check of a lock wait, counted from the wait's start or its previous check, in
-/// milliseconds. The last delay repeats.
+/// The delay before each deadlock check of a lock wait, counted from the wait's start or its
+/// previous check, in milliseconds. The last delay repeats.
 const CHECK_DELAYS_MS: [u32; 7] = [4, 8, 16, 32, 64, 256, 1_000];
-/// The number of deadlock checks after which a wait is reported to the shard that tracks its transaction (see `homes`),
-/// even if the lock keeps changing hands. A deadlock search that starts elsewhere may need the report to find this
-/// wait.
+/// The number of deadlock checks after which a wait is reported to the shard that tracks its
+/// transaction (see `homes`), even if the lock keeps changing hands. A deadlock search that starts
+/// elsewhere may need the report to find this wait.
 const CHECKS_UNREPORTED: usize = 4;
-/// The time for which a lock must have had the same holder before the leader searches for deadlocks among its waits, in
-/// milliseconds.
+/// The time for which a lock must have had the same holder before the leader searches for deadlocks
+/// among its waits, in milliseconds.
 const SAME_HOLDER_MS: u64 = 4;
 /// The minimum interval between scans for new waits, so that they are handled in batches.
 const NOTICED_EVERY: Duration = Duration::from_millis(1);
 /// A transaction's home shard remembers a reported wait for three check intervals plus this margin.
 const RECORD_MARGIN: Duration = Duration::from_millis(100);
 
-/// The leader's state for cross-shard deadlock detection. When the leader's term ends, only the counters are kept.
+/// The leader's state for cross-shard deadlock detection. When the leader's term ends, only the
+/// counters are kept.
 pub struct Deadlocks {
-    /// The ticket (arrival number) of the last lock wait that was added to `waits`. The next scan for new waits starts
-    /// after it. A wait is added only once it has lasted `CHECK_DELAYS_MS[0]`, and most end sooner.
+    /// The ticket (arrival number) of the last lock wait that was added to `waits`. The next scan
+    /// for new waits starts after it. A wait is added only once it has lasted `CHECK_DELAYS_MS[0]`,
+    /// and most end sooner.
     noticed: u64,
     /// The time of the next scan for new waits, or [`Time::MAX`].
     notice_at: Time,
-    /// This shard's lock waits, each with the time of its next deadlock check. The array is indexed by the number of
-    /// checks so far, and each queue is ordered by time.
+    /// This shard's lock waits, each with the time of its next deadlock check. The array is indexed
+    /// by the number of checks so far, and each queue is ordered by time.
     waits: [VecDeque<(Time, LocalWait)>; CHECK_DELAYS_MS.len()],
-    /// For each wait on a lock with many holders, the holder at which the next search starts. One search follows only
-    /// some of the holders.
+    /// For each wait on a lock with many holders, the holder at which the next search starts. One
+    /// search follows only some of the holders.
     holder_cursors: BTreeMap<WaitId, HolderCursor>,
-    /// The time of the next scan for new waits, or of the next check of a queued wait if that is earlier.
+    /// The time of the next scan for new waits, or of the next check of a queued wait if that is
+    /// earlier.
     wake_at: Time,
-    /// Suspected deadlock cycles whose wait-for edges in this shard still need confirmation, each with its read
-    /// barrier.
+    /// Suspected deadlock cycles whose wait-for edges in this shard still need confirmation, each
+    /// with its read barrier.
     to_confirm: VecDeque<(ReadBarrier, Confirmation)>,
     /// Maps each deadlock victim's wait to the log index of the entry that was proposed to end it.
     ending: BTreeMap<WaitId, Index>,
-    /// The reported waits of the transactions that this shard tracks. A transaction's id selects its tracking (home)
-    /// shard.
+    /// The reported waits of the transactions that this shard tracks. A transaction's id selects
+    /// its tracking (home) shard.
     homes: Homes,
     counts: DeadlockCounts,
 }
 
 impl Deadlocks {
-    /// Creates a new leader's deadlock detection state. `counts` carries over the counters from this replica's earlier
-    /// terms.
+    /// Creates a new leader's deadlock detection state. `counts` carries over the counters from
+    /// this replica's earlier terms.
     pub fn new(counts: DeadlockCounts) -> Deadlocks {
         Deadlocks {
             noticed: 0,
@@ -145,8 +155,8 @@ impl Deadlocks {
         !self.to_confirm.is_empty()
     }
 
-    /// Runs deadlock detection. Confirms the suspected cycles for which leadership has been verified, queues new lock
-    /// waits for checking, and starts the searches that are due.
+    /// Runs deadlock detection. Confirms the suspected cycles for which leadership has been
+    /// verified, queues new lock waits for checking, and starts the searches that are due.
     #[inline]
     pub fn detect(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         // Keep these checks cheap, because usually no transaction waits.
@@ -172,7 +182,8 @@ impl Deadlocks {
         self.wake_at = self.wake_at.min(first);
     }
 
-    /// Queues the lock waits that are old enough for their first deadlock check, up to a limit per loop iteration.
+    /// Queues the lock waits that are old enough for their first deadlock check, up to a limit per
+    /// loop iteration.
     fn notice_waits(&mut self, replica: &Replica, now: Time) {
         let Deadlocks { noticed, notice_at, waits, .. } = self;
         let (clock, mut left) = (replica.raft.clock(now), CYCLE_SEARCHES_TURN_MAX);
@@ -190,7 +201,8 @@ impl Deadlocks {
         }
     }
 
-    /// Runs the deadlock checks that are due in each queue of `self.waits`, up to a limit per loop iteration.
+    /// Runs the deadlock checks that are due in each queue of `self.waits`, up to a limit per loop
+    /// iteration.
     fn search_for_cycles(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut left = CYCLE_SEARCHES_TURN_MAX;
         for checks in 0..CHECK_DELAYS_MS.len() {
@@ -237,13 +249,14 @@ impl Deadlocks {
         let mut bytes = core::mem::take(&mut step.shared.scratch);
         bytes.clear();
         message.encode(&mut bytes);
-        // A probe that cannot be sent is dropped, as if the network had lost it. Count only those that are sent.
+        // A probe that cannot be sent is dropped, as if the network had lost it. Count only those
+        // that are sent.
         self.counts.probes += u64::from(cx.probe(step, to, &bytes));
         step.shared.scratch = bytes;
     }
 
-    /// Handles another leader's probe. Returns false if the probe's tag shows that it is not a deadlock detection
-    /// message.
+    /// Handles another leader's probe. Returns false if the probe's tag shows that it is not a
+    /// deadlock detection message.
     pub fn on_probe(
         &mut self,
         cx: &mut Context<'_>,
@@ -267,7 +280,8 @@ impl Deadlocks {
         true
     }
 
-    /// Forwards a deadlock search from a transaction's home shard to every shard in which the transaction waits.
+    /// Forwards a deadlock search from a transaction's home shard to every shard in which the
+    /// transaction waits.
     fn seek(
         &mut self,
         cx: &mut Context<'_>,
@@ -282,14 +296,15 @@ impl Deadlocks {
         }
     }
 
-    /// Continues a deadlock search at a lock wait in this shard. If a transaction on the search's path holds the
-    /// awaited lock, a cycle is found. Otherwise the search goes on to the lock's holders.
+    /// Continues a deadlock search at a lock wait in this shard. If a transaction on the search's
+    /// path holds the awaited lock, a cycle is found. Otherwise the search goes on to the lock's
+    /// holders.
     fn follow(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, wait: WaitId, search: Search) {
         let Search { probes, mut path } = search;
         assert!(path.len() < CYCLE_MEMBERS_MAX, "the path has room for a closing edge");
         let group = cx.replica.group;
-        // Look for a transaction on the path that holds the awaited lock. Search backwards, because the last such
-        // transaction closes the shortest cycle.
+        // Look for a transaction on the path that holds the awaited lock. Search backwards, because
+        // the last such transaction closes the shortest cycle.
         for at in (0..path.len()).rev() {
             if let Some((_, fence)) = cx.replica.state.blocking_grant(&wait, &path[at].wait.by) {
                 path.push(Edge { group, wait, fence });
@@ -318,8 +333,8 @@ impl Deadlocks {
         }
     }
 
-    /// Starts to confirm a cycle whose edges were observed at different times, beginning with the youngest member's
-    /// edge.
+    /// Starts to confirm a cycle whose edges were observed at different times, beginning with the
+    /// youngest member's edge.
     fn begin_confirmation(
         &mut self,
         cx: &mut Context<'_>,
@@ -336,9 +351,9 @@ impl Deadlocks {
 
     // ---- Confirmation ----
 
-    /// Queues a deadlock cycle whose next unconfirmed edges are in this shard, or whose edges are all confirmed. The
-    /// cycle waits until leadership is verified (a read barrier), because a deposed leader could otherwise confirm
-    /// stale edges.
+    /// Queues a deadlock cycle whose next unconfirmed edges are in this shard, or whose edges are
+    /// all confirmed. The cycle waits until leadership is verified (a read barrier), because a
+    /// deposed leader could otherwise confirm stale edges.
     fn on_cycle(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: Confirmation) {
         let Some(until) = cx.replica.read_barrier(step) else { return };
         if self.to_confirm.len() < CYCLES_UNCONFIRMED_MAX {
@@ -346,7 +361,8 @@ impl Deadlocks {
         }
     }
 
-    /// For each deadlock cycle whose read barrier has been passed, confirms the cycle's edges in this shard.
+    /// For each deadlock cycle whose read barrier has been passed, confirms the cycle's edges in
+    /// this shard.
     fn confirm_ready(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let reached = cx.replica.passed();
         let count = self.to_confirm.iter().take_while(|(until, _)| reached(*until)).count();
@@ -386,20 +402,21 @@ impl Deadlocks {
         }
     }
 
-    /// Breaks a confirmed cycle, by proposing an entry that ends the youngest member's wait. The confirmation round has
-    /// shown that all edges existed at the moment at which this shard began the round.
+    /// Breaks a confirmed cycle, by proposing an entry that ends the youngest member's wait. The
+    /// confirmation round has shown that all edges existed at the moment at which this shard began
+    /// the round.
     fn refuse_youngest(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: &Confirmation) {
         assert!(cycle.confirmed > 0, "the youngest's own wait was seen again");
         let (term, began) = cycle.began;
         let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
-        // Drop the cycle if the term has changed: `began` is then from another leader's clock, so the cycle's age is
-        // unknown.
+        // Drop the cycle if the term has changed: `began` is then from another leader's clock, so
+        // the cycle's age is unknown.
         if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::EXTENDED_LOCKS) {
             return;
         }
         let (wait, holder) = (cycle.edges[0].wait, cycle.edges[1].wait.by);
-        // Each member's search finds the same cycle, so do not propose an entry if one for this wait is already in
-        // flight.
+        // Each member's search finds the same cycle, so do not propose an entry if one for this
+        // wait is already in flight.
         self.ending.retain(|_, index| *index > cx.replica.applied);
         let ends = self.ending.contains_key(&wait);
         if ends || cx.replica.state.blocking_grant(&wait, &holder).is_none() {
@@ -421,7 +438,8 @@ impl Deadlocks {
     }
 }
 
-/// Builds the error detail for a deadlock's victim: the cycle's length, and as many of its members as fit.
+/// Builds the error detail for a deadlock's victim: the cycle's length, and as many of its members
+/// as fit.
 fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
     let members = cycle.edges.iter().zip(&cycle.locks).map(|(edge, lock)| Member {
         owner: detail::owner(edge.wait.by.session.0),
@@ -435,16 +453,16 @@ fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
     report
 }
 
-/// Divides a search's remaining budget of probes among its branches. If there are fewer probes than branches, the first
-/// branches get one each.
+/// Divides a search's remaining budget of probes among its branches. If there are fewer probes than
+/// branches, the first branches get one each.
 fn shares(probes: u16, branches: usize) -> impl Iterator<Item = u16> {
     let (left, branches) = (usize::from(probes.saturating_sub(1)), branches.max(1));
     let most = left.min(branches);
     (0..most).map(move |_| u16::try_from(left / most).expect("a part is no more than the whole"))
 }
 
-/// True if a lock has had the same holder for long enough to justify a deadlock search. Deadlocked locks never change
-/// holders.
+/// True if a lock has had the same holder for long enough to justify a deadlock search. Deadlocked
+/// locks never change holders.
 fn has_stable_holder(since: Elapsed, now: Elapsed) -> bool {
     now.0.saturating_sub(since.0) >= SAME_HOLDER_MS * 1_000_000
 }

@@ -1,5 +1,6 @@
-//! The encoding of the probes that leaders exchange to detect deadlocks. A probe arrives once, twice, or not at all. A
-//! transaction's *home* is the shard that records where the transaction waits (see `homes.rs`).
+//! The encoding of the probes that leaders exchange to detect deadlocks. A probe arrives once,
+//! twice, or not at all. A transaction's *home* is the shard that records where the transaction
+//! waits (see `homes.rs`).
 //!
 //! ```text
 //! u8 tag, then
@@ -35,8 +36,9 @@ const _: () = assert!(
 );
 const _: () = assert!(CYCLE_MEMBERS_MAX <= u8::MAX as usize);
 
-/// An edge of the wait-for graph: one transaction's waiting call, and another transaction's grant that blocks it. A
-/// wait or grant never recurs once it has ended, so an edge that is seen twice existed for the whole time in between.
+/// An edge of the wait-for graph: one transaction's waiting call, and another transaction's grant
+/// that blocks it. A wait or grant never recurs once it has ended, so an edge that is seen twice
+/// existed for the whole time in between.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Edge {
     /// The shard in which the call waits.
@@ -59,13 +61,16 @@ pub struct Search {
 /// A suspected deadlock cycle, whose wait-for edges are being confirmed one at a time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Confirmation {
-    /// The term of the leader that began confirming the cycle, and the start time on that leader's clock.
+    /// The term of the leader that began confirming the cycle, and the start time on that leader's
+    /// clock.
     pub began: (Term, Time),
-    /// The cycle's edges, starting with the youngest transaction's wait. The last edge is a wait for that transaction.
+    /// The cycle's edges, starting with the youngest transaction's wait. The last edge is a wait
+    /// for that transaction.
     pub edges: Vec<Edge>,
     /// The number of edges confirmed so far.
     pub confirmed: usize,
-    /// The names of the cycle's locks, in edge order. The list is truncated to fit into an error's detail.
+    /// The names of the cycle's locks, in edge order. The list is truncated to fit into an error's
+    /// detail.
     pub locks: Vec<Box<[u8]>>,
 }
 
@@ -79,12 +84,14 @@ pub enum ProbeMessage {
         /// The time for which the transaction's home shard must remember the wait.
         lasts: Duration,
     },
-    /// Asks a transaction's home shard to forward a search to the shards in which the transaction waits.
+    /// Asks a transaction's home shard to forward a search to the shards in which the transaction
+    /// waits.
     Seek(TransactionId, Search),
-    /// Continues a deadlock search from a wait in the receiver's shard to the holders that block that wait.
+    /// Continues a deadlock search from a wait in the receiver's shard to the holders that block
+    /// that wait.
     Follow(WaitId, Search),
-    /// Asks the receiver to confirm the cycle's edges that are in its shard, or to end the victim's wait once all edges
-    /// are confirmed.
+    /// Asks the receiver to confirm the cycle's edges that are in its shard, or to end the victim's
+    /// wait once all edges are confirmed.
     Confirm(Confirmation),
 }
 
@@ -180,8 +187,8 @@ fn take_edge(from: &mut Reader<'_>) -> Result<Edge, Short> {
     Ok(Edge { group: GroupId(from.u32()?), wait: WaitId::take(from)?, fence: from.u64()? })
 }
 
-/// Decodes the remaining bytes as a path of wait-for edges. The path must be shorter than `CYCLE_MEMBERS_MAX`, to leave
-/// room for the edge that closes a cycle.
+/// Decodes the remaining bytes as a path of wait-for edges. The path must be shorter than
+/// `CYCLE_MEMBERS_MAX`, to leave room for the edge that closes a cycle.
 fn take_all(from: &mut Reader<'_>) -> Result<Vec<Edge>, Short> {
     let mut path = Vec::new();
     while !from.is_empty() {

@@ -1,9 +1,10 @@
 //! Replies that carry queue messages.
 //!
-//! Message bodies are stored in *pages*, which may be only on disk. A reply waits here until the pages that it needs
-//! are loaded, so the engine's thread never waits for the disk. Only the message ids are stored, and they are looked up
-//! again when the reply is sent. The pages of the oldest few replies are pinned in memory, so every reply makes
-//! progress however small the memory budget is.
+//! Message bodies are stored in *pages*, which may be only on disk. A reply waits here until the
+//! pages that it needs are loaded, so the engine's thread never waits for the disk. Only the
+//! message ids are stored, and they are looked up again when the reply is sent. The pages of the
+//! oldest few replies are pinned in memory, so every reply makes progress however small the memory
+//! budget is.
 
 use crate::limits::{ANSWER_PAGES_MAX, PAGE_WAIT_MS_MAX};
 use crate::machine::MessageView;
@@ -21,7 +22,8 @@ use wire::Code;
 use wire::message::{QueuePeek, QueueRows};
 use wire::queues::{Envelope, Row};
 
-/// A loop iteration stops scanning the delayed replies once it has found this many that still wait for their pages.
+/// A loop iteration stops scanning the delayed replies once it has found this many that still wait
+/// for their pages.
 const COLD_CHECKED_MAX: usize = 64;
 
 /// A reply that waits for the pages with its message bodies to be loaded.
@@ -44,7 +46,8 @@ impl Deliveries {
         self.cold.is_empty()
     }
 
-    /// The time at which the oldest reply stops waiting for its pages, and its caller is told to retry.
+    /// The time at which the oldest reply stops waiting for its pages, and its caller is told to
+    /// retry.
     #[inline]
     pub fn wake_at(&self) -> Time {
         self.cold.front().map_or(Time::MAX, |cold| cold.until)
@@ -57,8 +60,8 @@ impl Deliveries {
             .for_each(|cold| step.responder().error(cold.caller, Code::Unavailable, hint));
     }
 
-    /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk, or if the client
-    /// must first read its pending output.
+    /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk,
+    /// or if the client must first read its pending output.
     #[inline]
     pub fn answer_with(
         &mut self,
@@ -67,7 +70,8 @@ impl Deliveries {
         caller: Caller,
         wanted: Wanted,
     ) {
-        // Fast path: the body is usually in the page that is still being filled, which is in memory.
+        // Fast path: the body is usually in the page that is still being filled, which is in
+        // memory.
         if let Wanted::Popped(delivery) = wanted
             && let Some(MessageView { label, body: Ok(body) }) =
                 cx.replica.state.machine().delivery(delivery)
@@ -81,8 +85,8 @@ impl Deliveries {
         }
     }
 
-    /// Replies with messages, or starts loading their bodies from disk. Returns `Deferred` if the reply is large and
-    /// cannot be sent yet.
+    /// Replies with messages, or starts loading their bodies from disk. Returns `Deferred` if the
+    /// reply is large and cannot be sent yet.
     pub fn deliver(
         &mut self,
         cx: &mut Context<'_>,
@@ -97,9 +101,9 @@ impl Deliveries {
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
         let (mut responder, mut served) = (step.responder(), Served::Yes);
         match (cursor, wanted) {
-            // All pages are loaded, yet one lacks a body that the state refers to. The body must have been removed by
-            // log entries that this replica has not applied. A newer leader must have committed those entries. Tell the
-            // client to retry.
+            // All pages are loaded, yet one lacks a body that the state refers to. The body must
+            // have been removed by log entries that this replica has not applied. A newer leader
+            // must have committed those entries. Tell the client to retry.
             (None, _) if pages.iter().all(|page| cx.replica.pages.get(*page).is_some()) => {
                 responder.error(caller, Code::Unavailable, Hint::retry(20))
             }
@@ -117,7 +121,8 @@ impl Deliveries {
             _ if !responder.admits_reply(caller, rows.len()) => served = Served::Deferred,
             (_, Wanted::Popped(_)) => match Envelope::only(&rows) {
                 Ok(Envelope { label, body }) => responder.delivery(caller, &label, body.payload),
-                // The request is a retried pop, and its message has been acknowledged since the first attempt.
+                // The request is a retried pop, and its message has been acknowledged since the
+                // first attempt.
                 Err(_) => responder.error(caller, Code::MessageUnknown, Hint::NONE),
             },
             (Some(cursor), _) => responder
@@ -131,8 +136,8 @@ impl Deliveries {
         served
     }
 
-    /// Sends the replies whose message bodies are now in memory, and starts loading the body pages of the next replies.
-    /// Returns the pages to keep in memory.
+    /// Sends the replies whose message bodies are now in memory, and starts loading the body pages
+    /// of the next replies. Returns the pages to keep in memory.
     pub fn serve_cold(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Vec<u64> {
         let (mut pinned, mut at) = (Vec::new(), 0);
         while at < COLD_CHECKED_MAX
@@ -165,10 +170,11 @@ impl Deliveries {
     }
 }
 
-/// Encodes the wanted messages into `rows`, and adds the sealed pages that contain their bodies to `pages`.
+/// Encodes the wanted messages into `rows`, and adds the sealed pages that contain their bodies to
+/// `pages`.
 ///
-/// Returns `None` if a body is not in memory. Otherwise returns the cursor at which a peek continues, or 0 for any
-/// other request.
+/// Returns `None` if a body is not in memory. Otherwise returns the cursor at which a peek
+/// continues, or 0 for any other request.
 fn write_messages(
     replica: &Replica,
     now: Time,

@@ -1,14 +1,17 @@
-//! Handles a page of message bodies that no replica can read, by removing only the messages that are stored in it.
+//! Handles a page of message bodies that no replica can read, by removing only the messages that
+//! are stored in it.
 //!
-//! Until those messages are removed, the page blocks the queues whose next messages are in it, every backup, and every
-//! snapshot for a new replica.
+//! Until those messages are removed, the page blocks the queues whose next messages are in it,
+//! every backup, and every snapshot for a new replica.
 //!
-//! 1. A replica counts a page as unreadable if it has no file of it, or if several reads in a row found the file
-//!    damaged (`replica/pages/unreadable.rs`).
-//! 2. A leader with such a page asks every other member, learners included, whether the page is unreadable there.
-//! 3. As long as it has a recent confirmation from every member, the leader proposes entries that remove the page's
-//!    messages, and reports each removal to the operator.
-//! 4. The page is then unused, and is freed like any other. A damaged file is kept under another name.
+//! 1. A replica counts a page as unreadable if it has no file of it, or if several reads in a row
+//!    found the file damaged (`replica/pages/unreadable.rs`).
+//! 2. A leader with such a page asks every other member, learners included, whether the page is
+//!    unreadable there.
+//! 3. As long as it has a recent confirmation from every member, the leader proposes entries that
+//!    remove the page's messages, and reports each removal to the operator.
+//! 4. The page is then unused, and is freed like any other. A damaged file is kept under another
+//!    name.
 //!
 //! A member that is down may have the only good copy, so nothing is removed without its answer.
 
@@ -27,21 +30,23 @@ use alloc::collections::BTreeMap;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// The time for which a member's report of an unreadable page is valid, counted from when the leader asked for it. The
-/// report expires because the member may later fetch the page from a peer.
+/// The time for which a member's report of an unreadable page is valid, counted from when the
+/// leader asked for it. The report expires because the member may later fetch the page from a peer.
 const ANSWER_COUNTS_FOR: Duration = Duration::from_secs(2);
 
-/// The leader's state for a page that it cannot read: which other members cannot read the page either, and how far the
-/// removal of the page's messages has progressed.
+/// The leader's state for a page that it cannot read: which other members cannot read the page
+/// either, and how far the removal of the page's messages has progressed.
 pub struct Inquiry {
     page: u64,
-    /// Maps each member that cannot read the page to the time at which the leader asked that member.
+    /// Maps each member that cannot read the page to the time at which the leader asked that
+    /// member.
     missing: BTreeMap<NodeId, Time>,
     ask_at: Time,
     /// True if the next loop iteration has work: a scan to continue, or an entry to send.
     has_more: bool,
     cursor: LossCursor,
-    /// The log index of the last proposed removal. No further removal is proposed until this index is applied.
+    /// The log index of the last proposed removal. No further removal is proposed until this index
+    /// is applied.
     proposed: Index,
 }
 
@@ -62,15 +67,16 @@ impl Inquiry {
         if self.has_more { Time::ZERO } else { self.ask_at }
     }
 
-    /// True if every node in `others` has reported, within `ANSWER_COUNTS_FOR`, that it cannot read the page. Only then
-    /// does the page count as lost.
+    /// True if every node in `others` has reported, within `ANSWER_COUNTS_FOR`, that it cannot read
+    /// the page. Only then does the page count as lost.
     fn is_unanimous(&self, mut others: impl Iterator<Item = NodeId>, now: Time) -> bool {
         let is_recent = |asked: &Time| *asked <= now && now.since(*asked) < ANSWER_COUNTS_FOR;
         others.all(|node| self.missing.get(&node).is_some_and(is_recent))
     }
 
-    /// Begins or continues asking the other members whether they can read the first page of message bodies that this
-    /// replica cannot. Returns `None` if there is no such page, or if `may_give_up_pages` is false.
+    /// Begins or continues asking the other members whether they can read the first page of message
+    /// bodies that this replica cannot. Returns `None` if there is no such page, or if
+    /// `may_give_up_pages` is false.
     pub fn advance(
         before: Option<Inquiry>,
         cx: &mut Context<'_>,
@@ -95,8 +101,9 @@ impl Inquiry {
         Some(inquiry)
     }
 
-    /// Continues the scan for messages whose bodies are in the lost page, and proposes to remove those that this step
-    /// finds. Returns false if the page is no longer in use, or if the proposal was refused.
+    /// Continues the scan for messages whose bodies are in the lost page, and proposes to remove
+    /// those that this step finds. Returns false if the page is no longer in use, or if the
+    /// proposal was refused.
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
@@ -116,7 +123,8 @@ impl Inquiry {
         true
     }
 
-    /// Records that member `from` cannot read the page under inquiry. Ignores replies about other pages.
+    /// Records that member `from` cannot read the page under inquiry. Ignores replies about other
+    /// pages.
     pub fn on_missing(&mut self, from: NodeId, reply: PageMissing) {
         if reply.page == self.page {
             self.missing.insert(from, Time(reply.sent_at));
@@ -124,8 +132,9 @@ impl Inquiry {
     }
 }
 
-/// True if the leader may declare a page lost. The shard's feature level must allow it, the leader must have applied
-/// everything that earlier leaders committed, and no membership change may be in flight.
+/// True if the leader may declare a page lost. The shard's feature level must allow it, the leader
+/// must have applied everything that earlier leaders committed, and no membership change may be in
+/// flight.
 fn may_give_up_pages(replica: &Replica) -> bool {
     replica.is_at(Level::PAGE_SALVAGE)
         && replica.raft.log().term_at(replica.applied) == Some(replica.raft.term())

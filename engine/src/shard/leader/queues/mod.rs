@@ -1,4 +1,5 @@
-//! The leader's part of the queue service: deliveries, schedules, the memory budget, and lost pages.
+//! The leader's part of the queue service: deliveries, schedules, the memory budget, and lost
+//! pages.
 
 mod cron;
 mod deliveries;
@@ -25,8 +26,8 @@ use wire::{Code, Kind, Request};
 pub struct Queues {
     pub deliveries: Deliveries,
     pub duties: QueueDuties,
-    /// The inquiry in progress, if any. When the leader cannot read a page, it asks whether any other replica has a
-    /// copy.
+    /// The inquiry in progress, if any. When the leader cannot read a page, it asks whether any
+    /// other replica has a copy.
     inquiry: Option<Inquiry>,
 }
 
@@ -35,8 +36,9 @@ impl Queues {
         Queues { deliveries: Deliveries::default(), duties: QueueDuties::NONE, inquiry: None }
     }
 
-    /// Refuses an invalid schedule. Also refuses any request that may add messages while too many pages of message
-    /// bodies are waiting to be written to disk. Returns true if it refused the request.
+    /// Refuses an invalid schedule. Also refuses any request that may add messages while too many
+    /// pages of message bodies are waiting to be written to disk. Returns true if it refused the
+    /// request.
     #[inline]
     pub fn refuses(
         replica: &Replica,
@@ -55,8 +57,9 @@ impl Queues {
         refuses
     }
 
-    /// Sends the replies whose pages of message bodies have been loaded, and runs the replica's page maintenance. If
-    /// the leader cannot read a page, also continues asking whether any other replica can.
+    /// Sends the replies whose pages of message bodies have been loaded, and runs the replica's
+    /// page maintenance. If the leader cannot read a page, also continues asking whether any other
+    /// replica can.
     pub fn maintain_pages(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let mut pinned = self.deliveries.serve_cold(cx, step);
         if let Some(page) = self.duties.needed_page

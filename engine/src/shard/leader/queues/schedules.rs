@@ -1,5 +1,5 @@
-//! The queue entries that only a leader can propose, because they depend on its wall clock and its resources: the ticks
-//! of schedules, and the memory and disk budgets of queues.
+//! The queue entries that only a leader can propose, because they depend on its wall clock and its
+//! resources: the ticks of schedules, and the memory and disk budgets of queues.
 //!
 //! The leader also validates new schedules, and warns of queues that are halted or nearly full.
 
@@ -25,8 +25,8 @@ use wire::message::QueueSchedule;
 use wire::queues::{Missed, Schedule};
 use wire::{Code, Kind};
 
-/// The interval at which the wall clock is read while schedules exist. Polling is needed because the wall clock can
-/// jump.
+/// The interval at which the wall clock is read while schedules exist. Polling is needed because
+/// the wall clock can jump.
 const CLOCK_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The delay before a refused entry is proposed again.
 const RETRY: Duration = Duration::from_millis(20);
@@ -35,10 +35,11 @@ const BACKFILLS_AT_ONCE_MAX: usize = 8;
 /// The minimum interval between warnings about halted or nearly full queues.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// The leader's state for its background queue tasks: proposing schedule ticks, queue budgets and backfills, and warning about
-/// full queues.
+/// The leader's state for its background queue tasks: proposing schedule ticks, queue budgets and
+/// backfills, and warning about full queues.
 pub struct QueueDuties {
-    /// The log index of the last proposed tick or budget. No more are proposed until this index is applied.
+    /// The log index of the last proposed tick or budget. No more are proposed until this index is
+    /// applied.
     proposed: Index,
     pub wake_at: Time,
     warn_at: Time,
@@ -57,8 +58,8 @@ impl QueueDuties {
         last_backfill: BackfillTurn::FIRST,
     };
 
-    /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are computed from the
-    /// applied state. The next loop iteration flushes the entries.
+    /// Proposes the schedule ticks that are due, and a new queue budget if one is needed. Both are
+    /// computed from the applied state. The next loop iteration flushes the entries.
     #[inline]
     pub fn propose_due(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.wake_at = Time::MAX;
@@ -72,8 +73,8 @@ impl QueueDuties {
         let (machine, group) = (replica.state.machine(), replica.group);
         let ((rows, room), bodies, partitions) =
             (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
-        // True if a budget is nearly used up. The threshold is low enough that the warning comes before pushes are
-        // refused.
+        // True if a budget is nearly used up. The threshold is low enough that the warning comes
+        // before pushes are refused.
         let is_short =
             |used: u64, most: u64| 2 * used / QUEUE_SHARE_OF_FREE >= most.saturating_sub(used);
         let mut warn = |note| {
@@ -91,7 +92,8 @@ impl QueueDuties {
         }
     }
 
-    /// Adds the entries that let new subscriptions sort their copies of retained messages, and loads a page that one needs.
+    /// Adds the entries that let new subscriptions sort their copies of retained messages, and
+    /// loads a page that one needs.
     fn advance_backfills(
         &mut self,
         replica: &mut Replica,
@@ -149,11 +151,12 @@ impl QueueDuties {
     }
 }
 
-/// Refuses a schedule that never ticks, or that cannot be parsed at the shard's feature level. Returns true if it
-/// refused the request.
+/// Refuses a schedule that never ticks, or that cannot be parsed at the shard's feature level.
+/// Returns true if it refused the request.
 ///
-/// If the feature level is too low for the schedule's time zone name, the error is `BadSchedule`, as it would be from
-/// an older build. That error makes the client retry with the zone's POSIX rule.
+/// If the feature level is too low for the schedule's time zone name, the error is `BadSchedule`,
+/// as it would be from an older build. That error makes the client retry with the zone's POSIX
+/// rule.
 #[cold]
 pub fn refuses_schedule(
     replica: &Replica,
@@ -175,8 +178,9 @@ pub fn refuses_schedule(
     true
 }
 
-/// Returns the queue budget to propose, given the shard's `share` of the node's resources, or `None` if no update is
-/// needed. A changed limit alone causes no proposal while usage is far below both the old and the new limit.
+/// Returns the queue budget to propose, given the shard's `share` of the node's resources, or
+/// `None` if no update is needed. A changed limit alone causes no proposal while usage is far below
+/// both the old and the new limit.
 fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom> {
     let (rows, current) = machine.queue_room();
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
@@ -193,8 +197,9 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
             bodies_bytes,
             current.bodies_bytes,
         );
-    // Do not change the budget during a split. With more shards, each gets a smaller share. But this shard may still
-    // store the messages that move to the other shard, and they would count against that smaller budget.
+    // Do not change the budget during a split. With more shards, each gets a smaller share. But
+    // this shard may still store the messages that move to the other shard, and they would count
+    // against that smaller budget.
     let is_due = is_due && machine.phase() == Phase::Serving;
     is_due.then_some(QueueRoom { rows_bytes: share.rows_bytes, page_bytes, bodies_bytes })
 }

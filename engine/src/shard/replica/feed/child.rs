@@ -1,5 +1,5 @@
-//! The receiving side of the feed: the replica of a split's new shard (the child) copies the parent's replica on the
-//! same node.
+//! The receiving side of the feed: the replica of a split's new shard (the child) copies the
+//! parent's replica on the same node.
 
 use super::{ACCEPTS_ALL, ACCEPTS_ENTRIES, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::ids::{GroupId, Index};
@@ -11,32 +11,35 @@ use crate::time::Time;
 use alloc::boxed::Box;
 use wire::peer::{FeedAsk, FeedEntries, FeedPiece};
 
-/// The size of the log tail that a split's child shard keeps in memory until it starts serving, in bytes. Another
-/// node's replica of the child that reported itself ready for the split may still lag a little. The child's first
-/// leader can then send it entries from this tail, instead of a snapshot.
+/// The size of the log tail that a split's child shard keeps in memory until it starts serving, in
+/// bytes. Another node's replica of the child that reported itself ready for the split may still
+/// lag a little. The child's first leader can then send it entries from this tail, instead of a
+/// snapshot.
 const LOG_TAIL_BYTES: usize = 4 * FEED_READY_BYTES_MAX;
 
-/// The state of a replica of a split's child shard, before the replica becomes a member of the child's Raft group.
+/// The state of a replica of a split's child shard, before the replica becomes a member of the
+/// child's Raft group.
 pub(in crate::shard) struct Forming {
     pub parent: GroupId,
     /// The last `FeedAsk` that was sent to the parent.
     asked: Option<FeedAsk>,
     /// The time at which the `FeedAsk` is sent again.
     pub ask_at: Time,
-    /// True if the parent's replica on this node is a leader or a candidate. If so, this replica starts an election
-    /// soon after it joins its own group.
+    /// True if the parent's replica on this node is a leader or a candidate. If so, this replica
+    /// starts an election soon after it joins its own group.
     is_beside_leader: bool,
 }
 
 impl Replica {
-    /// Starts copying `parent`'s replica on this node. Copying continues until this replica joins its own group.
+    /// Starts copying `parent`'s replica on this node. Copying continues until this replica joins
+    /// its own group.
     pub fn begin_forming(&mut self, parent: GroupId) {
         let forming = Forming { parent, asked: None, ask_at: Time::ZERO, is_beside_leader: false };
         self.forming = Some(Box::new(forming));
     }
 
-    /// True if this replica belongs to the child of a split, and is still copying its parent. Such a replica answers no
-    /// client, and does not count towards its shard's health.
+    /// True if this replica belongs to the child of a split, and is still copying its parent. Such
+    /// a replica answers no client, and does not count towards its shard's health.
     #[inline]
     pub fn is_forming(&self) -> bool {
         self.forming.is_some()
@@ -73,7 +76,8 @@ impl Replica {
         self.process_output(step);
     }
 
-    /// Joins the child's Raft group once the `SPLIT` entry is applied. Until then, asks the parent for more data.
+    /// Joins the child's Raft group once the `SPLIT` entry is applied. Until then, asks the parent
+    /// for more data.
     pub(in crate::shard) fn advance_forming(&mut self, step: &mut Step<'_>) {
         let Some(mut forming) = self.forming.take() else { return };
         self.adopt_members(step);
@@ -92,7 +96,8 @@ impl Replica {
         self.forming = Some(forming);
     }
 
-    /// Appends the child's initial Raft configuration, if the log ends with the `SPLIT` entry that creates this shard.
+    /// Appends the child's initial Raft configuration, if the log ends with the `SPLIT` entry that
+    /// creates this shard.
     fn adopt_members(&mut self, step: &mut Step<'_>) {
         let machine = self.state.machine();
         let Some(cut) = machine.cut().filter(|_| machine.phase() == Phase::Frozen) else { return };
@@ -100,9 +105,9 @@ impl Replica {
             && Index(cut.index) == self.raft.last_index()
             && !self.raft.is_installing()
         {
-            // Append the entry that names the child's members. Each replica builds this entry itself, and all copies
-            // must be identical. So take its time from the state machine's clock, which is frozen at the same value on
-            // every replica.
+            // Append the entry that names the child's members. Each replica builds this entry
+            // itself, and all copies must be identical. So take its time from the state machine's
+            // clock, which is frozen at the same value on every replica.
             self.raft.adopt_members(step.now, machine.clock(), &cut.members, &mut step.shared.out);
             assert!(self.raft.last_index() == Index(cut.index).next(), "members follow the cut");
             self.process_output(step);

@@ -1,5 +1,5 @@
-//! The sending side of the feed: a replica of the shard that splits (the parent) sends its state and log to the child's
-//! replica on the same node.
+//! The sending side of the feed: a replica of the shard that splits (the parent) sends its state
+//! and log to the child's replica on the same node.
 
 use super::{ACCEPTS_ALL, ACCEPTS_NOTHING, ASK_EVERY};
 use crate::effects::Note;
@@ -18,12 +18,13 @@ use wire::peer::{FeedAsk, FeedEntries, FeedOffer, FeedPiece, PageGive, SplitRead
 
 /// The interval between `FeedOffer`s to the child, and between readiness reports to the leader.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
-/// The time without a `FeedAsk` after which a splitting shard considers the new shard's replica (the child) gone, and
-/// stops retaining its log for that replica. Long enough to tolerate a pause of the child's engine.
+/// The time without a `FeedAsk` after which a splitting shard considers the new shard's replica
+/// (the child) gone, and stops retaining its log for that replica. Long enough to tolerate a pause
+/// of the child's engine.
 const CHILD_SILENT: Duration = Duration::from_secs(5);
-/// The timeout that replaces `CHILD_SILENT` once the parent has narrowed its hash range to its half of the split. It is
-/// shorter because the parent accepts writes again, so the log that it retains for the child keeps growing. By then the
-/// child can also catch up from its own leader.
+/// The timeout that replaces `CHILD_SILENT` once the parent has narrowed its hash range to its half
+/// of the split. It is shorter because the parent accepts writes again, so the log that it retains
+/// for the child keeps growing. By then the child can also catch up from its own leader.
 const CHILD_SILENT_LATER: Duration = Duration::from_millis(200);
 
 /// The state of a parent shard's replica while it copies data to the child shard of a split.
@@ -36,19 +37,21 @@ pub(in crate::shard) struct Feeder {
     heard_at: Time,
     /// The last time at which the meta shard's state called for this split.
     wanted_at: Time,
-    /// The child's position in the last `FeedAsk` that was answered, as `[last, seed, received]`, and the time of the
-    /// answer. The three numbers are the fields of `FeedAsk` with those names.
+    /// The child's position in the last `FeedAsk` that was answered, as `[last, seed, received]`,
+    /// and the time of the answer. The three numbers are the fields of `FeedAsk` with those names.
     answered: Option<([u64; 3], Time)>,
     seed: Seed,
     /// The time since which the child has needed only log entries, and no snapshot.
     follows_since: Option<Time>,
     /// The last report of split readiness that was sent to the leader.
     pub report: Option<SplitReady>,
-    /// The time at which to send the next readiness report to the leader, or the next `FeedOffer` to the child.
+    /// The time at which to send the next readiness report to the leader, or the next `FeedOffer`
+    /// to the child.
     pub report_at: Time,
 }
 
-/// The state of the *seed*: the snapshot that is sent to a child which needs entries that are no longer in memory.
+/// The state of the *seed*: the snapshot that is sent to a child which needs entries that are no
+/// longer in memory.
 enum Seed {
     None,
     /// The child needs a snapshot, and the node lacks this many bytes of free memory for it.
@@ -85,8 +88,8 @@ fn next_offset(seed: &OutgoingSnapshot, ask: &FeedAsk) -> u64 {
 }
 
 impl Replica {
-    /// Starts or continues copying data to the child shard. Called while the meta shard's state says that `range` is to
-    /// be split.
+    /// Starts or continues copying data to the child shard. Called while the meta shard's state
+    /// says that `range` is to be split.
     pub fn prepare_split(&mut self, now: Time, range: Range) {
         assert!(self.group == GroupId::of_shard(range.shard), "a shard splits its own range");
         if !self.has_taken_half(range) && self.cut_of(range).is_none() {
@@ -94,8 +97,8 @@ impl Replica {
         }
     }
 
-    /// Records the child's request for more data. Once the parent has applied the `SPLIT` entry, it serves such
-    /// requests even if the meta shard's state does not call for the split.
+    /// Records the child's request for more data. Once the parent has applied the `SPLIT` entry, it
+    /// serves such requests even if the meta shard's state does not call for the split.
     pub fn on_feed_ask(&mut self, now: Time, ask: &FeedAsk) {
         let is_for = |range: &Range| GroupId::of_shard(range.halves()[1].shard).0 == ask.child;
         let prepared = self.feeder.as_ref().map(|it| it.range).filter(is_for);
@@ -143,8 +146,8 @@ impl Replica {
         self.state.machine().cut().filter(|cut| cut.range == range)
     }
 
-    /// True if the state covers exactly `range`: the previous split has narrowed it to that range, and the current
-    /// split has not narrowed it further.
+    /// True if the state covers exactly `range`: the previous split has narrowed it to that range,
+    /// and the current split has not narrowed it further.
     fn has_whole(&self, range: Range) -> bool {
         self.state.machine().range() == Some(range)
     }
@@ -162,8 +165,8 @@ impl Replica {
         }
     }
 
-    /// Answers the child's request, and reports the child's readiness to the leader. Stops copying if the child has
-    /// gone silent and the meta shard no longer calls for the split.
+    /// Answers the child's request, and reports the child's readiness to the leader. Stops copying
+    /// if the child has gone silent and the meta shard no longer calls for the split.
     pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
         let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
         let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
@@ -192,7 +195,8 @@ impl Replica {
         feeder.follows_since = follows.then(|| feeder.follows_since.unwrap_or(step.now));
         match &feeder.seed {
             _ if follows || ask.accepts != ACCEPTS_ALL => self.set_seed(Seed::None),
-            // A child that starts over needs a new seed, because the pieces that it had received were freed.
+            // A child that starts over needs a new seed, because the pieces that it had received
+            // were freed.
             Seed::Made(seed)
                 if continues(seed.point().0) && seed.piece_at(next_offset(seed, ask)).is_some() => {
             }
@@ -201,8 +205,8 @@ impl Replica {
             _ => self.request_seed(step, ask),
         }
         let Some(feeder) = &mut self.feeder else { return };
-        // Ignore a request for a position that was just answered. If the child still asks for it `ASK_EVERY / 2` after
-        // the answer, the answer was probably lost and is sent again.
+        // Ignore a request for a position that was just answered. If the child still asks for it
+        // `ASK_EVERY / 2` after the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
         let is_answered = |(at, time)| at == position && feeder.heard_at < time + ASK_EVERY / 2;
         if feeder.answered.is_some_and(is_answered) {
@@ -231,8 +235,8 @@ impl Replica {
         feeder.answered = Some((position, step.now));
     }
 
-    /// Requests a seed once the node has the memory for a copy of the shard. After the cut it must not wait, because the
-    /// shard may be paused.
+    /// Requests a seed once the node has the memory for a copy of the shard. After the cut it must
+    /// not wait, because the shard may be paused.
     fn request_seed(&mut self, step: &mut Step<'_>, ask: &FeedAsk) {
         let (room, bytes) = (&step.shared.rooms.own, self.footprint().state());
         // A snapshot in transit, or the copy of the previous shard, may still double.
@@ -254,9 +258,9 @@ impl Replica {
         }
     }
 
-    /// Tells the parent's leader whether this node's replica of the child is ready for the split. If that replica has
-    /// not asked for data yet, sends a `FeedOffer` instead, which creates it. Neither is sent once the `SPLIT` entry is
-    /// applied.
+    /// Tells the parent's leader whether this node's replica of the child is ready for the split.
+    /// If that replica has not asked for data yet, sends a `FeedOffer` instead, which creates it.
+    /// Neither is sent once the `SPLIT` entry is applied.
     fn report_to_leader(&mut self, step: &mut Step<'_>) {
         let Some(feeder) = &self.feeder else { return };
         let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
@@ -287,8 +291,9 @@ impl Replica {
         let lag = self.raft.log().bytes_between(Index(ask.durable), self.applied);
         let is_close = ask.durable > 0 && lag <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
-        // `pressure` tells the leader how much to throttle writes. It rises with the size of the log that is retained
-        // for the child, and with each second for which the child fails to catch up.
+        // `pressure` tells the leader how much to throttle writes. It rises with the size of the
+        // log that is retained for the child, and with each second for which the child fails to
+        // catch up.
         let late =
             feeder.follows_since.filter(|_| ask.durable > 0).map(|at| step.now.since(at).as_secs());
         let unit = FEED_PRESSURE_BYTES.min(step.shared.rooms.own.host.memory.div_ceil(128));
@@ -306,7 +311,8 @@ impl Replica {
         feeder.needed_after().map_or(0, |after| self.raft.log().bytes_between(after, self.applied))
     }
 
-    /// The number of snapshot and log bytes that the child is known to lack. `None` unless a split is being prepared.
+    /// The number of snapshot and log bytes that the child is known to lack. `None` unless a split
+    /// is being prepared.
     pub(in crate::shard) fn feed_backlog(&self) -> Option<u64> {
         let feeder = self.feeder.as_ref().filter(|it| self.cut_of(it.range).is_none())?;
         let seed = match (&feeder.seed, feeder.ask) {
@@ -323,9 +329,9 @@ impl Replica {
             .is_some_and(|it| matches!(it.seed, Seed::Due) && self.has_whole(it.range))
     }
 
-    /// Notes that a snapshot for the child is being made from the state at `applied`. Returns the snapshot's index and
-    /// term. If the split has already frozen the shard, these are the index and term of the `SPLIT` entry, because the
-    /// state has not changed since that entry.
+    /// Notes that a snapshot for the child is being made from the state at `applied`. Returns the
+    /// snapshot's index and term. If the split has already frozen the shard, these are the index
+    /// and term of the `SPLIT` entry, because the state has not changed since that entry.
     pub(in crate::shard) fn begin_seed(&mut self, applied: Point) -> Option<Point> {
         assert!(applied.0 == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;
@@ -348,11 +354,13 @@ impl Replica {
         }
     }
 
-    /// Sends a page file to the child, but only if the file has every message body that the pre-split state refers to.
+    /// Sends a page file to the child, but only if the file has every message body that the
+    /// pre-split state refers to.
     ///
     /// Checking that the state still covers the whole hash range is not enough:
     ///
-    /// 1. After the split, the parent drops the child's queues, and rewrites a file without their bodies.
+    /// 1. After the split, the parent drops the child's queues, and rewrites a file without their
+    ///    bodies.
     /// 2. The node restarts, and returns to a state from before the `SPLIT` entry.
     /// 3. That state covers the whole range, but the rewritten file lacks the child's bodies.
     pub(in crate::shard) fn feed_page(&self, step: &mut Step<'_>, give: PageGive<'_>) {

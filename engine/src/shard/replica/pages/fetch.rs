@@ -1,7 +1,7 @@
 //! Transfers pages of queue message bodies between replicas.
 //!
-//! A replica requests the pages that it lacks, a few at a time. The replica that it asks answers only if it has the
-//! page, or knows that the page is no longer in use.
+//! A replica requests the pages that it lacks, a few at a time. The replica that it asks answers
+//! only if it has the page, or knows that the page is no longer in use.
 
 use super::{FileWork, PageStore};
 use crate::ids::{GroupId, NodeId};
@@ -17,8 +17,9 @@ use wire::peer::{PageAsk, PageGive};
 
 /// The timeout after which a page is requested from another replica.
 pub(in crate::shard) const ASK_AGAIN: Duration = Duration::from_millis(250);
-/// The maximum number of times that `ASK_AGAIN` doubles on a slow link. The resulting timeout stays below
-/// `PAGE_WAIT_MS_MAX`, after which a snapshot installation that receives no page is abandoned.
+/// The maximum number of times that `ASK_AGAIN` doubles on a slow link. The resulting timeout stays
+/// below `PAGE_WAIT_MS_MAX`, after which a snapshot installation that receives no page is
+/// abandoned.
 const DOUBLINGS_MAX: u32 = 2;
 
 /// The state of fetching a replica's missing pages from other replicas.
@@ -27,8 +28,8 @@ pub(super) struct Fetches {
     pub(super) lacking: BTreeSet<u64>,
     /// The requested pages, each with the time at which its request expires.
     asked: BTreeMap<u64, Time>,
-    /// The page that was requested last. Missing pages are requested round-robin, so that a page which no replica has
-    /// cannot block the others.
+    /// The page that was requested last. Missing pages are requested round-robin, so that a page
+    /// which no replica has cannot block the others.
     last: u64,
     /// The number of request timeouts so far. It rotates the choice of the replica to ask.
     timeouts: usize,
@@ -69,11 +70,12 @@ impl Fetches {
         self.asked.values().copied().min().unwrap_or(Time::MAX)
     }
 
-    /// Records a page's arrival, and extends the timeouts of the other requests, because their pages may be queued
-    /// behind this one on the link.
+    /// Records a page's arrival, and extends the timeouts of the other requests, because their
+    /// pages may be queued behind this one on the link.
     fn on_arrival(&mut self, page: u64, now: Time) {
         if !self.asked.contains_key(&page) {
-            // The request for this page had already timed out, so the link is slower than assumed. Double the timeout.
+            // The request for this page had already timed out, so the link is slower than assumed.
+            // Double the timeout.
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
         self.end(page);
@@ -97,13 +99,15 @@ impl PageStore {
         self.fetches.lacking.contains(&page)
     }
 
-    /// True if no page remains to be fetched. A snapshot is installed only once all of its pages have arrived.
+    /// True if no page remains to be fetched. A snapshot is installed only once all of its pages
+    /// have arrived.
     pub(in crate::shard) fn is_whole(&self) -> bool {
         self.fetches.lacking.is_empty()
     }
 
-    /// True if fetching has stalled: no page has arrived for `PAGE_WAIT_MS_MAX`. Always false while pages are being
-    /// written to disk: `fetch_pages` holds requests back for those writes, so the delay may be this replica's own.
+    /// True if fetching has stalled: no page has arrived for `PAGE_WAIT_MS_MAX`. Always false while
+    /// pages are being written to disk: `fetch_pages` holds requests back for those writes, so the
+    /// delay may be this replica's own.
     pub(in crate::shard) fn is_starved(&self, now: Time) -> bool {
         self.saving() == 0
             && self.fetches.moved_at.is_none_or(|at| now.since(at) > millis(PAGE_WAIT_MS_MAX))
@@ -111,8 +115,8 @@ impl PageStore {
 }
 
 impl Replica {
-    /// Requests missing pages from another replica, but no faster than the local disk can store them. Asks the leader
-    /// first, and moves on to the next member after each timeout.
+    /// Requests missing pages from another replica, but no faster than the local disk can store
+    /// them. Asks the leader first, and moves on to the next member after each timeout.
     pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
         let (pages, now) = (&mut self.pages, step.now);
         if pages.fetches.lacking.is_empty() {
@@ -133,7 +137,8 @@ impl Replica {
         let members = self.raft.configuration().members().iter().map(|member| member.node);
         let mut others: Vec<NodeId> = self.raft.leader().into_iter().chain(members).collect();
         others.retain(|node| *node != self.node);
-        // A shard that a split is creating requests the page from its parent shard's replica on this node.
+        // A shard that a split is creating requests the page from its parent shard's replica on
+        // this node.
         let parent = self.forming.as_ref().map(|it| it.parent);
         if parent.is_some() && self.raft.leader().is_none() {
             others.insert(0, self.node);
@@ -158,7 +163,8 @@ impl Replica {
         }
     }
 
-    /// Handles another replica's request for a page. If `from` is this node, the requester is the child of a split.
+    /// Handles another replica's request for a page. If `from` is this node, the requester is the
+    /// child of a split.
     pub fn on_page_ask(&mut self, step: &mut Step<'_>, from: NodeId, page: u64) {
         if self.has_diverged() && from != self.node {
             return;
@@ -196,7 +202,8 @@ impl Replica {
         self.take_page(step, self.group, give);
     }
 
-    /// Handles a page from the parent's replica during a split. The page file carries the parent's group id.
+    /// Handles a page from the parent's replica during a split. The page file carries the parent's
+    /// group id.
     pub fn on_parents_page(&mut self, step: &mut Step<'_>, give: PageGive<'_>) {
         if let Some(forming) = &self.forming {
             self.take_page(step, forming.parent, give);
@@ -208,7 +215,8 @@ impl Replica {
         if !pages.lacks(page) {
             return pages.fetches.on_arrival(page, step.now);
         }
-        // Several pages are requested at once, so the disk may have filled since. The request then times out.
+        // Several pages are requested at once, so the disk may have filled since. The request then
+        // times out.
         let bytes = pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
         if self.snapshots.arriving().is_some()
             && !file.is_empty()
@@ -226,8 +234,8 @@ impl Replica {
             // Write the page even if it already has a file, because that file is damaged.
             pages.note_unsaved(page);
         }
-        // Abort any backup. The sender's state may be newer than the backup's snapshot, so this copy of the page may
-        // lack bodies that the backup needs.
+        // Abort any backup. The sender's state may be newer than the backup's snapshot, so this
+        // copy of the page may lack bodies that the backup needs.
         self.end_backup(step);
     }
 }

@@ -1,22 +1,25 @@
-//! A replica's store for the bodies of queue messages. The state machine packs bodies into numbered *pages*, and hands
-//! each full (*sealed*) page to this store. The store keeps pages in memory, up to a budget, and in one file each.
+//! A replica's store for the bodies of queue messages. The state machine packs bodies into numbered
+//! *pages*, and hands each full (*sealed*) page to this store. The store keeps pages in memory, up
+//! to a budget, and in one file each.
 //!
 //! # How it works
 //!
-//! - A page is written when memory runs short, or when a snapshot refers to it. Until then its bodies are in the WAL. A
-//!   page whose messages are consumed soon enough is never written.
-//! - A page is loaded when a reply needs it (`leader/queues/deliveries.rs`), and the following pages are read ahead.
-//! - A page's file is deleted as soon as the applied state uses none of its bodies. A file of which less than half is
-//!   in use is rewritten.
-//! - All files are *scrubbed*: read slowly, one after the other, so that corruption is found while other replicas still
-//!   have good copies.
-//! - A page that is missing or damaged, or that an installed snapshot refers to, is fetched from another replica
-//!   ([`fetch`]).
-//! - If a page is [`unreadable`] on every replica, the leader removes its messages (`leader/queues/lost_pages.rs`).
+//! - A page is written when memory runs short, or when a snapshot refers to it. Until then its
+//!   bodies are in the WAL. A page whose messages are consumed soon enough is never written.
+//! - A page is loaded when a reply needs it (`leader/queues/deliveries.rs`), and the following
+//!   pages are read ahead.
+//! - A page's file is deleted as soon as the applied state uses none of its bodies. A file of which
+//!   less than half is in use is rewritten.
+//! - All files are *scrubbed*: read slowly, one after the other, so that corruption is found while
+//!   other replicas still have good copies.
+//! - A page that is missing or damaged, or that an installed snapshot refers to, is fetched from
+//!   another replica ([`fetch`]).
+//! - If a page is [`unreadable`] on every replica, the leader removes its messages
+//!   (`leader/queues/lost_pages.rs`).
 //!
-//! A restart returns to a snapshot that may refer to deleted files. That is harmless: applying an entry never reads a
-//! body, and a replica answers only once it has applied all committed entries. Those include the entries that removed
-//! the deleted files' messages.
+//! A restart returns to a snapshot that may refer to deleted files. That is harmless: applying an
+//! entry never reads a body, and a replica answers only once it has applied all committed entries.
+//! Those include the entries that removed the deleted files' messages.
 //!
 //! # Invariants
 //!
@@ -46,19 +49,23 @@ use alloc::vec::Vec;
 use core::cmp::Reverse;
 use fetch::Fetches;
 
-/// The delay before a mostly unused page file is rewritten. Usually its remaining messages are consumed by then.
+/// The delay before a mostly unused page file is rewritten. Usually its remaining messages are
+/// consumed by then.
 const REWRITE_AFTER: Duration = Duration::from_secs(3);
 /// The interval between the corruption checks of two page files.
 const SCRUB_EVERY: Duration = Duration::from_secs(1);
-/// That interval once the data directory was deleted, when a backup waits for all missing files to be found.
+/// That interval once the data directory was deleted, when a backup waits for all missing files to
+/// be found.
 const SCRUB_LOST_EVERY: Duration = Duration::from_millis(1);
 /// The pause between two passes that check all page files for corruption.
 const SCRUB_REST: Duration = Duration::from_secs(3_600);
-/// The number of pages by which a growing backlog may exceed the most memory that unsaved pages have needed.
+/// The number of pages by which a growing backlog may exceed the most memory that unsaved pages
+/// have needed.
 const PAGES_SPARE: u64 = 8;
 /// The number of pages that are read ahead after a needed page.
 const PAGES_AHEAD: usize = 2;
-/// The maximum number of page files encoded per loop iteration. Encoding a file copies and checksums its data.
+/// The maximum number of page files encoded per loop iteration. Encoding a file copies and
+/// checksums its data.
 const SAVES_TURN_MAX: usize = 2;
 /// The maximum number of pages checked for deletion per loop iteration.
 const REVIEWS_TURN_MAX: usize = 256;
@@ -66,7 +73,8 @@ const REVIEWS_TURN_MAX: usize = 256;
 /// A replica's sealed pages.
 #[derive(Default)]
 pub(in crate::shard) struct PageStore {
-    /// True if the store may have pages or pending work. While it is false, `maintain_pages` is skipped.
+    /// True if the store may have pages or pending work. While it is false, `maintain_pages` is
+    /// skipped.
     pub(in crate::shard) is_used: bool,
     /// True if the last loop iteration left work to do.
     has_more: bool,
@@ -80,13 +88,14 @@ pub(in crate::shard) struct PageStore {
     unsaved_peak: u64,
     /// Pages below this number must be written to disk.
     save_below: u64,
-    /// The latest backup may refer to any page below this number. While that backup is in progress, those pages are not
-    /// deleted and keep all their bodies.
+    /// The latest backup may refer to any page below this number. While that backup is in progress,
+    /// those pages are not deleted and keep all their bodies.
     pub(in crate::shard) backup_below: u64,
     /// Maps a page number to the size of its file, in bytes.
     files: BTreeMap<u64, u32>,
     busy: BTreeMap<u64, FileWork>,
-    /// The pages whose live data may have shrunk. Each is checked later to see whether it can be deleted or rewritten.
+    /// The pages whose live data may have shrunk. Each is checked later to see whether it can be
+    /// deleted or rewritten.
     shrunk: BTreeSet<u64>,
     /// The files to rewrite, each with its due time.
     sparse: VecDeque<(Time, u64)>,
@@ -96,8 +105,8 @@ pub(in crate::shard) struct PageStore {
     /// The peers that are waiting for this replica to read a page's file, as (page, node) pairs.
     borrowers: BTreeSet<(u64, NodeId)>,
     loads: u64,
-    /// The time of the next corruption check, and a page number: the check reads the newest file below that number.
-    /// `None` while there are no files.
+    /// The time of the next corruption check, and a page number: the check reads the newest file
+    /// below that number. `None` while there are no files.
     scrub: Option<(Time, u64)>,
     /// True if the files may have been deleted with the WAL, and no other replica has copies.
     may_be_deleted: bool,
@@ -112,13 +121,15 @@ pub(in crate::shard) enum FileWork {
     Load,
     /// A read of the page's file for another replica, a backup or a corruption check.
     Lend,
-    /// A read of a mostly unused file, so that it can be rewritten without the unused message bodies.
+    /// A read of a mostly unused file, so that it can be rewritten without the unused message
+    /// bodies.
     Rewrite,
 }
 
 impl PageStore {
-    /// Drains the state machine's page events. Keeps each newly sealed (full) page in memory. A page that now has fewer
-    /// bodies in use is added to `shrunk`, to be checked later for deletion or rewriting.
+    /// Drains the state machine's page events. Keeps each newly sealed (full) page in memory. A
+    /// page that now has fewer bodies in use is added to `shrunk`, to be checked later for deletion
+    /// or rewriting.
     #[inline]
     fn take_updates(&mut self, updates: &mut Vec<PageEvent>) {
         while let Some(it) = updates.pop() {
@@ -127,8 +138,9 @@ impl PageStore {
                 PageEvent::Sealed(page, bodies) => {
                     self.recycle(bodies.memory());
                     self.hold(page, bodies, Time::ZERO);
-                    // Mark the page as unsaved even if it has a file from before a restart. That file has not been
-                    // verified, so replace it with this copy, which was rebuilt from the WAL.
+                    // Mark the page as unsaved even if it has a file from before a restart. That
+                    // file has not been verified, so replace it with this copy, which was rebuilt
+                    // from the WAL.
                     self.note_unsaved(page);
                 }
                 PageEvent::Shrunk(page) => _ = self.shrunk.insert(page),
@@ -136,8 +148,8 @@ impl PageStore {
         }
     }
 
-    /// Makes room for a new page of `bytes` by freeing the saved page that consumers will need last. The allocator reuses
-    /// its buffer, which is much faster than faulting in new memory.
+    /// Makes room for a new page of `bytes` by freeing the saved page that consumers will need
+    /// last. The allocator reuses its buffer, which is much faster than faulting in new memory.
     #[cold]
     fn recycle(&mut self, bytes: u64) {
         if self.resident_bytes < self.unsaved_peak + PAGES_SPARE * bytes {
@@ -154,8 +166,8 @@ impl PageStore {
         self.resident.get(&page).map(|(bodies, _)| bodies)
     }
 
-    /// Returns the size of a page's file. Returns `None` if the file is missing, not fully written yet, or known to be
-    /// damaged.
+    /// Returns the size of a page's file. Returns `None` if the file is missing, not fully written
+    /// yet, or known to be damaged.
     pub(in crate::shard) fn file_bytes(&self, page: u64) -> Option<u32> {
         self.files
             .get(&page)
@@ -170,7 +182,8 @@ impl PageStore {
     }
 
     fn hold(&mut self, page: u64, bodies: BodyPage, needed_at: Time) {
-        // If the page was being fetched from a peer, write it even if its file exists: the file may be damaged.
+        // If the page was being fetched from a peer, write it even if its file exists: the file may
+        // be damaged.
         let is_unsaved =
             self.lacks(page) || self.unsaved.contains(&page) || !self.files.contains_key(&page);
         self.evict(page);
@@ -228,7 +241,8 @@ impl PageStore {
         !self.busy.is_empty()
     }
 
-    /// True if so many bytes of pages are waiting to be written to disk that new messages must be refused.
+    /// True if so many bytes of pages are waiting to be written to disk that new messages must be
+    /// refused.
     #[inline]
     pub(in crate::shard) fn is_backlogged(&self, budget: u64) -> bool {
         self.unsaved_bytes > budget.saturating_add(PAGES_UNSAVED_BYTES_MAX)
@@ -250,9 +264,9 @@ impl PageStore {
         }
     }
 
-    /// Adapts the store to a different state machine state, such as one restored from a snapshot. `bodies` lists the
-    /// pages that this state uses. Starts to fetch those that the store lacks, and queues every stored page to be
-    /// checked for deletion or rewriting.
+    /// Adapts the store to a different state machine state, such as one restored from a snapshot.
+    /// `bodies` lists the pages that this state uses. Starts to fetch those that the store lacks,
+    /// and queues every stored page to be checked for deletion or rewriting.
     pub(in crate::shard) fn reconcile(&mut self, bodies: &Bodies, now: Time) {
         self.shrunk.extend(self.files.keys().chain(self.resident.keys()));
         let lacking = bodies.pages_from(0).filter(|page| !self.has(*page) || self.lacks(*page));
@@ -260,7 +274,8 @@ impl PageStore {
         self.wake();
     }
 
-    /// Starts reading a page's file. If too many reads are in progress, nothing starts and the caller must retry.
+    /// Starts reading a page's file. If too many reads are in progress, nothing starts and the
+    /// caller must retry.
     pub(in crate::shard) fn read(
         &mut self,
         step: &mut Step<'_>,
@@ -277,8 +292,9 @@ impl PageStore {
         }
     }
 
-    /// Reads the next page file to check it for corruption, if a check is due and the disk is not busy. Each pass goes
-    /// from the newest file to the oldest, so new files cannot prevent it from finishing.
+    /// Reads the next page file to check it for corruption, if a check is due and the disk is not
+    /// busy. Each pass goes from the newest file to the oldest, so new files cannot prevent it from
+    /// finishing.
     fn scrub(&mut self, step: &mut Step<'_>, group: GroupId) {
         let pause = if self.may_be_deleted { SCRUB_LOST_EVERY } else { SCRUB_EVERY };
         let soon = step.now + pause;
@@ -309,8 +325,9 @@ impl PageStore {
         self.busy.values().filter(|work| matches!(work, FileWork::Save(_))).count()
     }
 
-    /// Chooses the next page to write to disk. Pages that a snapshot refers to come first. After those, if unwritten
-    /// pages exceed half of `budget`, it chooses the newest page, which consumers will need last.
+    /// Chooses the next page to write to disk. Pages that a snapshot refers to come first. After
+    /// those, if unwritten pages exceed half of `budget`, it chooses the newest page, which
+    /// consumers will need last.
     fn next_to_save(&self, budget: u64) -> Option<u64> {
         let is_idle = |page: &&u64| !self.busy.contains_key(page);
         let newest =
@@ -325,8 +342,8 @@ impl PageStore {
         used.zip(self.files.get(&page)).is_some_and(|(used, file)| 2 * used <= *file)
     }
 
-    /// Evicts pages from memory, least recently used first, until memory use fits `budget`. Only pages saved to a file
-    /// can be evicted.
+    /// Evicts pages from memory, least recently used first, until memory use fits `budget`. Only
+    /// pages saved to a file can be evicted.
     fn fit(&mut self, budget: u64, pinned: &[u64]) {
         while self.resident_bytes > budget && self.resident.len() > self.unsaved.len() {
             let free = self
@@ -360,7 +377,8 @@ impl PageStore {
 }
 
 impl Replica {
-    /// Moves the pages that applied log entries have sealed from the state machine to the page store.
+    /// Moves the pages that applied log entries have sealed from the state machine to the page
+    /// store.
     #[inline]
     pub(in crate::shard) fn take_page_updates(&mut self) {
         if let State::Data(machine) = &mut self.state {
@@ -374,7 +392,8 @@ impl Replica {
         self.pages.is_backlogged(budget)
     }
 
-    /// Saves, evicts, scrubs and fetches pages. The `pinned` ones stay in memory, because replies wait for them.
+    /// Saves, evicts, scrubs and fetches pages. The `pinned` ones stay in memory, because replies
+    /// wait for them.
     pub(in crate::shard) fn maintain_pages(&mut self, step: &mut Step<'_>, pinned: &[u64]) {
         assert!(pinned.is_sorted(), "each page is pinned once, in order");
         let budget = step.shared.queue_share.pages_bytes;
@@ -397,7 +416,8 @@ impl Replica {
         pages.is_used = !is_idle || pages.is_busy();
     }
 
-    /// Returns the page number below which pages must keep their unused message bodies, because a backup needs them.
+    /// Returns the page number below which pages must keep their unused message bodies, because a
+    /// backup needs them.
     fn kept_below(&self) -> u64 {
         if self.has_backup() { self.pages.backup_below } else { 0 }
     }
@@ -409,10 +429,12 @@ impl Replica {
         bodies.to_file((self.group, page), self.state.level(), usage)
     }
 
-    /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a limited number.
+    /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a
+    /// limited number.
     fn review_pages(&mut self, step: &mut Step<'_>) {
         let (kept, bodies, group) = (self.kept_below(), self.state.machine().bodies(), self.group);
-        // The leader's snapshot is committed, so delete the pages that it does not use, to make room for its own.
+        // The leader's snapshot is committed, so delete the pages that it does not use, to make
+        // room for its own.
         let arriving = self.snapshots.arriving().and_then(State::bodies);
         let pages = &mut self.pages;
         for _ in 0..REVIEWS_TURN_MAX {
@@ -457,8 +479,8 @@ impl Replica {
 
     /// Like [`Replica::need_page`], and reads ahead if the memory budget allows.
     ///
-    /// A reply that waits must not repeat this. The pages that it reads ahead may be evicted at once, and reading them again
-    /// would take the place of the reads that the reply needs.
+    /// A reply that waits must not repeat this. The pages that it reads ahead may be evicted at
+    /// once, and reading them again would take the place of the reads that the reply needs.
     pub(in crate::shard) fn need_page_and_next(&mut self, step: &mut Step<'_>, page: u64) {
         if self.pages.resident.get(&page).is_some_and(|(_, at)| *at == step.now) {
             return;
@@ -487,8 +509,8 @@ impl Replica {
         self.pages.shrunk.insert(page);
     }
 
-    /// Handles the completed read of a page's file. `file` is `None` if the read failed for a reason that does not
-    /// imply damage.
+    /// Handles the completed read of a page's file. `file` is `None` if the read failed for a
+    /// reason that does not imply damage.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
         let (group, work) = (self.group, self.pages.busy.remove(&page));
         assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
@@ -515,8 +537,9 @@ impl Replica {
         }
     }
 
-    /// Handles a page file that could not be read. The file is rewritten if the page is in memory; otherwise the page
-    /// is fetched from another replica. Until then the file is kept, because a later read may succeed.
+    /// Handles a page file that could not be read. The file is rewritten if the page is in memory;
+    /// otherwise the page is fetched from another replica. Until then the file is kept, because a
+    /// later read may succeed.
     fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);
@@ -530,7 +553,8 @@ impl Replica {
             step.effects.notes.push(Note::PageDamaged { group: self.group, page });
         }
 
-        // Deleting a directory takes time, so the last pass may have read files that are gone by now.
+        // Deleting a directory takes time, so the last pass may have read files that are gone by
+        // now.
         if is_newly_lacking && self.pages.may_be_deleted {
             self.pages.scrub = self.pages.scrub.map(|(_, below)| (step.now, below));
         }

@@ -9,11 +9,13 @@ use crate::shard::replica::state::State;
 use crate::time::Time;
 use alloc::vec::Vec;
 
-/// Blocking access to an engine's page files while it opens. After a failure, the running engine does the work instead.
+/// Blocking access to an engine's page files while it opens. After a failure, the running engine
+/// does the work instead.
 pub trait PageFiles {
     /// Reads a file, if it can.
     fn load(&mut self, group: GroupId, page: u64) -> Option<Vec<u8>>;
-    /// Writes a file, and returns true if it has. The file must be durable before any effect is carried out.
+    /// Writes a file, and returns true if it has. The file must be durable before any effect is
+    /// carried out.
     fn save(&mut self, group: GroupId, page: u64, file: Vec<u8>) -> bool;
     /// Removes a file, and returns true if it has.
     fn remove(&mut self, group: GroupId, page: u64) -> bool;
@@ -29,8 +31,8 @@ impl ReplayedPages {
         self.0.resident_bytes
     }
 
-    /// Takes the page events of a replayed entry. A page that does not fit in `budget` bytes goes to its file, or stays
-    /// in memory if the file cannot be written.
+    /// Takes the page events of a replayed entry. A page that does not fit in `budget` bytes goes
+    /// to its file, or stays in memory if the file cannot be written.
     pub fn update(
         &mut self,
         group: GroupId,
@@ -64,8 +66,8 @@ impl ReplayedPages {
     }
 }
 
-/// Makes sure that a page has an intact file, and returns the file's size. An existing file is preferred, because it may
-/// omit bodies that later entries remove.
+/// Makes sure that a page has an intact file, and returns the file's size. An existing file is
+/// preferred, because it may omit bodies that later entries remove.
 fn spill(
     files: &mut dyn PageFiles,
     name @ (group, page): (GroupId, u64),
@@ -83,7 +85,8 @@ fn spill(
 }
 
 impl Replica {
-    /// Gives a newly opened replica its pages. `files` has the number and size of each file from before the replay.
+    /// Gives a newly opened replica its pages. `files` has the number and size of each file from
+    /// before the replay.
     pub fn open_pages(
         &mut self,
         now: Time,

@@ -1,5 +1,6 @@
-//! Pages that a replica needs and cannot read from its own disk: the page's file is missing, or [`BAD_READS_MIN`] reads
-//! in a row found it damaged. If a page is unreadable on every member, the leader discards its messages as lost.
+//! Pages that a replica needs and cannot read from its own disk: the page's file is missing, or
+//! [`BAD_READS_MIN`] reads in a row found it damaged. If a page is unreadable on every member, the
+//! leader discards its messages as lost.
 
 use super::PageStore;
 use crate::ids::NodeId;
@@ -9,11 +10,13 @@ use crate::time::Time;
 use wire::Header;
 use wire::peer::{PageCensus, PageMissing};
 
-/// The number of consecutive reads that must find a file damaged before its page counts as unreadable. Several are
-/// required so that a transient read error is not mistaken for permanent damage.
+/// The number of consecutive reads that must find a file damaged before its page counts as
+/// unreadable. Several are required so that a transient read error is not mistaken for permanent
+/// damage.
 const BAD_READS_MIN: u8 = 8;
-/// If more page files than this are missing, the leader does not discard their messages as lost. So many missing files
-/// suggest an incomplete copy of the data directory, or a wrong mount, which an operator can still correct.
+/// If more page files than this are missing, the leader does not discard their messages as lost. So
+/// many missing files suggest an incomplete copy of the data directory, or a wrong mount, which an
+/// operator can still correct.
 const MISSING_FILES_MAX: usize = 8;
 
 impl PageStore {
@@ -28,8 +31,8 @@ impl PageStore {
         self.lacks(page) && (is_damaged || !self.has(page))
     }
 
-    /// Returns the first page that this replica cannot read, so that the leader can ask the other members about it.
-    /// Returns `None` if too many page files are missing.
+    /// Returns the first page that this replica cannot read, so that the leader can ask the other
+    /// members about it. Returns `None` if too many page files are missing.
     pub(in crate::shard) fn first_unreadable(&self) -> Option<u64> {
         let mut lacking = self.fetches.lacking.iter().copied();
         let too_many = lacking.clone().filter(|page| !self.has(*page)).nth(MISSING_FILES_MAX);
@@ -38,8 +41,8 @@ impl PageStore {
 }
 
 impl Replica {
-    /// Reports that the WAL was deleted. A replica without peers then checks all of its page files at once, and gives up
-    /// those that are gone, so that a backup can save the rest.
+    /// Reports that the WAL was deleted. A replica without peers then checks all of its page files
+    /// at once, and gives up those that are gone, so that a backup can save the rest.
     pub fn on_files_lost(&mut self, now: Time) {
         let is_alone = self.raft.configuration().members().len() == 1;
         if is_alone {

@@ -2,13 +2,14 @@
 //!
 //! # How it works
 //!
-//! A worker makes one call at a time and follows the scenario's cycle of steps. Each "connection" of [`LoadConfig`] is a
-//! thread with `depth` workers. At depth 1 the thread blocks on each call; at a greater depth its workers are tasks of a
-//! single-threaded executor. All library workers share one `Client`. Each HTTP worker has its own connection and session.
+//! A worker makes one call at a time and follows the scenario's cycle of steps. Each "connection"
+//! of [`LoadConfig`] is a thread with `depth` workers. At depth 1 the thread blocks on each call;
+//! at a greater depth its workers are tasks of a single-threaded executor. All library workers
+//! share one `Client`. Each HTTP worker has its own connection and session.
 //!
-//! Worker i uses only names in shard i modulo the shard count, like connection i of the raw-frame generator
-//! (`Via::Wire`), so both kinds of load put the same work on the nodes. They also use the same keys and value format,
-//! so each can read what the other wrote.
+//! Worker i uses only names in shard i modulo the shard count, like connection i of the raw-frame
+//! generator (`Via::Wire`), so both kinds of load put the same work on the nodes. They also use the
+//! same keys and value format, so each can read what the other wrote.
 //!
 //! # Invariants
 //!
@@ -43,7 +44,8 @@ const SCENARIOS: [Scenario; 7] = [
     Scenario::Http,
 ];
 
-/// One worker's access to the cluster. A method's error string is the label under which the report counts the failure.
+/// One worker's access to the cluster. A method's error string is the label under which the report
+/// counts the failure.
 pub(super) trait Caller: Send {
     /// A payload or a value.
     type Bytes: AsRef<[u8]>;
@@ -206,8 +208,8 @@ impl<'a> Workload<'a> {
         }
         report.record = Record::merge(records);
         report.record.measured_ns = u64::try_from(measured.as_nanos()).unwrap_or(u64::MAX);
-        // Check for lost messages only if no call failed. The check requires empty queues: each worker pops once for
-        // each push, but a worker that failed may have left a message behind.
+        // Check for lost messages only if no call failed. The check requires empty queues: each
+        // worker pops once for each push, but a worker that failed may have left a message behind.
         if report.record.errors_total() == 0 {
             report.violations.take(self.messages().drained());
         }
@@ -236,7 +238,8 @@ impl<'a> Workload<'a> {
         tally.into_inner()
     }
 
-    /// Checks the result of a read. `floor` is the highest version of the key that was seen before the read began.
+    /// Checks the result of a read. `floor` is the highest version of the key that was seen before
+    /// the read began.
     fn check_read(
         &self,
         key: u32,

@@ -1,4 +1,5 @@
-//! Calls over HTTP. Each caller has one connection and one session, as a long-running application would.
+//! Calls over HTTP. Each caller has one connection and one session, as a long-running application
+//! would.
 
 use super::super::slot::POP_WAIT_MS;
 use super::callers::Caller;
@@ -95,8 +96,8 @@ impl Caller for HttpCaller {
         );
         let popped = self.ask(&line, b"")?;
         self.receipt = popped.header("tercet-receipt").ok_or("queue-empty")?.into();
-        // An `application/octet-stream` response has no delivery number. Report `u32::MAX`, which the queue checker
-        // exempts from its duplicate check.
+        // An `application/octet-stream` response has no delivery number. Report `u32::MAX`, which
+        // the queue checker exempts from its duplicate check.
         Ok((u32::MAX, popped.body))
     }
 

@@ -1,8 +1,8 @@
-//! Writes a key that every near cache holds. Measures the write, and the time until all near caches have read the new
-//! value.
+//! Writes a key that every near cache holds. Measures the write, and the time until all near caches
+//! have read the new value.
 //!
-//! Each near cache has its own lease and thread. Several share one client and its connections, because a thousand
-//! clients would have five thousand threads.
+//! Each near cache has its own lease and thread. Several share one client and its connections,
+//! because a thousand clients would have five thousand threads.
 
 use super::super::record::Record;
 use super::{Listener, LoadConfig, LoadError, LoadReport};
@@ -17,8 +17,9 @@ use std::time::{Duration, Instant};
 const NEAR_CACHES_PER_CLIENT: usize = 64;
 /// Each near cache's capacity is the size of the value plus this many bytes.
 ///
-/// The capacity is kept small because the time to drop a near cache grows with its capacity times the number of threads
-/// in the process. Dropping a thousand near caches of one megabyte takes minutes.
+/// The capacity is kept small because the time to drop a near cache grows with its capacity times
+/// the number of threads in the process. Dropping a thousand near caches of one megabyte takes
+/// minutes.
 const COPY_BYTES: usize = 4 << 10;
 /// The time limit for all near caches to cache the key.
 const COPIED_MAX: Duration = Duration::from_secs(20);
@@ -72,8 +73,9 @@ fn rounds(
         let written = cache.put(KEY, value).wait()?;
         let answered = since(begun);
         violations.take(seen.wrote(0, floor, written));
-        // The write has been acknowledged, so no near cache may still return the old value. Collect the cached entries
-        // to check that, then fetch the key through all near caches concurrently.
+        // The write has been acknowledged, so no near cache may still return the old value. Collect
+        // the cached entries to check that, then fetch the key through all near caches
+        // concurrently.
         let had: Vec<_> = near_caches.iter().map(|near_cache| near_cache.get_cached(KEY)).collect();
         let reads: Vec<_> = near_caches.iter().map(|near_cache| near_cache.fetch(KEY)).collect();
         let read = reads.into_iter().map(client::Pending::wait).collect::<Result<Vec<_>, _>>()?;
@@ -114,7 +116,8 @@ fn copy_to_all(near_caches: &[NearCache]) -> Result<(), LoadError> {
         if begun.elapsed() > COPIED_MAX {
             return Err(LoadError::NoCopies { without, near_caches: near_caches.len() });
         }
-        // A near cache stores nothing until its first lease arrives, so pause before fetching again.
+        // A near cache stores nothing until its first lease arrives, so pause before fetching
+        // again.
         if near_caches.iter().any(|near_cache| near_cache.get_cached(KEY).is_none()) {
             std::thread::sleep(RETRY_INTERVAL);
         }

@@ -41,8 +41,8 @@ pub(super) enum Received {
     Entry(client::Entry),
 }
 
-/// Writes the keys that the cache scenarios use; `keys` is their number. Later loads can then set [`Access::has_keys`]
-/// to skip writing them.
+/// Writes the keys that the cache scenarios use; `keys` is their number. Later loads can then set
+/// [`Access::has_keys`] to skip writing them.
 ///
 /// # Errors
 /// The error of the first write that failed.
@@ -54,7 +54,8 @@ pub fn write_keys(access: &Access<'_>, keys: usize, value_bytes: usize) -> Resul
     Ok(())
 }
 
-/// Deletes all keys and queues whose names begin with the prefix of `access`, and returns how many of each there were.
+/// Deletes all keys and queues whose names begin with the prefix of `access`, and returns how many
+/// of each there were.
 ///
 /// # Errors
 /// The error of the first call that failed.
@@ -72,8 +73,9 @@ pub fn delete_all(access: &Access<'_>) -> Result<(usize, usize), Error> {
     Ok((entries.len(), queues.len()))
 }
 
-/// Returns the number of threads that a client adds to this process, counted after it has sent a request to every
-/// shard. The caller must not start other threads meanwhile, because they would be counted too.
+/// Returns the number of threads that a client adds to this process, counted after it has sent a
+/// request to every shard. The caller must not start other threads meanwhile, because they would be
+/// counted too.
 ///
 /// # Errors
 /// When the cluster does not answer, or `/proc` cannot be read.

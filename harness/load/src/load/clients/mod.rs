@@ -1,5 +1,5 @@
-//! Loads that go through the client library, instead of sending raw frames. Near caches and watches can be measured
-//! only this way, because the library implements them.
+//! Loads that go through the client library, instead of sending raw frames. Near caches and watches
+//! can be measured only this way, because the library implements them.
 //!
 //! | scenario | what it does |
 //! |---|---|
@@ -8,8 +8,8 @@
 //! | [`watch`] | watchers receive the changes of one writer |
 //! | [`callers`] | workers run the generator's basic scenarios through the [`library`] or over [`http`] |
 //!
-//! Here a "connection" of [`LoadConfig`] is a near cache or a watcher. The threads are not pinned, because they far
-//! outnumber the CPUs.
+//! Here a "connection" of [`LoadConfig`] is a near cache or a watcher. The threads are not pinned,
+//! because they far outnumber the CPUs.
 
 pub mod callers;
 pub mod http;
@@ -29,8 +29,8 @@ use std::time::{Duration, Instant};
 pub const CLIENTS_MAX: usize = 256;
 /// The maximum total number of threads that use near caches.
 pub const THREADS_MAX: usize = 1_024;
-/// The maximum number of near caches that can cache the same key. It equals a shard's limit on near caches with a
-/// lease.
+/// The maximum number of near caches that can cache the same key. It equals a shard's limit on near
+/// caches with a lease.
 pub const NEAR_CACHES_MAX: usize = engine::limits::NEAR_CACHES_MAX;
 
 /// The number of calls in flight per client while keys are preloaded.
@@ -86,11 +86,13 @@ fn connect(config: &LoadConfig, servers: &Servers, count: usize) -> Result<Vec<C
     Ok((0..count).map(|_| client.clone().connect()).collect::<Result<_, _>>()?)
 }
 
-/// The phase of a benchmark run: warm-up, measuring or over. Every client thread checks it before each operation.
+/// The phase of a benchmark run: warm-up, measuring or over. Every client thread checks it before
+/// each operation.
 #[derive(Default)]
 struct SharedPhase(AtomicU8);
 
-/// The value of a `SharedPhase` during the measurement. It is 0 during the warm-up, and `OVER` at the end.
+/// The value of a `SharedPhase` during the measurement. It is 0 during the warm-up, and `OVER` at
+/// the end.
 const MEASURING: u8 = 1;
 const OVER: u8 = 2;
 
@@ -111,7 +113,8 @@ impl SharedPhase {
     /// Warms up, measures, and ends the load. Returns the duration of the measurement.
     fn run(&self, config: &LoadConfig, progress: Listener<'_>) -> Result<Duration, LoadError> {
         let outcome = self.wait("warm-up", config.warmup, progress).and_then(|_| {
-            // Switch to measuring only from the warm-up, so that a load which another thread has ended stays ended.
+            // Switch to measuring only from the warm-up, so that a load which another thread has
+            // ended stays ended.
             let _ = self.0.compare_exchange(0, MEASURING, Ordering::Relaxed, Ordering::Relaxed);
             self.wait("measuring", config.measure, progress)
         });

@@ -1,16 +1,16 @@
 //! The near-cache benchmark: clients read and write the same keys, with a Zipf distribution.
 //!
-//! Each client has one near cache, which its threads share. The same load also runs without near caches, for
-//! comparison.
+//! Each client has one near cache, which its threads share. The same load also runs without near
+//! caches, for comparison.
 //!
 //! # The highest possible hit rate
 //!
-//! A write invalidates the key in every near cache. So a read hits only if its client has read the key since the last
-//! write by any client.
+//! A write invalidates the key in every near cache. So a read hits only if its client has read the
+//! key since the last write by any client.
 //!
-//! Suppose that `a` clients together make `r` reads and `w` writes of a key. Each near cache then sees `r / a` reads,
-//! but is invalidated by all `w` writes. Its hit rate is therefore at most `r / (r + a * w)`, whatever its capacity and
-//! the key distribution ([`hit_rate_max`]).
+//! Suppose that `a` clients together make `r` reads and `w` writes of a key. Each near cache then
+//! sees `r / a` reads, but is invalidated by all `w` writes. Its hit rate is therefore at most
+//! `r / (r + a * w)`, whatever its capacity and the key distribution ([`hit_rate_max`]).
 
 use super::super::names::Names;
 use super::super::record::Record;
@@ -31,8 +31,8 @@ pub const NEAR_BYTES_MAX: usize = 16 << 20;
 pub const WRITES_IN_HUNDRED: u64 = 5;
 /// The exponent of the Zipf distribution of keys.
 pub const SKEW: f64 = 0.99;
-/// The number of keys that are candidates for preloading, starting with the most popular. Each near cache preloads a
-/// random subset of them, so that it starts near its steady-state hit rate.
+/// The number of keys that are candidates for preloading, starting with the most popular. Each near
+/// cache preloads a random subset of them, so that it starts near its steady-state hit rate.
 const READ_BEFORE: usize = 10_000;
 /// The maximum number of attempts to obtain leases before preloading, 1 ms apart.
 const LEASE_TRIES_MAX: usize = 1_000;
@@ -76,7 +76,8 @@ impl Hits {
     }
 }
 
-/// Returns the highest hit rate that the default mix allows when there are `near_caches` near caches.
+/// Returns the highest hit rate that the default mix allows when there are `near_caches` near
+/// caches.
 pub fn hit_rate_max(near_caches: usize) -> f64 {
     Mix::DEFAULT.hit_rate_max(near_caches)
 }
@@ -190,8 +191,8 @@ impl Workload<'_> {
     /// Caches a random `share` of the most popular keys.
     fn preload(&self, near: &NearCache, near_cache: usize, share: f64) -> Result<(), Error> {
         let fetch = |key| near.fetch(self.keys.get(key));
-        // A near cache stores nothing from a shard until it has a lease from that shard. Wait for the leases by
-        // fetching the first few keys until they are all cached.
+        // A near cache stores nothing from a shard until it has a lease from that shard. Wait for
+        // the leases by fetching the first few keys until they are all cached.
         for _ in 0..LEASE_TRIES_MAX {
             let is_missing = |key: &usize| near.get_cached(self.keys.get(*key as u32)).is_none();
             let missing: Vec<_> =

@@ -1,7 +1,7 @@
 //! Measures how soon watchers receive changes, and checks that each receives every change once.
 //!
-//! Each watcher is a separate client. One writer cycles through the keys, one write at a time or at a fixed rate.
-//! Finally it writes a sentinel key, at which the watchers stop.
+//! Each watcher is a separate client. One writer cycles through the keys, one write at a time or at
+//! a fixed rate. Finally it writes a sentinel key, at which the watchers stop.
 
 use super::super::record::Record;
 use super::{Listener, LoadConfig, LoadError, LoadReport};
@@ -52,7 +52,8 @@ pub(super) fn run(
         let (sender, results) = channel();
         for watch in watches {
             let sender = sender.clone();
-            // Ignore a send error, because the channel closes early only if the load has already failed.
+            // Ignore a send error, because the channel closes early only if the load has already
+            // failed.
             scope.spawn(move || drop(sender.send(listen(watch, begun))));
         }
         drop(sender);
@@ -62,7 +63,8 @@ pub(super) fn run(
         let ended = writer.cache().put(LAST, "").wait();
         let wait = if ended.is_ok() { DELIVERY_MAX } else { Duration::ZERO };
         let mut received = gather(&results, wait);
-        // Closing the clients stops the watchers that still wait. The checker reports the changes that they missed.
+        // Closing the clients stops the watchers that still wait. The checker reports the changes
+        // that they missed.
         clients.into_iter().for_each(Client::close);
         received.extend(results.iter());
         (ended.map_err(LoadError::from).and(measured), written, received)
@@ -73,7 +75,8 @@ pub(super) fn run(
     Ok(report)
 }
 
-/// Collects the watchers' results. Stops when all watchers have finished, or when no result arrives for `wait`.
+/// Collects the watchers' results. Stops when all watchers have finished, or when no result arrives
+/// for `wait`.
 fn gather(results: &Receiver<Received>, wait: Duration) -> Vec<Received> {
     let mut received = Vec::new();
     loop {

@@ -1,5 +1,5 @@
-//! A mock node that stores replies, messages and cache entries, and grants every lock. It asserts that the client
-//! follows the protocol, and injects faults on request.
+//! A mock node that stores replies, messages and cache entries, and grants every lock. It asserts
+//! that the client follows the protocol, and injects faults on request.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{Read, Write};
@@ -32,8 +32,8 @@ pub enum Fault {
     StallEvery(u64),
 }
 
-/// Counts of what a load left behind in the mock node: sessions, held locks and messages. Also counts the retries that
-/// the node answered with a stored reply.
+/// Counts of what a load left behind in the mock node: sessions, held locks and messages. Also
+/// counts the retries that the node answered with a stored reply.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Left {
     pub sessions: usize,

@@ -53,8 +53,8 @@ fn rules(report: &LoadReport) -> Vec<&'static str> {
 #[test]
 fn every_scenario_runs_and_ends_with_nothing_held() {
     for scenario in Scenario::ALL {
-        // Skip scenarios that the mock node cannot serve. It has no lock wait queues, and scenarios that use the client
-        // library need a real cluster.
+        // Skip scenarios that the mock node cannot serve. It has no lock wait queues, and scenarios
+        // that use the client library need a real cluster.
         if scenario == Scenario::Floor || scenario.waits() || scenario.is_by_clients() {
             continue;
         }
@@ -119,7 +119,8 @@ fn locks_granted_to_two_are_caught() {
         let (report, _) = load(&LoadConfig { names: 1, ..config(scenario) }, Fault::None);
         let broken = rules(&report);
         assert!(broken.contains(&"lock-overlap"), "{scenario}: the mock node grants everything");
-        // Also allow `fence-not-rising`, because the replies to overlapping grants can arrive out of order.
+        // Also allow `fence-not-rising`, because the replies to overlapping grants can arrive out
+        // of order.
         let others: Vec<_> = broken.iter().filter(|rule| **rule != "lock-overlap").collect();
         assert!(others.iter().all(|rule| **rule == "fence-not-rising"), "{scenario}: {others:?}");
     }
@@ -135,7 +136,8 @@ fn the_generator_sends_the_lock_requests_that_the_library_sends() {
     let [generator, library] = [Via::Wire, Via::Library].map(|via| {
         let mut calls = load_via(via, &one_slot(Scenario::Locks), Fault::None).1.first_calls();
         for (kind, body) in &mut calls {
-            // Overwrite the random session and transaction ids, so that the requests can be compared byte for byte.
+            // Overwrite the random session and transaction ids, so that the requests can be
+            // compared byte for byte.
             let mut same = Vec::new();
             if *kind == LockRelease::KIND {
                 let release = LockRelease::decode(body).unwrap();
@@ -218,8 +220,8 @@ fn an_open_loop_keeps_up_with_its_schedule_and_never_gets_ahead() {
     assert!(has_kept_up && rate < 1.01 * RATE, "{rate}");
 }
 
-/// The node stalls for 60 ms at intervals. Latency must count from each request's scheduled time, so the stalls show in
-/// the p90 even though few requests were in flight during them.
+/// The node stalls for 60 ms at intervals. Latency must count from each request's scheduled time,
+/// so the stalls show in the p90 even though few requests were in flight during them.
 #[test]
 fn an_open_loop_counts_a_stall_for_every_request_that_was_due() {
     let config = LoadConfig { rate: Some(2_000.0), ..config(Scenario::CachePut) };
@@ -228,8 +230,8 @@ fn an_open_loop_counts_a_stall_for_every_request_that_was_due() {
     assert!(late > 20_000_000, "{late} ns");
 }
 
-/// Giving a step up closes its connection. If every overdue step were given up when its connection comes back, the
-/// load would never catch up.
+/// Giving a step up closes its connection. If every overdue step were given up when its connection
+/// comes back, the load would never catch up.
 #[test]
 fn an_open_loop_that_is_far_behind_gives_up_only_steps_that_have_waited_themselves() {
     const MINUTE_NS: u64 = 60_000_000_000;

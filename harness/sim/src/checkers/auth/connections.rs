@@ -14,8 +14,9 @@ use wire::frames::Frame;
 pub(super) struct Connection {
     pub(super) id: ConnId,
     pub(super) credential: Credential,
-    /// The principal that the credential identifies, or `None` if every policy version that the engine may have used
-    /// rejects it. Set at the end of the loop iteration that received the hello.
+    /// The principal that the credential identifies, or `None` if every policy version that the
+    /// engine may have used rejects it. Set at the end of the loop iteration that received the
+    /// hello.
     pub(super) principal: Option<PrincipalId>,
     opened: Time,
     /// The connection's `Hello` request. `None` once the engine has answered it.
@@ -26,10 +27,11 @@ pub(super) struct Connection {
 
 struct Hello {
     request: u64,
-    /// The credentials of the other connections that were open when the hello arrived. They are used to check the
-    /// principal's connection quota.
+    /// The credentials of the other connections that were open when the hello arrived. They are
+    /// used to check the principal's connection quota.
     others: Vec<Credential>,
-    /// True if the engine had not accepted or rejected any credential yet, so it may answer `not-ready`.
+    /// True if the engine had not accepted or rejected any credential yet, so it may answer
+    /// `not-ready`.
     may_wait: bool,
 }
 
@@ -68,8 +70,9 @@ impl Scope<'_> {
         }
     }
 
-    /// Checks a connection-level frame: a reply to a hello, or an error that ends the connection. Returns true for such
-    /// a frame. Returns false for any other frame, which the caller checks as a reply.
+    /// Checks a connection-level frame: a reply to a hello, or an error that ends the connection.
+    /// Returns true for such a frame. Returns false for any other frame, which the caller checks as
+    /// a reply.
     pub(super) fn on_connection_frame(
         &mut self,
         index: u32,
@@ -126,9 +129,10 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Returns true if the principal lost a permission in this loop iteration. The engine may learn several policy
-    /// versions in one iteration. If `at_any_step` is true, a permission that one version removed and a later one
-    /// restored also counts. Otherwise only the first and the last version are compared.
+    /// Returns true if the principal lost a permission in this loop iteration. The engine may learn
+    /// several policy versions in one iteration. If `at_any_step` is true, a permission that one
+    /// version removed and a later one restored also counts. Otherwise only the first and the last
+    /// version are compared.
     fn has_shrunk(&self, principal: PrincipalId, at_any_step: bool) -> bool {
         let (first, last) = self.engine.window.versions.clone().into_inner();
         let subject = |version| self.policies.subject(version, principal);
@@ -139,8 +143,8 @@ impl Scope<'_> {
         }
     }
 
-    /// Checks that the engine closes a connection only after sending it an error, or because its principal has lost
-    /// rights.
+    /// Checks that the engine closes a connection only after sending it an error, or because its
+    /// principal has lost rights.
     pub(super) fn on_close(&mut self, id: ConnId) -> Result<(), String> {
         let closed = self.engine.forget(id);
 
@@ -168,8 +172,9 @@ impl Scope<'_> {
                 ));
             }
         }
-        // Check that the engine has closed every connection whose principal lost a permission. Exempt connections that
-        // were opened in this iteration, because they may have been accepted after the policy changed.
+        // Check that the engine has closed every connection whose principal lost a permission.
+        // Exempt connections that were opened in this iteration, because they may have been
+        // accepted after the policy changed.
         let older = self.engine.connections.values().filter(|it| it.opened < self.now);
         for principal in older.filter(|_| first < last).filter_map(|it| it.principal) {
             let (has_shrunk, id) = (self.has_shrunk(principal, false), principal.0);

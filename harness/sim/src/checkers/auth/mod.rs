@@ -1,9 +1,10 @@
-//! Checks access control for all clients that authenticate. It inspects the frames that each engine receives and
-//! sends, and the committed logs.
+//! Checks access control for all clients that authenticate. It inspects the frames that each engine
+//! receives and sends, and the committed logs.
 //!
-//! An engine allows or refuses a request by the latest access policy that it has learned, which can change within a
-//! loop iteration. So a decision is accepted if it agrees with any version that the engine had during that iteration:
-//! the [`Window`]. The versions come from [`policies`], and their meaning from [`rules`].
+//! An engine allows or refuses a request by the latest access policy that it has learned, which can
+//! change within a loop iteration. So a decision is accepted if it agrees with any version that the
+//! engine had during that iteration: the [`Window`]. The versions come from [`policies`], and their
+//! meaning from [`rules`].
 //!
 //! | file | checks |
 //! |---|---|
@@ -40,13 +41,14 @@ use wire::auth::PrincipalId;
 use wire::frames::Frame;
 use wire::limits::FRAME_BYTES_MAX;
 
-/// The time limit for an engine to learn a committed policy while it can reach the meta shard's leader. That leader
-/// resends the policy every second.
+/// The time limit for an engine to learn a committed policy while it can reach the meta shard's
+/// leader. That leader resends the policy every second.
 const SPREADS_WITHIN: Duration = Duration::from_millis(2_500);
-/// The maximum time by which an engine's last wall clock reading may be out of date, in milliseconds.
-const CLOCK_BEHIND_MS: u64 = 1_001;
-/// The maximum amount by which an engine's wall clock, extrapolated from its last reading, may be ahead, in
+/// The maximum time by which an engine's last wall clock reading may be out of date, in
 /// milliseconds.
+const CLOCK_BEHIND_MS: u64 = 1_001;
+/// The maximum amount by which an engine's wall clock, extrapolated from its last reading, may be
+/// ahead, in milliseconds.
 const CLOCK_AHEAD_MS: u64 = 60;
 
 /// Checks authentication and authorization in a simulation run that uses principals.
@@ -61,12 +63,14 @@ pub(crate) struct AuthChecker {
     pub(crate) cells: Coverage,
 }
 
-/// The distinct requests, as kind and body, that each principal has sent with each session id and sequence number.
+/// The distinct requests, as kind and body, that each principal has sent with each session id and
+/// sequence number.
 type SentCalls = BTreeMap<(PrincipalId, Id, u64), BTreeSet<(u16, Vec<u8>)>>;
 
 /// The checker's observations of one engine since that engine started.
 struct Observed {
-    /// The ranges of policy versions and wall clock times that the engine may have used in its latest loop iteration.
+    /// The ranges of policy versions and wall clock times that the engine may have used in its
+    /// latest loop iteration.
     window: Window,
     /// The open connections, by connection index.
     connections: BTreeMap<u32, Connection>,
@@ -77,23 +81,24 @@ struct Observed {
     /// The requests that a quota refused in the current iteration.
     over_quota: Vec<Received>,
     rates: BTreeMap<PrincipalId, Rates>,
-    /// Maps (session id, principal) to the arrival time of that principal's latest request that referred to the
-    /// session.
+    /// Maps (session id, principal) to the arrival time of that principal's latest request that
+    /// referred to the session.
     last_named: BTreeMap<(Id, PrincipalId), Time>,
     /// The last time at which the engine proposed to renew each session, by shard and session id.
     renewals: BTreeMap<(u32, Id), Time>,
     /// For each shard, the term and index of the last log entry that was searched for renewals.
     searched: BTreeMap<GroupId, (Term, Index)>,
-    /// A committed policy version that the engine has not learned yet, and the time since which it could have learned
-    /// it. The engine must learn it within `SPREADS_WITHIN`. Cleared while the engine cannot reach the meta shard's
-    /// leader.
+    /// A committed policy version that the engine has not learned yet, and the time since which it
+    /// could have learned it. The engine must learn it within `SPREADS_WITHIN`. Cleared while the
+    /// engine cannot reach the meta shard's leader.
     lacks: Option<(u64, Time)>,
-    /// True once the engine has accepted or rejected a credential. Until then it may be waiting for the current policy.
+    /// True once the engine has accepted or rejected a credential. Until then it may be waiting for
+    /// the current policy.
     has_judged: bool,
 }
 
-/// The parts of `AuthChecker` that are borrowed to check one engine: that engine's observations, and the state common
-/// to all engines.
+/// The parts of `AuthChecker` that are borrowed to check one engine: that engine's observations,
+/// and the state common to all engines.
 struct Scope<'c> {
     now: Time,
     engine: &'c mut Observed,
@@ -155,8 +160,8 @@ impl AuthChecker {
 }
 
 impl Checker for AuthChecker {
-    /// Begins to observe an engine that has just started. Its initial access policy comes from its manifest or its
-    /// snapshot.
+    /// Begins to observe an engine that has just started. Its initial access policy comes from its
+    /// manifest or its snapshot.
     fn on_start(&mut self, Observation { at, engine, .. }: Observation<'_>) -> Result<(), String> {
         let policy = engine.nodes().policy();
         self.policies.verify(policy, "the policy of a restarted engine")?;
@@ -180,9 +185,9 @@ impl Checker for AuthChecker {
         Ok(())
     }
 
-    /// Checks an engine's policy and session renewals at the end of a loop iteration, and records the policy versions
-    /// that it had in that iteration. This runs after the check of its committed entries, and before the check of its
-    /// replies.
+    /// Checks an engine's policy and session renewals at the end of a loop iteration, and records
+    /// the policy versions that it had in that iteration. This runs after the check of its
+    /// committed entries, and before the check of its replies.
     fn on_turn(
         &mut self,
         Observation { now, at, engine }: Observation<'_>,
@@ -222,8 +227,8 @@ impl Checker for AuthChecker {
         Ok(())
     }
 
-    /// Checks quotas and connections after an iteration's replies were sent. `closes` lists the connections that the
-    /// engine has asked to close.
+    /// Checks quotas and connections after an iteration's replies were sent. `closes` lists the
+    /// connections that the engine has asked to close.
     fn on_answered(
         &mut self,
         Observation { now, at, .. }: Observation<'_>,
@@ -268,7 +273,8 @@ impl Checker for AuthChecker {
 }
 
 impl Observed {
-    /// Forgets a connection that has ended, and its unanswered requests. A later connection may reuse their ids.
+    /// Forgets a connection that has ended, and its unanswered requests. A later connection may
+    /// reuse their ids.
     fn forget(&mut self, conn: ConnId) -> Option<Connection> {
         self.connections.get(&conn.index).filter(|open| open.id == conn)?;
         let arrived = &self.arrived;
@@ -278,8 +284,9 @@ impl Observed {
 }
 
 impl Scope<'_> {
-    /// Checks the `RENEW` entries that a leader has appended since the last call. A session may be renewed only if the
-    /// principal that owns it has sent a request for it since its previous renewal.
+    /// Checks the `RENEW` entries that a leader has appended since the last call. A session may be
+    /// renewed only if the principal that owns it has sent a request for it since its previous
+    /// renewal.
     fn check_renewals(&mut self, replica: &Shard) -> Result<(), String> {
         let (raft, group) = (replica.raft(), replica.group());
         let Some(shard) = group.shard().filter(|_| raft.is_leader()) else { return Ok(()) };
@@ -290,8 +297,8 @@ impl Scope<'_> {
         let new = new.take_while(|index| raft.log().term_at(*index) == Some(term));
         let entries = new.filter_map(|index| raft.log().entry(index));
         for entry in entries.filter(|entry| entry.header.kind == kind::RENEW) {
-            // Deduplicate the session ids, because a `RENEW` entry that waited for space in the log may list a session
-            // twice.
+            // Deduplicate the session ids, because a `RENEW` entry that waited for space in the log
+            // may list a session twice.
             for session in BTreeSet::from_iter(entry.payload.as_chunks::<16>().0) {
                 let previous = self.engine.renewals.insert((shard, *session), self.now);
                 let Some(owner) = self.registry.owner(shard, *session) else { continue };

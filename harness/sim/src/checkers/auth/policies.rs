@@ -1,5 +1,6 @@
-//! Reconstructs every version of the access policy from the meta shard's committed log. A write takes effect only if it
-//! is based on the latest version. This module implements that compare-and-set independently of the engine.
+//! Reconstructs every version of the access policy from the meta shard's committed log. A write
+//! takes effect only if it is based on the latest version. This module implements that
+//! compare-and-set independently of the engine.
 
 use super::rules::{Subject, identify};
 use engine::entry::Entry;
@@ -77,8 +78,9 @@ impl Policies {
         versions.map(move |version| self.subject(version, id))
     }
 
-    /// Returns every result that the engine may have reached when it authenticated `credential`. There are two for each
-    /// policy version in `window`: one at the earliest wall clock time, and one at the latest.
+    /// Returns every result that the engine may have reached when it authenticated `credential`.
+    /// There are two for each policy version in `window`: one at the earliest wall clock time, and
+    /// one at the latest.
     pub(super) fn outcomes(
         &self,
         credential: &Credential,
@@ -91,9 +93,9 @@ impl Policies {
             let is_ahead = matches!(credential, Credential::Delegated(id) if *id > policy.last_id);
             outcomes.extend([window.unix_ms.start(), window.unix_ms.end()].map(
                 |now| match found {
-                    // A gateway acts for a principal that does not exist yet in this policy version, so the gateway
-                    // has a newer policy than the engine. The engine must answer `Unavailable`, and not report the
-                    // credential as revoked.
+                    // A gateway acts for a principal that does not exist yet in this policy
+                    // version, so the gateway has a newer policy than the engine. The engine must
+                    // answer `Unavailable`, and not report the credential as revoked.
                     None if is_ahead => Err(Code::Unavailable),
                     None => Err(Code::CredentialRevoked),
                     Some((_, expires)) if expires <= *now => Err(Code::CredentialExpired),
@@ -105,7 +107,8 @@ impl Policies {
     }
 }
 
-/// Returns the access policy that a successful write of `document` would produce, with its version incremented.
+/// Returns the access policy that a successful write of `document` would produce, with its version
+/// incremented.
 fn successor(document: &[u8]) -> Result<Policy, String> {
     let policy = Policy::decode(document).map_err(|why| why.to_string())?;
     Ok(Policy { version: policy.version + 1, ..policy })

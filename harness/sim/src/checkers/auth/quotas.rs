@@ -1,6 +1,6 @@
-//! The model of rate quotas. The checker cannot know the exact level of an engine's token bucket, so it tracks an upper
-//! and a lower bound. The engine may admit a request only if the upper bound has tokens left, and may refuse one only
-//! if the lower bound is exhausted.
+//! The model of rate quotas. The checker cannot know the exact level of an engine's token bucket,
+//! so it tracks an upper and a lower bound. The engine may admit a request only if the upper bound
+//! has tokens left, and may refuse one only if the lower bound is exhausted.
 
 use crate::workload::lists::operations;
 use engine::time::Time;
@@ -14,11 +14,12 @@ use wire::request::{Facts, Family};
 
 /// The checker's tolerance for clock drift. A node's clock rate may be off by 5 %.
 const DRIFT: f64 = 0.06;
-/// The checker's tolerance, in seconds, because an engine refills its token buckets in discrete steps.
+/// The checker's tolerance, in seconds, because an engine refills its token buckets in discrete
+/// steps.
 const STEP: f64 = 0.02;
 
-/// Returns true if this kind of request is charged to a separate reserve instead of the principal's rate quota. The
-/// reserve is for requests that keep sessions alive or release resources.
+/// Returns true if this kind of request is charged to a separate reserve instead of the principal's
+/// rate quota. The reserve is for requests that keep sessions alive or release resources.
 pub(super) fn is_reserved(facts: &Facts) -> bool {
     let renewals = [OwnerRenew::KIND, CacheFollow::KIND, CacheWriteBack::KIND, CacheAnnounce::KIND];
     facts.gives_back
@@ -27,7 +28,8 @@ pub(super) fn is_reserved(facts: &Facts) -> bool {
         || renewals.contains(&facts.kind())
 }
 
-/// The number of requests that `request` is charged as: one for each operation or key in a list, and at least one.
+/// The number of requests that `request` is charged as: one for each operation or key in a list,
+/// and at least one.
 pub(super) fn weight_of(request: &Request<'_>) -> u32 {
     match request {
         Request::Cache(
@@ -43,19 +45,20 @@ pub(super) fn weight_of(request: &Request<'_>) -> u32 {
     }
 }
 
-/// Bounds on an engine's token bucket for one of a principal's rate quotas. The bucket holds one second's worth of
-/// tokens.
+/// Bounds on an engine's token bucket for one of a principal's rate quotas. The bucket holds one
+/// second's worth of tokens.
 #[derive(Default)]
 struct Meter {
     /// The refill rate per second; 0 = unlimited.
     rate: f64,
-    /// An upper bound on the tokens in the engine's token bucket. Only admitted requests are charged to this bound.
+    /// An upper bound on the tokens in the engine's token bucket. Only admitted requests are
+    /// charged to this bound.
     most: f64,
-    /// A lower bound on the tokens in the engine's token bucket. All traffic is charged to this bound, whether admitted
-    /// or not.
+    /// A lower bound on the tokens in the engine's token bucket. All traffic is charged to this
+    /// bound, whether admitted or not.
     least: f64,
-    /// The largest charge in this loop iteration. The checker does not know the order in which the engine admitted the
-    /// iteration's requests, and the last one may leave the bucket in debt.
+    /// The largest charge in this loop iteration. The checker does not know the order in which the
+    /// engine admitted the iteration's requests, and the last one may leave the bucket in debt.
     largest: f64,
 }
 
@@ -70,7 +73,8 @@ impl Meter {
         self.least = (self.least + seconds * rate * (1.0 - DRIFT)).min(rate);
     }
 
-    /// Charges an admitted request. Returns false if earlier requests had already used up the quota.
+    /// Charges an admitted request. Returns false if earlier requests had already used up the
+    /// quota.
     fn admit(&mut self, amount: f64) -> bool {
         self.most -= amount;
         self.largest = self.largest.max(amount);
@@ -97,8 +101,8 @@ impl Rates {
         Rates { at, quota: Quota::default(), requests: Meter::default(), bytes: Meter::default() }
     }
 
-    /// Refills the token buckets for the time elapsed until `now`, and then switches to `quota`. A new quota starts
-    /// with full buckets.
+    /// Refills the token buckets for the time elapsed until `now`, and then switches to `quota`. A
+    /// new quota starts with full buckets.
     pub(super) fn advance(&mut self, now: Time, quota: Quota) {
         let seconds = now.since(std::mem::replace(&mut self.at, now)).as_secs_f64();
         let rates = [f64::from(quota.requests_per_second), quota.bytes_per_second as f64];
@@ -111,24 +115,25 @@ impl Rates {
         self.quota = quota;
     }
 
-    /// Raises the upper bounds to a full bucket, because the engine may have refilled its buckets, as it does when a
-    /// quota changes. For example, if the quota changes from A to B and back to A within one loop iteration, the
-    /// checker cannot tell whether the engine saw B.
+    /// Raises the upper bounds to a full bucket, because the engine may have refilled its buckets,
+    /// as it does when a quota changes. For example, if the quota changes from A to B and back to A
+    /// within one loop iteration, the checker cannot tell whether the engine saw B.
     pub(super) fn on_possible_refill(&mut self) {
         (self.requests.most, self.bytes.most) = (self.requests.rate, self.bytes.rate);
     }
 
-    /// Subtracts traffic from the lower bounds, because the engine may have charged it to the quota.
+    /// Subtracts traffic from the lower bounds, because the engine may have charged it to the
+    /// quota.
     pub(super) fn on_traffic(&mut self, requests: u32, bytes: usize) {
-        // Limit how far `requests.least` goes negative. The engine refuses requests once its token bucket is empty, so
-        // the real level is never more than one request's cost below zero.
+        // Limit how far `requests.least` goes negative. The engine refuses requests once its token
+        // bucket is empty, so the real level is never more than one request's cost below zero.
         let (least, cost) = (self.requests.least, f64::from(requests));
         self.requests.least = (least - cost).max(least.min(-cost));
         self.bytes.least -= bytes as f64;
     }
 
-    /// Subtracts a reply from the lower bound. The refill comes first, because a bucket that was full gained nothing
-    /// while the request waited.
+    /// Subtracts a reply from the lower bound. The refill comes first, because a bucket that was
+    /// full gained nothing while the request waited.
     pub(super) fn on_reply(&mut self, now: Time, bytes: usize) {
         self.advance(now, self.quota);
         self.on_traffic(0, bytes);
@@ -145,7 +150,8 @@ impl Rates {
         Ok(())
     }
 
-    /// Returns "requests" or "bytes" if the engine's bucket for that quota may be empty, or `None` if neither can be.
+    /// Returns "requests" or "bytes" if the engine's bucket for that quota may be empty, or `None`
+    /// if neither can be.
     pub(super) fn exhausted(&self) -> Option<&'static str> {
         let requests = self.requests.may_be_empty().then_some("requests");
         requests.or(self.bytes.may_be_empty().then_some("bytes"))

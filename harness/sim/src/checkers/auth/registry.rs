@@ -1,4 +1,5 @@
-//! Checks the shards' committed entries against the principals that sent them, and tracks the owner of each session.
+//! Checks the shards' committed entries against the principals that sent them, and tracks the owner
+//! of each session.
 
 use crate::model::Model;
 use crate::workload::auth::{
@@ -27,7 +28,8 @@ pub(super) struct Arrival {
     pub(super) may_be_allowed: bool,
     /// The highest quota of locks that may have been in force; [`u32::MAX`] = unlimited.
     pub(super) locks_max: u32,
-    /// True if the receiving replica's feature level was high enough to record which principal owns a session.
+    /// True if the receiving replica's feature level was high enough to record which principal owns
+    /// a session.
     pub(super) has_owners: bool,
 }
 
@@ -40,7 +42,8 @@ struct Session {
     deadline: Elapsed,
     /// The time until which a leader has guaranteed that the session stays alive.
     promised: Time,
-    /// True for a lease. Unlike a session, a lease also ends as soon as it owns nothing, whatever its TTL.
+    /// True for a lease. Unlike a session, a lease also ends as soon as it owns nothing, whatever
+    /// its TTL.
     is_lease: bool,
 }
 
@@ -50,17 +53,17 @@ struct ShardRegistry {
     /// The arrivals of each write, keyed by (request kind, session id, sequence number).
     arrivals: BTreeMap<(Kind, Id, u64), Vec<Arrival>>,
     live: BTreeMap<Id, Session>,
-    /// Maps a session id to every principal that has owned it. There can be several for a lease (a session that ends
-    /// once it owns nothing), because its id can be reused after it ends.
+    /// Maps a session id to every principal that has owned it. There can be several for a lease (a
+    /// session that ends once it owns nothing), because its id can be reused after it ends.
     owners: BTreeMap<Id, BTreeSet<PrincipalId>>,
-    /// Maps (message id, delivery number) to the session that received the delivery. Only sessions of `Holder` clients,
-    /// the simulated well-behaved tenants, are tracked.
+    /// Maps (message id, delivery number) to the session that received the delivery. Only sessions
+    /// of `Holder` clients, the simulated well-behaved tenants, are tracked.
     deliveries: BTreeMap<(u64, u32), Id>,
-    /// Maps a fencing token to the session that has the grant, and to the lock. Only sessions of `Holder` clients, the simulated
-    /// well-behaved tenants, are tracked.
+    /// Maps a fencing token to the session that has the grant, and to the lock. Only sessions of
+    /// `Holder` clients, the simulated well-behaved tenants, are tracked.
     held: BTreeMap<u64, (Id, Vec<u8>)>,
-    /// The grants that are counted against each principal's lock quota, as a map from fencing token to lock name. Only
-    /// grants that did not have to wait are included.
+    /// The grants that are counted against each principal's lock quota, as a map from fencing token
+    /// to lock name. Only grants that did not have to wait are included.
     counted: BTreeMap<PrincipalId, BTreeMap<u64, Vec<u8>>>,
 }
 
@@ -92,9 +95,9 @@ impl Registry {
         for session in sessions_of(request) {
             self.claimants.entry(session).or_default().insert(arrival.principal);
         }
-        // Record the arrival, so that the request's log entry can later be matched with its sender. Do not record a
-        // `SessionOpenFor`. Only the leader may create that entry, from a client's `SessionOpen`, so a client that
-        // sends one directly is never a legitimate sender.
+        // Record the arrival, so that the request's log entry can later be matched with its sender.
+        // Do not record a `SessionOpenFor`. Only the leader may create that entry, from a client's
+        // `SessionOpen`, so a client that sends one directly is never a legitimate sender.
         if let Some(key) =
             key_of(request).filter(|_| request.facts().kind() != SessionOpenFor::KIND)
         {
@@ -102,24 +105,24 @@ impl Registry {
         }
     }
 
-    /// Returns the principal that owns a session. Returns `None` if the session is not alive, or is anonymous and so
-    /// open to any principal.
+    /// Returns the principal that owns a session. Returns `None` if the session is not alive, or is
+    /// anonymous and so open to any principal.
     pub(super) fn owner(&self, shard: u32, session: Id) -> Option<PrincipalId> {
         let owner = self.shards[shard as usize].live.get(&session)?.owner;
         (owner != PrincipalId::ANONYMOUS).then_some(owner)
     }
 
-    /// Returns true if a session is alive and certainly belongs to a principal other than `caller`: its id has never
-    /// been anonymous or owned by `caller`.
+    /// Returns true if a session is alive and certainly belongs to a principal other than `caller`:
+    /// its id has never been anonymous or owned by `caller`.
     pub(super) fn is_foreign(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
         let is_others = |owner: &PrincipalId| ![caller, PrincipalId::ANONYMOUS].contains(owner);
         self.owner(shard, session).is_some()
             && self.shards[shard as usize].owners[&session].iter().all(is_others)
     }
 
-    /// Returns true if some replica may believe that a principal other than `caller` owns the session. If the session
-    /// is alive, any of its past or present owners counts. If it is not, any principal that has used its id in a
-    /// request counts.
+    /// Returns true if some replica may believe that a principal other than `caller` owns the
+    /// session. If the session is alive, any of its past or present owners counts. If it is not,
+    /// any principal that has used its id in a request counts.
     pub(super) fn is_contested(&self, shard: u32, session: Id, caller: PrincipalId) -> bool {
         let registry = &self.shards[shard as usize];
         let known =
@@ -135,15 +138,16 @@ impl Registry {
         }
     }
 
-    /// If `request` acks a delivery that went to a simulated `Holder` client, returns the session that received the
-    /// delivery.
+    /// If `request` acks a delivery that went to a simulated `Holder` client, returns the session
+    /// that received the delivery.
     pub(super) fn recipient(&self, shard: u32, request: &Request<'_>) -> Option<Id> {
         let Request::Queue(QueueRequest::QueueAck(ack)) = request else { return None };
         self.shards[shard as usize].deliveries.get(&(ack.id, ack.delivery)).copied()
     }
 
-    /// Records that a leader confirmed a heartbeat that arrived at `heard`, which guarantees the session one more TTL.
-    /// The recorded guarantee is slightly shorter, because the leader's clock may run 5 % fast.
+    /// Records that a leader confirmed a heartbeat that arrived at `heard`, which guarantees the
+    /// session one more TTL. The recorded guarantee is slightly shorter, because the leader's clock
+    /// may run 5 % fast.
     pub(super) fn on_alive(&mut self, shard: u32, session: Id, heard: Time) {
         if let Some(it) = self.shards[shard as usize].live.get_mut(&session) {
             it.promised = it.promised.max(heard + it.ttl * 100 / 106);
@@ -170,8 +174,8 @@ impl Registry {
             return Ok(());
         }
 
-        // Applying an entry first expires overdue sessions, so a session counts as alive only if its deadline is after
-        // the entry's time.
+        // Applying an entry first expires overdue sessions, so a session counts as alive only if
+        // its deadline is after the entry's time.
         let due = registry.live.iter().filter(|(_, session)| session.deadline <= entry.header.time);
         let due: Vec<Id> = due.map(|(id, _)| *id).collect();
         let request = Request::read(entry.header.kind, entry.payload).ok();
@@ -200,9 +204,10 @@ impl Registry {
 }
 
 impl ShardRegistry {
-    /// Finds the client that sent a committed request, among the recorded `arrivals`. Returns `None` if no client sent
-    /// it, which means that the leader created the entry itself. Several clients may have sent the same request. Fails
-    /// unless one of them was allowed both to make it and to use the sessions that it refers to.
+    /// Finds the client that sent a committed request, among the recorded `arrivals`. Returns
+    /// `None` if no client sent it, which means that the leader created the entry itself. Several
+    /// clients may have sent the same request. Fails unless one of them was allowed both to make it
+    /// and to use the sessions that it refers to.
     fn sender(
         &self,
         request: &Request<'_>,
@@ -230,11 +235,12 @@ impl ShardRegistry {
         Ok(left.into_iter().max_by_key(|it| it.locks_max))
     }
 
-    /// Forgets the sessions that have ended, and checks that no session of a simulated `Holder` client expired before
-    /// its guaranteed time.
+    /// Forgets the sessions that have ended, and checks that no session of a simulated `Holder`
+    /// client expired before its guaranteed time.
     ///
-    /// `named` lists the sessions that the entry's request refers to. They are exempt from the check, because the
-    /// request may have closed them. `due` lists the sessions whose deadline had passed at the entry's time.
+    /// `named` lists the sessions that the entry's request refers to. They are exempt from the
+    /// check, because the request may have closed them. `due` lists the sessions whose deadline had
+    /// passed at the entry's time.
     fn end_sessions(
         &mut self,
         now: Time,
@@ -243,9 +249,9 @@ impl ShardRegistry {
         due: &[Id],
         cells: &mut Coverage,
     ) -> Result<(), String> {
-        // A single entry can expire a lease and then recreate it under the same id, so an existing id does not prove
-        // that the lease survived. Count a lease as ended if it was past its deadline (`due`) and the entry's request
-        // refers to it (`named`).
+        // A single entry can expire a lease and then recreate it under the same id, so an existing
+        // id does not prove that the lease survived. Count a lease as ended if it was past its
+        // deadline (`due`) and the entry's request refers to it (`named`).
         let is_over = |id: &Id| {
             machine.session_ttl(SessionId(*id)).is_none() || due.contains(id) && named.contains(id)
         };
@@ -267,7 +273,8 @@ impl ShardRegistry {
         Ok(())
     }
 
-    /// Notes the sessions and leases that an entry has created. A lease inherits the principal of the calling session.
+    /// Notes the sessions and leases that an entry has created. A lease inherits the principal of
+    /// the calling session.
     fn begin_sessions(&mut self, machine: &Machine, request: &Request<'_>, sender: Arrival) {
         let owner = match own_session(request).and_then(|id| self.live.get(&id)) {
             _ if request.facts().kind() == SessionOpenFor::KIND => sender.principal,
@@ -294,7 +301,8 @@ impl ShardRegistry {
         }
     }
 
-    /// Checks that an immediate grant does not exceed its principal's lock quota. Grants after a wait are not counted.
+    /// Checks that an immediate grant does not exceed its principal's lock quota. Grants after a
+    /// wait are not counted.
     fn count_grant(
         &mut self,
         model: &Model,
@@ -326,9 +334,10 @@ impl ShardRegistry {
         Ok(())
     }
 
-    /// Updates `held` from the state machine, and checks that no `Holder` client (a simulated well-behaved tenant) lost
-    /// a grant without cause. A grant may end only with its session, or through a request for that session. `named`
-    /// lists the sessions that the entry's request refers to.
+    /// Updates `held` from the state machine, and checks that no `Holder` client (a simulated
+    /// well-behaved tenant) lost a grant without cause. A grant may end only with its session, or
+    /// through a request for that session. `named` lists the sessions that the entry's request
+    /// refers to.
     fn follow_grants(
         &mut self,
         machine: &Machine,

@@ -18,8 +18,8 @@ use wire::{Code, HEADER_BYTES, Header, Request};
 
 /// The error codes that mean that access was denied.
 const DENIALS: [Code; 2] = [Code::NotAllowed, Code::CredentialMissing];
-/// The errors that are accepted whatever the caller's permissions. The engine may return them before it checks
-/// permissions, and they reveal nothing about the requested lock, queue or key.
+/// The errors that are accepted whatever the caller's permissions. The engine may return them
+/// before it checks permissions, and they reveal nothing about the requested lock, queue or key.
 const NEUTRAL: [Code; 8] = [
     Code::UnknownKind,
     Code::WrongShard,
@@ -61,15 +61,17 @@ pub(super) struct Received {
     has_owners: bool,
     /// The newest version of the access policy that had been acknowledged when the request arrived.
     acknowledged: u64,
-    /// The caller. This field and the following ones are set at the end of the engine's event loop iteration.
+    /// The caller. This field and the following ones are set at the end of the engine's event loop
+    /// iteration.
     principal: PrincipalId,
     first_version: u64,
     may_be_allowed: bool,
-    /// The sessions that the request named but that belong to other principals, each with its shard.
+    /// The sessions that the request named but that belong to other principals, each with its
+    /// shard.
     foreign: Vec<(u32, Id)>,
     is_contested: bool,
-    /// The name of the rate quota ("requests" or "bytes") that may have been exhausted when the request arrived, if
-    /// any.
+    /// The name of the rate quota ("requests" or "bytes") that may have been exhausted when the
+    /// request arrived, if any.
     exhausted: Option<&'static str>,
 }
 
@@ -80,8 +82,8 @@ impl Received {
 }
 
 impl AuthChecker {
-    /// Records a tenant's request before the engine receives it. Returns false if the session that the request uses
-    /// may belong to another principal.
+    /// Records a tenant's request before the engine receives it. Returns false if the session that
+    /// the request uses may belong to another principal.
     pub(super) fn record_request(
         &mut self,
         now: Time,
@@ -191,11 +193,13 @@ impl Scope<'_> {
         asked.exhausted = rates.exhausted();
     }
 
-    /// Charges this loop iteration's still unanswered requests to their principals' rate quotas, and fails if a quota
-    /// is exceeded. The engine did not refuse these requests, so they count as admitted.
+    /// Charges this loop iteration's still unanswered requests to their principals' rate quotas,
+    /// and fails if a quota is exceeded. The engine did not refuse these requests, so they count as
+    /// admitted.
     pub(super) fn charge_admitted(&mut self) -> Result<(), String> {
         for id in std::mem::take(&mut self.engine.arrived) {
-            // A closed connection gets no reply, so it is unknown whether its last requests were admitted.
+            // A closed connection gets no reply, so it is unknown whether its last requests were
+            // admitted.
             let is_open = self.engine.connections.contains_key(&id.0);
             if let Some(asked) = self.engine.asked.remove(&id).filter(|_| is_open) {
                 self.charge(&asked)?;
@@ -207,8 +211,8 @@ impl Scope<'_> {
 
     fn charge(&mut self, asked: &Received) -> Result<(), String> {
         let (first, last) = self.engine.window.versions.clone().into_inner();
-        // Skip requests that do not count against the quota. Also skip iterations in which the policy changed, because
-        // the quota that applied is then unknown.
+        // Skip requests that do not count against the quota. Also skip iterations in which the
+        // policy changed, because the quota that applied is then unknown.
         if is_reserved(asked.request().facts()) || first < last {
             return Ok(());
         }
@@ -248,8 +252,8 @@ impl Scope<'_> {
             .map_err(|why| format!("\"{request}\" of principal {principal} gets {answer}: {why}"))
     }
 
-    /// Returns true if `test` holds for the request's principal under any policy version that the engine has had since
-    /// the request arrived.
+    /// Returns true if `test` holds for the request's principal under any policy version that the
+    /// engine has had since the request arrived.
     fn ever(&self, asked: &Received, test: impl Fn(Subject<'_>) -> bool) -> bool {
         let versions = asked.first_version..=*self.engine.window.versions.end();
         self.policies.subjects(versions, asked.principal).any(test)
@@ -301,8 +305,8 @@ impl Scope<'_> {
         Ok(())
     }
 
-    /// Checks this iteration's quota refusals. Replies are seen one connection at a time, so a reply that used up a
-    /// byte quota may be seen after the refusal that it caused.
+    /// Checks this iteration's quota refusals. Replies are seen one connection at a time, so a
+    /// reply that used up a byte quota may be seen after the refusal that it caused.
     pub(super) fn check_quota_refusals(&mut self) -> Result<(), String> {
         std::mem::take(&mut self.engine.over_quota).iter().try_for_each(|it| {
             self.check_quota_refusal(it).map_err(|why| {
@@ -365,8 +369,8 @@ impl Scope<'_> {
         let recipient = self.registry.recipient(shard, &request);
         let is_foreign = recipient.is_some_and(|id| self.registry.is_foreign(shard, id, caller));
         hold!(!is_foreign, "it ends a delivery to another principal");
-        // The intruder may send different requests with one sequence number. The shard takes the later ones for retries,
-        // and repeats the first reply, which need not fit them.
+        // The intruder may send different requests with one sequence number. The shard takes the
+        // later ones for retries, and repeats the first reply, which need not fit them.
         let is_reused = request
             .call()
             .is_some_and(|call| self.calls[&(caller, call.session, call.sequence)].len() > 1);

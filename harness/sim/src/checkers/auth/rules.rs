@@ -1,4 +1,5 @@
-//! The model of authentication and permissions. It reads a [`Policy`] as plain data, and calls none of its methods.
+//! The model of authentication and permissions. It reads a [`Policy`] as plain data, and calls none
+//! of its methods.
 
 use crate::workload::auth::{HELD, LEAVES, Names, TENANTS, needs_permission};
 use crate::workload::lists::operations;
@@ -19,7 +20,8 @@ const ANY_CACHE: &[Verb] = &[Verb::CacheRead, Verb::CacheWrite, Verb::CacheManag
 const SCRIPT_STORAGE: &[(Verb, &[u8])] =
     &[(Verb::CacheRead, b"redis-scripts/"), (Verb::CacheWrite, b"redis-scripts/")];
 
-/// Returns a credential's principal and expiry time, or `None` if the policy does not know the credential.
+/// Returns a credential's principal and expiry time, or `None` if the policy does not know the
+/// credential.
 pub(super) fn identify(policy: &Policy, credential: &Credential) -> Option<(PrincipalId, u64)> {
     let mut principals = policy.principals.iter();
     match credential {
@@ -84,7 +86,8 @@ impl<'p> Subject<'p> {
         earlier.permissions().any(|(verb, prefix)| !self.may(&[verb], prefix))
     }
 
-    /// Returns true if the principal's permissions allow the request. Session ownership is checked separately.
+    /// Returns true if the principal's permissions allow the request. Session ownership is checked
+    /// separately.
     pub(super) fn allows(self, request: &Request<'_>) -> bool {
         use {CacheRequest as C, LockRequest as L, QueueRequest as Q};
         let (kind, verbs) = (request.facts().kind(), verbs_of(request));
@@ -156,8 +159,8 @@ impl<'p> Subject<'p> {
         }
     }
 
-    /// Returns true if the reply to `request` may reveal `name` to this principal. If the request lists cache
-    /// namespaces, `name` is a namespace.
+    /// Returns true if the reply to `request` may reveal `name` to this principal. If the request
+    /// lists cache namespaces, `name` is a namespace.
     pub(super) fn sees(self, request: &Request<'_>, name: &[u8]) -> bool {
         match request.facts().family {
             _ if lists_namespaces(request) => {
@@ -174,7 +177,8 @@ fn lists_namespaces(request: &Request<'_>) -> bool {
     request.facts().answer == CachePolicies::KIND
 }
 
-/// The verbs that permit a request; any one of them is enough. Empty if the request needs no permission.
+/// The verbs that permit a request; any one of them is enough. Empty if the request needs no
+/// permission.
 fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
     let facts = request.facts();
     match (facts.family, facts.kind()) {
@@ -188,7 +192,8 @@ fn verbs_of(request: &Request<'_>) -> &'static [Verb] {
             _,
             QueueShow::KIND | QueueList::KIND | SubscriptionShow::KIND | SubscriptionList::KIND,
         ) => ANY_QUEUE,
-        // The workload's names are not those of subscriptions, so no right on a topic is needed too.
+        // The workload's names are not those of subscriptions, so no right on a topic is needed
+        // too.
         (_, QueueSubscribe::KIND) if only_waits(request) => USE_QUEUE,
         (_, QueueSubscribe::KIND) => &[Verb::QueueManage],
         (_, QueuePeek::KIND) => &[Verb::QueuePop, Verb::QueueManage],
@@ -226,16 +231,16 @@ fn only_opens(request: &Request<'_>) -> bool {
     matches!(request, Request::Queue(QueueRequest::QueueConfigure(it)) if it.how == PolicyAction::Open)
 }
 
-/// Returns the workload's lock, queue, key or namespace names that occur in a reply. It searches the raw bytes, so that
-/// a leaked name is found in any field, including error texts.
+/// Returns the workload's lock, queue, key or namespace names that occur in a reply. It searches
+/// the raw bytes, so that a leaked name is found in any field, including error texts.
 pub(super) fn names_shown(request: &Request<'_>, reply: &[u8], names: &Names) -> Vec<Vec<u8>> {
     if lists_namespaces(request) {
         let row = |tenant: &str| [&(tenant.len() as u16).to_le_bytes(), tenant.as_bytes()].concat();
         let listed = TENANTS.into_iter().filter(|tenant| contains(reply, &row(tenant)));
         return listed.map(Vec::from).collect();
     }
-    // Exempt `CacheFollow`: a near cache receives invalidations for keys that it has read, even if it has since lost
-    // the right to read them.
+    // Exempt `CacheFollow`: a near cache receives invalidations for keys that it has read, even if
+    // it has since lost the right to read them.
     if request.facts().kind() == CacheFollow::KIND || !contains(reply, b"}/") {
         return Vec::new();
     }

@@ -1,16 +1,17 @@
 //! Checks the locks that callers take through gateways.
 //!
-//! A *claim* is one acquire with all its retries. An *attempt* is one request for a claim at one gateway. Each request
-//! carries its claim's number in the `note` field, so the checker can find the claim's wait and grant in the *shadow*,
-//! its own copy of the shard's state machine.
+//! A *claim* is one acquire with all its retries. An *attempt* is one request for a claim at one
+//! gateway. Each request carries its claim's number in the `note` field, so the checker can find
+//! the claim's wait and grant in the *shadow*, its own copy of the shard's state machine.
 //!
-//! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts as long as
-//!   promised.
+//! - Callers never hold a lock in conflicting modes at once, fencing tokens rise, and a grant lasts
+//!   as long as promised.
 //! - Retries count as one acquire, and one release ends the grant.
-//! - A claim keeps its position in the wait queue while its caller polls. After the last attempt ends, the claim stays
-//!   queued only for the time that the attempt asked for (`keep`).
+//! - A claim keeps its position in the wait queue while its caller polls. After the last attempt
+//!   ends, the claim stays queued only for the time that the attempt asked for (`keep`).
 //! - A grant that was never reported in a reply ends when the claim would have left the wait queue.
-//! - If a caller without an idempotency key disconnects, a live gateway releases that caller's grant.
+//! - If a caller without an idempotency key disconnects, a live gateway releases that caller's
+//!   grant.
 
 use crate::workload::coverage::Coverage;
 use crate::workload::gateways::{PERMITS, lock_names};
@@ -20,10 +21,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use wire::locks::{Party, read_parties};
 use wire::message::{LockMode, LockShow, LockState};
 
-/// The time limit for a dead gateway's lock waits to end. Time in which their shard has no leader does not count.
+/// The time limit for a dead gateway's lock waits to end. Time in which their shard has no leader
+/// does not count.
 const AFTER_DEATH: Duration = Duration::from_secs(3);
-/// The time limit for a live gateway to cancel the wait or release the grant of a caller that has disconnected. It
-/// restarts after each fault.
+/// The time limit for a live gateway to cancel the wait or release the grant of a caller that has
+/// disconnected. It restarts after each fault.
 const AFTER_HANG_UP: Duration = Duration::from_secs(1);
 
 /// The index of a *claim*: one lock acquire with all of its retries.
@@ -32,21 +34,25 @@ pub(crate) type ClaimId = usize;
 pub(crate) struct LockChecker {
     locks: Vec<Lock>,
     claims: Vec<Claim>,
-    /// The lock requests that a live gateway has yet to finish. Maps (gateway, number of the caller's request) to the
-    /// request's claim, which is the acquire that it attempts or retries.
+    /// The lock requests that a live gateway has yet to finish. Maps (gateway, number of the
+    /// caller's request) to the request's claim, which is the acquire that it attempts or retries.
     unfinished: BTreeMap<(u32, u64), ClaimId>,
     holds: Vec<Hold>,
     /// For each shard, the total time for which it could commit nothing.
     unavailable: Vec<Duration>,
-    /// The last time at which a shard was unavailable, an engine or gateway was paused, or a flood was running.
+    /// The last time at which a shard was unavailable, an engine or gateway was paused, or a flood
+    /// was running.
     disturbed_at: Time,
-    /// For each shard, the last time at which its leader refused client writes because its WAL was full. A gateway
-    /// cannot release or cancel anything then, although the shard still commits expirations.
+    /// For each shard, the last time at which its leader refused client writes because its WAL was
+    /// full. A gateway cannot release or cancel anything then, although the shard still commits
+    /// expirations.
     wal_full_at: BTreeMap<u32, Time>,
-    /// The last time at which a shard resumed after a split. Resuming renews all of the shard's sessions, even those of
-    /// a dead gateway. So a dead gateway's lock waits get another `AFTER_DEATH` from this time to end.
+    /// The last time at which a shard resumed after a split. Resuming renews all of the shard's
+    /// sessions, even those of a dead gateway. So a dead gateway's lock waits get another
+    /// `AFTER_DEATH` from this time to end.
     resumed_at: Option<Time>,
-    /// The extra time that deadlines allow for this run's slow disks, and for delayed or lost messages.
+    /// The extra time that deadlines allow for this run's slow disks, and for delayed or lost
+    /// messages.
     grace: Duration,
 }
 
@@ -54,9 +60,9 @@ pub(crate) struct LockChecker {
 struct Lock {
     name: Vec<u8>,
     shard: u32,
-    /// True if `grants` and `waits` reflect the last applied entry. The checker reads them from its own state machine
-    /// with `LockShow`, which gives no answer while an expiry is due but not yet applied. This is then false, and the
-    /// checks skip the lock.
+    /// True if `grants` and `waits` reflect the last applied entry. The checker reads them from its
+    /// own state machine with `LockShow`, which gives no answer while an expiry is due but not yet
+    /// applied. This is then false, and the checks skip the lock.
     is_current: bool,
     /// The claims that hold the lock, by fencing token.
     grants: BTreeMap<u64, ClaimId>,
@@ -70,7 +76,8 @@ struct Lock {
 
 struct Claim {
     lock: usize,
-    /// The attempts to acquire the lock, keyed by the number of the caller's exchange with the gateway.
+    /// The attempts to acquire the lock, keyed by the number of the caller's exchange with the
+    /// gateway.
     attempts: BTreeMap<u64, Attempt>,
     was_granted: bool,
     /// The time until which the claim is guaranteed to keep its position in the wait queue.
@@ -89,11 +96,12 @@ struct Attempt {
 #[derive(Clone, Copy, Debug)]
 enum State {
     Open,
-    /// The gateway abandoned its call at this time, because the caller disconnected or the deadline passed.
+    /// The gateway abandoned its call at this time, because the caller disconnected or the deadline
+    /// passed.
     Dropped(Time),
-    /// The call has ended, or must end by `at`. The deadline is extended by any time for which the shard is
-    /// unavailable. To compute that, `unavailable` records the shard's total unavailable time at the moment when this
-    /// state was set.
+    /// The call has ended, or must end by `at`. The deadline is extended by any time for which the
+    /// shard is unavailable. To compute that, `unavailable` records the shard's total unavailable
+    /// time at the moment when this state was set.
     Over {
         at: Time,
         unavailable: Duration,
@@ -110,8 +118,8 @@ pub(crate) struct Hold {
     /// The time at which the caller began its first attempt to acquire the lock.
     pub(crate) asked: Time,
     pub(crate) from: Time,
-    /// The end of the interval: the time until which the grant was guaranteed, or the time at which the caller gave it
-    /// up.
+    /// The end of the interval: the time until which the grant was guaranteed, or the time at which
+    /// the caller gave it up.
     pub(crate) until: Time,
 }
 
@@ -155,7 +163,8 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Records that a poll has timed out. The claim must keep its place in the lock's wait queue until `until`.
+    /// Records that a poll has timed out. The claim must keep its place in the lock's wait queue
+    /// until `until`.
     pub(crate) fn on_polled(&mut self, now: Time, id: ClaimId, until: Time) -> Result<(), String> {
         let claim = &mut self.claims[id];
         let lock = &self.locks[claim.lock];
@@ -169,13 +178,14 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Stops checking that the acquire `id` keeps its position in the wait queue. Its caller has stopped polling, and
-    /// may close the session in which the acquire waits.
+    /// Stops checking that the acquire `id` keeps its position in the wait queue. Its caller has
+    /// stopped polling, and may close the session in which the acquire waits.
     pub(crate) fn give_up_place(&mut self, id: ClaimId) {
         self.claims[id].keeps_place_until = Time(0);
     }
 
-    /// Checks that a claim neither waits for its lock nor holds it after the claim's cancellation was confirmed.
+    /// Checks that a claim neither waits for its lock nor holds it after the claim's cancellation
+    /// was confirmed.
     pub(crate) fn on_cancelled(&self, id: ClaimId) -> Result<(), String> {
         let lock = &self.locks[self.claims[id].lock];
         let mut parties = lock.waits.values().chain(lock.grants.values());
@@ -198,8 +208,8 @@ impl LockChecker {
         self.unfinished.insert(at, id);
     }
 
-    /// Records that a gateway has abandoned its call for the request `at` (gateway, exchange number). Does nothing if
-    /// that request is not an unfinished lock attempt.
+    /// Records that a gateway has abandoned its call for the request `at` (gateway, exchange
+    /// number). Does nothing if that request is not an unfinished lock attempt.
     pub(crate) fn on_dropped(&mut self, now: Time, at: (u32, u64)) {
         if let Some(id) = self.unfinished.get(&at) {
             self.claims[*id].attempt(at.1).state = State::Dropped(now);
@@ -255,8 +265,9 @@ impl LockChecker {
         self.resumed_at = Some(now);
     }
 
-    /// Records in `announced` that a shard has returned a fencing token in a reply. The reply does not say which lock,
-    /// if any, the token belongs to, so it is recorded for every lock of that shard.
+    /// Records in `announced` that a shard has returned a fencing token in a reply. The reply does
+    /// not say which lock, if any, the token belongs to, so it is recorded for every lock of that
+    /// shard.
     pub(super) fn on_outcome(&mut self, shard: u32, outcome: &Outcome) {
         let Outcome::Done { token } = outcome else { return };
         for lock in self.locks.iter_mut().filter(|lock| lock.shard == shard) {
@@ -264,8 +275,9 @@ impl LockChecker {
         }
     }
 
-    /// Updates the grants and waits of a shard's locks from the shadow state machine, after it has applied an entry.
-    /// Fails if a retry was counted as a second acquire, or if a claim lost its queue position between polls.
+    /// Updates the grants and waits of a shard's locks from the shadow state machine, after it has
+    /// applied an entry. Fails if a retry was counted as a second acquire, or if a claim lost its
+    /// queue position between polls.
     pub(super) fn on_state(
         &mut self,
         now: Time,
@@ -312,8 +324,8 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Checks that no wait or abandoned grant has lasted too long. `unavailable` is each shard's total time without a
-    /// working leader.
+    /// Checks that no wait or abandoned grant has lasted too long. `unavailable` is each shard's
+    /// total time without a working leader.
     pub(crate) fn check_overdue(
         &mut self,
         now: Time,
@@ -325,8 +337,9 @@ impl LockChecker {
             self.disturbed_at = now;
         }
         for lock in self.locks.iter().filter(|lock| lock.is_current) {
-            // After a lock request ends, the acquire may stay in the wait queue for the request's `keep` time, so that
-            // the caller can poll again. Allow 20/19 of that time, because the shard's clock may run 5 % slow.
+            // After a lock request ends, the acquire may stay in the wait queue for the request's
+            // `keep` time, so that the caller can poll again. Allow 20/19 of that time, because the
+            // shard's clock may run 5 % slow.
             let is_overdue = |it: &Attempt| match it.state {
                 State::Open => false,
                 State::Dropped(at) => {
@@ -362,8 +375,9 @@ impl LockChecker {
         Ok(())
     }
 
-    /// Checks the intervals in which callers believed that they held a lock: no grant ended early, fencing tokens
-    /// increased, and concurrent holders were compatible. Called after every grant has ended.
+    /// Checks the intervals in which callers believed that they held a lock: no grant ended early,
+    /// fencing tokens increased, and concurrent holders were compatible. Called after every grant
+    /// has ended.
     pub(super) fn check_history(&self) -> Result<(), String> {
         for hold in &self.holds {
             let ended = self.locks[hold.lock].ended.get(&hold.fence);

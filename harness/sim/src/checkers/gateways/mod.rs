@@ -1,8 +1,9 @@
-//! Checks the gateways and their callers. All times are the simulator's true time, not a node's clock.
+//! Checks the gateways and their callers. All times are the simulator's true time, not a node's
+//! clock.
 //!
-//! The reference model does not implement the requests that gateways send. So [`locks`] compares the waits and grants of
-//! each shard's shadow state machine with what callers and gateways saw. This file checks writes with idempotency keys,
-//! and message deliveries.
+//! The reference model does not implement the requests that gateways send. So [`locks`] compares
+//! the waits and grants of each shard's shadow state machine with what callers and gateways saw.
+//! This file checks writes with idempotency keys, and message deliveries.
 
 pub(crate) mod locks;
 
@@ -18,10 +19,12 @@ use wire::message::CacheOnce;
 use wire::message::{LockAcquireAs, LockConvertAs};
 use wire::queues::Receipt;
 
-/// Checks a run with gateways, by comparing what gateways and their callers report with the shadow state machines.
+/// Checks a run with gateways, by comparing what gateways and their callers report with the shadow
+/// state machines.
 pub(crate) struct GatewayChecker {
     pub(crate) locks: LockChecker,
-    /// The first reply to each write with an idempotency key, by the name of the counter that the write increments.
+    /// The first reply to each write with an idempotency key, by the name of the counter that the
+    /// write increments.
     writes: BTreeMap<Vec<u8>, Option<u64>>,
     /// The version with which each counter was created.
     counters: BTreeMap<Vec<u8>, u64>,
@@ -46,8 +49,8 @@ impl GatewayChecker {
         GatewayChecker { locks, writes, counters, deliveries, cells }
     }
 
-    /// Records an attempt at a write with an idempotency key, and its reply if it got one. The write increments
-    /// `counter`, which nothing else writes.
+    /// Records an attempt at a write with an idempotency key, and its reply if it got one. The
+    /// write increments `counter`, which nothing else writes.
     pub(crate) fn on_write(&mut self, counter: &[u8], answer: Option<u64>) -> Result<(), String> {
         let first = self.writes.entry(counter.to_vec()).or_default();
         if let (Some(first), Some(answer)) = (*first, answer) {
@@ -69,8 +72,9 @@ impl GatewayChecker {
         Ok(())
     }
 
-    /// Checks that a committed write with an idempotency key has incremented none of its counters for a second time. A
-    /// counter may have been evicted since the first time, so its version is compared as well as its value.
+    /// Checks that a committed write with an idempotency key has incremented none of its counters
+    /// for a second time. A counter may have been evicted since the first time, so its version is
+    /// compared as well as its value.
     fn check_counters(&mut self, first: &[u8], shadow: &Machine) -> Result<(), String> {
         let Some(prefix) = first.strip_suffix(b"/0") else { return Ok(()) };
         for counter in [first.to_vec(), [prefix, b"/1"].concat()] {

@@ -1,7 +1,9 @@
-//! The simulated administrator, which repeatedly reads the access policy, changes it and writes it back.
+//! The simulated administrator, which repeatedly reads the access policy, changes it and writes it
+//! back.
 //!
-//! It also manages a principal for each other feature whose clients are a tenant. Their quotas and shares hold them up as a
-//! fault does, so the administrator lifts those limits when the faults end.
+//! It also manages a principal for each other feature whose clients are a tenant. Their quotas and
+//! shares hold them up as a fault does, so the administrator lifts those limits when the faults
+//! end.
 
 use super::Shared;
 use super::links::{Place, Route};
@@ -35,8 +37,9 @@ pub(super) struct Admin {
     features: Features,
     read_at: Time,
     change_at: Time,
-    /// A second policy document, sent right after the last policy write so that the two writes conflict: both are based
-    /// on the same policy version. This document is resent whenever a policy write is refused as `Busy`.
+    /// A second policy document, sent right after the last policy write so that the two writes
+    /// conflict: both are based on the same policy version. This document is resent whenever a
+    /// policy write is refused as `Busy`.
     rival: Option<Vec<u8>>,
 }
 
@@ -95,7 +98,8 @@ impl Admin {
         }
     }
 
-    /// Makes a random change to the policy, and sometimes gives a feature's principal another quota.
+    /// Makes a random change to the policy, and sometimes gives a feature's principal another
+    /// quota.
     fn changed(&self, shared: &mut Shared, policy: Policy) -> Policy {
         let mut policy = change_tenants(shared, policy);
         for feature in self.features.iter() {
@@ -122,7 +126,8 @@ pub(super) fn are_limits_lifted(policy: &Policy) -> bool {
     policy.role(UNRESTRICTED).is_some()
 }
 
-/// Returns the principal of a feature's clients. A missing one is created, with all rights on the feature's namespaces.
+/// Returns the principal of a feature's clients. A missing one is created, with all rights on the
+/// feature's namespaces.
 fn principal_of(policy: &mut Policy, feature: Feature) -> &mut Principal {
     let name = feature.name();
     if policy.named(name).is_none() {
@@ -154,8 +159,8 @@ fn send(shared: &mut Shared, request: Request<'_>) {
     }
 }
 
-/// Makes one random change to the policy, creates any missing principals, and replaces some tokens that are no longer
-/// valid.
+/// Makes one random change to the policy, creates any missing principals, and replaces some tokens
+/// that are no longer valid.
 fn change_tenants(shared: &mut Shared, mut policy: Policy) -> Policy {
     let tenant = [RED, RED, INTRUDER, GREEDY][shared.rng.usize(..4)];
     // If the intruder has lost all of its permissions, restore them soon.
@@ -211,7 +216,8 @@ fn change_principal(shared: &mut Shared, principal: &mut Principal, change: u32)
             let expires = shared.cluster.unix_ms + shared.rng.u64(100..1_500);
             tokens.iter_mut().for_each(|token| token.expires_unix_ms = expires);
         }
-        // A token rotation takes two changes: one adds a token, and a later one revokes the older tokens.
+        // A token rotation takes two changes: one adds a token, and a later one revokes the older
+        // tokens.
         _ if tokens.len() > 1 => drop(tokens.drain(..tokens.len() - 1)),
         _ => tokens.push(new_token(shared)),
     }
@@ -226,7 +232,8 @@ fn own_permissions(tenant: &str, lacks: Option<&[Verb; 3]>) -> Vec<Permission> {
     verbs.map(|verb| Permission::new(*verb, format!("{tenant}/"))).collect()
 }
 
-/// Generates a few permissions on other tenants' names. None of them allows revoking a holder's lock.
+/// Generates a few permissions on other tenants' names. None of them allows revoking a holder's
+/// lock.
 fn cross_tenant_permissions(shared: &mut Shared) -> Vec<Permission> {
     let mut permissions = Vec::new();
     let verbs = FAMILIES.into_iter().flatten().chain([Verb::QueueInspect]);

@@ -1,4 +1,5 @@
-//! The part that all tenants have in common: a credential, and a session that is open in the shard of every slot.
+//! The part that all tenants have in common: a credential, and a session that is open in the shard
+//! of every slot.
 
 use super::links::Place;
 use super::links::{Answer, Route};
@@ -31,13 +32,14 @@ pub(super) struct Caller {
     refresh_at: Time,
     /// The session's id; all zeros = no session.
     pub(super) session: Id,
-    /// True if this caller's session ids carry `HOLDER_MARK`, by which the checker recognizes a `Holder`.
+    /// True if this caller's session ids carry `HOLDER_MARK`, by which the checker recognizes a
+    /// `Holder`.
     pub(super) is_holder: bool,
     /// The slots whose shards have confirmed the session.
     opened: BTreeSet<u32>,
     heartbeat_at: Time,
-    /// The id of the last request sent before the previous session was abandoned. `step` discards the answers to that
-    /// request and all earlier ones.
+    /// The id of the last request sent before the previous session was abandoned. `step` discards
+    /// the answers to that request and all earlier ones.
     earlier: u64,
 }
 
@@ -57,7 +59,8 @@ impl Caller {
         }
     }
 
-    /// Keeps the credential and the session alive. Returns the answers to the requests of the current session.
+    /// Keeps the credential and the session alive. Returns the answers to the requests of the
+    /// current session.
     pub(super) fn step(&mut self, shared: &mut Shared) -> Vec<Answer> {
         let mut answers = shared.links.take_answers(self.actor);
         for answer in &answers {
@@ -82,7 +85,8 @@ impl Caller {
             }
             _ if answer.request <= self.earlier => {}
             (SessionOpen::KIND, Ok(_)) => drop(self.opened.insert(answer.slot)),
-            // The intruder ignores the session errors below, because they mostly concern other tenants' sessions.
+            // The intruder ignores the session errors below, because they mostly concern other
+            // tenants' sessions.
             (_, Err(Some(Code::SessionUnknown))) if self.tenant == INTRUDER => {}
             (SessionOpen::KIND, Err(Some(Code::NotAllowed))) if self.tenant == INTRUDER => {}
             (_, Err(Some(Code::SessionUnknown)))
@@ -93,7 +97,8 @@ impl Caller {
         }
     }
 
-    /// Switches to the tenant's newest credential. A revoked credential stays in use until a replacement exists.
+    /// Switches to the tenant's newest credential. A revoked credential stays in use until a
+    /// replacement exists.
     fn refresh(&mut self, shared: &mut Shared) {
         let expires_unix_ms = shared.cluster.unix_ms + shared.rng.u64(1_000..4_000);
         let Some(principal) = shared.policy.named(self.tenant) else { return };
@@ -137,7 +142,8 @@ impl Caller {
         id
     }
 
-    /// Stops renewing the session, as a crashed process would. The next call to `step` opens a new session.
+    /// Stops renewing the session, as a crashed process would. The next call to `step` opens a new
+    /// session.
     pub(super) fn abandon_session(&mut self, shared: &Shared) {
         (self.session, self.earlier, self.heartbeat_at) = ([0; 16], shared.links.requests, Time(0));
         self.opened.clear();
@@ -147,9 +153,9 @@ impl Caller {
         self.opened.contains(&slot)
     }
 
-    /// Allocates the sequence number of a new call. `answered_below` tells the shard that the client no longer waits
-    /// for any call with a lower number. It trails by 200, so that it does not cover recent calls that are still
-    /// waiting.
+    /// Allocates the sequence number of a new call. `answered_below` tells the shard that the
+    /// client no longer waits for any call with a lower number. It trails by 200, so that it does
+    /// not cover recent calls that are still waiting.
     pub(super) fn call(&self, shared: &mut Shared) -> Call {
         shared.sequence += 1;
         let sequence = shared.sequence;
@@ -160,7 +166,8 @@ impl Caller {
         }
     }
 
-    /// Sends a request to a leader of a slot's shard. Returns the request's id, or `None` if nothing was sent.
+    /// Sends a request to a leader of a slot's shard. Returns the request's id, or `None` if
+    /// nothing was sent.
     pub(super) fn send<'a>(
         &self,
         shared: &mut Shared,

@@ -1,5 +1,5 @@
-//! Generates random requests of any kind, from the message declarations. If a request wraps other requests, those are
-//! valid, but may use other tenants' names.
+//! Generates random requests of any kind, from the message declarations. If a request wraps other
+//! requests, those are valid, but may use other tenants' names.
 
 use crate::workload::auth::{HELD, INTRUDER, Id, LEAVES, Names, SCRIPTS, body_of};
 use crate::workload::lists::push;
@@ -69,8 +69,9 @@ impl Recipe<'_> {
                 wire::batch::put(CachePut::KIND, &put, &mut rows);
                 wire::batch::put(inner, &self.draw_for(&other, inner, names, rng), &mut rows);
             }
-            // Generate the enclosed request. In `LockGuarded` it may have any name. In the other kinds it is valid only
-            // with the outer request's name, and one in four breaks that rule on purpose.
+            // Generate the enclosed request. In `LockGuarded` it may have any name. In the other
+            // kinds it is valid only with the outer request's name, and one in four breaks that
+            // rule on purpose.
             _ if inner != Kind(0) => {
                 let differs = kind == LockGuarded::KIND || rng.u32(..4) == 0;
                 rows = self.draw_for(if differs { &other } else { name }, inner, names, rng);

@@ -11,7 +11,8 @@ use wire::message::*;
 pub(super) struct Greedy {
     caller: Caller,
     next_at: Time,
-    /// The time at which the current flood of requests ends, and the time at which the next one starts.
+    /// The time at which the current flood of requests ends, and the time at which the next one
+    /// starts.
     flood: (Time, Time),
     /// The lock name of each unanswered acquire, by request id.
     acquires: BTreeMap<u64, Vec<u8>>,
@@ -65,8 +66,8 @@ impl Greedy {
         }
     }
 
-    /// Acquires a lock under a new name each time. Reusing a name would make the acquire reentrant, and quotas do not
-    /// apply to reentrant acquires.
+    /// Acquires a lock under a new name each time. Reusing a name would make the acquire reentrant,
+    /// and quotas do not apply to reentrant acquires.
     fn acquire(&mut self, shared: &mut Shared, slot: u32) {
         let (call, mode) = (self.caller.call(shared), LockMode::Exclusive);
         let name = shared.names.name(self.caller.tenant, slot, &call.sequence.to_string());
@@ -89,7 +90,8 @@ impl Greedy {
         }
     }
 
-    /// Closes the tenant's extra connections to the shard's leader, and reopens a random subset of them.
+    /// Closes the tenant's extra connections to the shard's leader, and reopens a random subset of
+    /// them.
     fn connect(&self, shared: &mut Shared, slot: u32) {
         let (Some(to), Some(credential)) = (shared.leader_of(slot), &self.caller.credential) else {
             return;

@@ -1,5 +1,5 @@
-//! A simulated well-behaved tenant. It holds a lock for a while, and keeps holding it even if the tenant's credential
-//! changes meanwhile.
+//! A simulated well-behaved tenant. It holds a lock for a while, and keeps holding it even if the
+//! tenant's credential changes meanwhile.
 
 use super::caller::{Caller, Identity};
 use super::{Leak, Shared};
@@ -13,7 +13,8 @@ use wire::{Call, Code};
 
 /// The longest wait for the lock, in milliseconds.
 const WAIT_MS: u32 = 200;
-/// All holders use the same idempotency key, and switch to a new one at this interval, in nanoseconds.
+/// All holders use the same idempotency key, and switch to a new one at this interval, in
+/// nanoseconds.
 const KEY_PERIOD: u64 = 500_000_000;
 
 pub(super) struct Holder {
@@ -27,7 +28,8 @@ struct Claim {
     slot: u32,
     /// The call's identity, which a retry of the acquire repeats.
     call: Call,
-    /// The id of the lock's owner: a lease if the caller is a gateway, otherwise the caller's session.
+    /// The id of the lock's owner: a lease if the caller is a gateway, otherwise the caller's
+    /// session.
     owner: Id,
     grant: Option<Grant>,
     /// The request id of the last acquire or release, and the time of the next attempt.
@@ -107,7 +109,8 @@ impl Holder {
         self.claim = Some(claim);
     }
 
-    /// Sends the claim's next request: a release if the lock has been granted, and otherwise an acquire.
+    /// Sends the claim's next request: a release if the lock has been granted, and otherwise an
+    /// acquire.
     fn ask(&self, shared: &mut Shared, claim: &Claim) -> Option<u64> {
         let (caller, &Claim { slot, owner, call, .. }) = (&self.caller, claim);
         let name = &shared.names.name(caller.tenant, slot, HELD)[..];
@@ -140,8 +143,9 @@ impl Holder {
         }
     }
 
-    /// Does some work while the lock is held. Renews the lease, if there is one. Then, at random, appends to a key,
-    /// pushes and pops a message, or increments a key under the idempotency key that all holders share.
+    /// Does some work while the lock is held. Renews the lease, if there is one. Then, at random,
+    /// appends to a key, pushes and pops a message, or increments a key under the idempotency key
+    /// that all holders share.
     fn work(&self, shared: &mut Shared, &Claim { slot, owner, .. }: &Claim) {
         let caller = &self.caller;
         if owner != caller.session {

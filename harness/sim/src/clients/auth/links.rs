@@ -1,5 +1,5 @@
-//! The simulated tenants' connections. They bypass the client core, so that they can also send frames that a real
-//! client never would.
+//! The simulated tenants' connections. They bypass the client core, so that they can also send
+//! frames that a real client never would.
 
 use crate::clients::sends::{Send, Sent, encode};
 use crate::layout::EngineId;
@@ -11,8 +11,8 @@ use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{DetailedError, Error, Hello, LayoutFollow};
 use wire::{Code, Kind, Request};
 
-/// The connection indexes reserved for tenants. New connections to an engine cycle through this range, so that the
-/// engine has to reuse its connection slots.
+/// The connection indexes reserved for tenants. New connections to an engine cycle through this
+/// range, so that the engine has to reuse its connection slots.
 pub(crate) const TENANT_CONNECTIONS: Range<u32> = 600..648;
 /// The maximum number of unanswered requests on a connection.
 const UNANSWERED_MAX: usize = 128;
@@ -29,7 +29,8 @@ impl Place {
     pub(super) const NONE: Place = Place { slot: 0, shard: 0 };
 }
 
-/// The result of a request. If `kind` is that of [`Hello`], it is the result of opening a connection.
+/// The result of a request. If `kind` is that of [`Hello`], it is the result of opening a
+/// connection.
 pub(super) struct Answer {
     pub(super) request: u64,
     pub(super) kind: Kind,
@@ -70,8 +71,8 @@ pub(crate) struct Links {
 }
 
 impl Links {
-    /// Sends a request, on a new connection if the credential has changed. Returns the request id, or `None` if the
-    /// connection already has `UNANSWERED_MAX` unanswered requests.
+    /// Sends a request, on a new connection if the credential has changed. Returns the request id,
+    /// or `None` if the connection already has `UNANSWERED_MAX` unanswered requests.
     pub(super) fn send(
         &mut self,
         route: Route,
@@ -121,8 +122,8 @@ impl Links {
         self.links.len() - 1
     }
 
-    /// Closes a connection if all its unanswered requests are of kinds that can wait, such as acquires. Does nothing
-    /// while its `Hello` or any other request is unanswered.
+    /// Closes a connection if all its unanswered requests are of kinds that can wait, such as
+    /// acquires. Does nothing while its `Hello` or any other request is unanswered.
     pub(super) fn close(&mut self, route: Route) {
         let waits = |kind| Request::facts_of(kind).is_some_and(|it| it.grants || it.apart);
         let is_idle = |link: &Link| link.asked.values().all(|(kind, _)| waits(*kind));

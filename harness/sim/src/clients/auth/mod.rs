@@ -1,6 +1,7 @@
 //! The administrator and the tenants of the access workload.
 //!
-//! They check nothing themselves: [`crate::checkers::auth`] sees all their requests and replies at the engines.
+//! They check nothing themselves: [`crate::checkers::auth`] sees all their requests and replies at
+//! the engines.
 
 mod admin;
 mod caller;
@@ -33,8 +34,8 @@ pub(crate) struct ClusterView {
     pub(crate) now: Time,
     /// The wall clock of the first node.
     pub(crate) unix_ms: u64,
-    /// For each Raft group, the engines that consider themselves its leader. This includes deposed leaders that have
-    /// not noticed yet.
+    /// For each Raft group, the engines that consider themselves its leader. This includes deposed
+    /// leaders that have not noticed yet.
     pub(crate) leaders: Vec<Vec<EngineId>>,
     /// The committed layout of the shards.
     pub(crate) layout: Layout,
@@ -65,9 +66,11 @@ pub(crate) struct Shared {
     policy: Policy,
     /// For each actor, the latest session whose id the intruder has learned.
     leaks: BTreeMap<usize, Leak>,
-    /// The receipt of the last message delivered to a simulated `Holder` client, with the tenant and the slot.
+    /// The receipt of the last message delivered to a simulated `Holder` client, with the tenant
+    /// and the slot.
     receipt: Option<(&'static str, u32, Receipt)>,
-    /// The last sequence number used. All sessions share this counter, so that a call's number identifies its sender.
+    /// The last sequence number used. All sessions share this counter, so that a call's number
+    /// identifies its sender.
     sequence: u64,
 }
 
@@ -109,7 +112,8 @@ pub(crate) struct Tenants {
 }
 
 impl Tenants {
-    /// `features` are the other features whose clients are tenants. The administrator creates a principal for each.
+    /// `features` are the other features whose clients are tenants. The administrator creates a
+    /// principal for each.
     pub(crate) fn new(
         seed: u64,
         names: Names,
@@ -146,7 +150,8 @@ impl Tenants {
         }
     }
 
-    /// True once the administrator has lifted the limits of the other features' clients, so that they can finish.
+    /// True once the administrator has lifted the limits of the other features' clients, so that
+    /// they can finish.
     pub(crate) fn are_finished(&self) -> bool {
         admin::are_limits_lifted(&self.shared.policy)
     }

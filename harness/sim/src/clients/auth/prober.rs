@@ -1,5 +1,5 @@
-//! A tenant that sends generated requests of every kind. The intruder tenant uses any tenant's names and sessions. The
-//! other tenants use only their own.
+//! A tenant that sends generated requests of every kind. The intruder tenant uses any tenant's
+//! names and sessions. The other tenants use only their own.
 
 use super::caller::Caller;
 use super::drawn::Recipe;
@@ -14,8 +14,8 @@ use wire::message::*;
 use wire::queues::Receipt;
 use wire::{Call, Kind, Request};
 
-/// The request kinds that are generated more often: those that enclose other requests, those that list names, and those
-/// that create the locks, keys and queues for such listings.
+/// The request kinds that are generated more often: those that enclose other requests, those that
+/// list names, and those that create the locks, keys and queues for such listings.
 const FAVOURED: [Kind; 14] = [
     CacheApply::KIND,
     CacheFetch::KIND,
@@ -32,7 +32,8 @@ const FAVOURED: [Kind; 14] = [
     QueuePush::KIND,
     OwnerRenew::KIND,
 ];
-/// The maximum number of other tenants' sessions that the intruder remembers, including abandoned and ended ones.
+/// The maximum number of other tenants' sessions that the intruder remembers, including abandoned
+/// and ended ones.
 const KNOWN_MAX: usize = 12;
 
 pub(super) struct Prober {
@@ -82,8 +83,9 @@ impl Prober {
         }
     }
 
-    /// Adds the other tenants' leaked sessions to `known`. For each new session, immediately tries to cancel the last
-    /// call of the tenant that owns it. The forged `CallCancel` then arrives shortly after that tenant's `SessionOpen`.
+    /// Adds the other tenants' leaked sessions to `known`. For each new session, immediately tries
+    /// to cancel the last call of the tenant that owns it. The forged `CallCancel` then arrives
+    /// shortly after that tenant's `SessionOpen`.
     fn learn_sessions(&mut self, shared: &mut Shared) {
         for leak in shared.leaks.values().copied().collect::<Vec<_>>() {
             match self.known.iter_mut().find(|it| it.session == leak.session) {
@@ -118,7 +120,8 @@ impl Prober {
         }
     }
 
-    /// Requests the access policy from a random engine, using an outdated token, an unknown token or no credential.
+    /// Requests the access policy from a random engine, using an outdated token, an unknown token
+    /// or no credential.
     fn use_other_credential(&self, shared: &mut Shared) {
         let Some(&to) = shared.rng.choice(&shared.cluster.engines) else { return };
         let credential = match shared.rng.choice(&self.stale) {
@@ -150,13 +153,14 @@ impl Prober {
         let leak = shared.rng.choice(&self.known).copied();
         let mut call = self.caller.call(shared);
         if let Some(leak) = leak.filter(|_| shared.one_in(8)) {
-            // Send the call in another tenant's leaked session. Half of the time, also reuse that tenant's sequence
-            // number. The call then looks like a retry, but the shard must not return the reply that it stored for that
-            // tenant.
+            // Send the call in another tenant's leaked session. Half of the time, also reuse that
+            // tenant's sequence number. The call then looks like a retry, but the shard must not
+            // return the reply that it stored for that tenant.
             let sequence = if shared.rng.bool() { leak.sequence } else { call.sequence };
             call = Call { session: leak.session, sequence, answered_below: sequence };
         }
-        // `cache_id` below is derived from this token, because two principals must not share a near cache.
+        // `cache_id` below is derived from this token, because two principals must not share a near
+        // cache.
         let Some(Credential::Token(token)) = self.caller.credential else { return };
         let own = [self.caller.tenant];
         let recipe = Recipe {

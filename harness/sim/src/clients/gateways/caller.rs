@@ -1,5 +1,6 @@
-//! The operations that all callers share: sending a request, sleeping, and keeping a session open. A *caller* imitates
-//! an application that uses the HTTP gateways. It is a future that runs in simulated time.
+//! The operations that all callers share: sending a request, sleeping, and keeping a session open.
+//! A *caller* imitates an application that uses the HTTP gateways. It is a future that runs in
+//! simulated time.
 
 use super::front::{Answer, Front, Order};
 use crate::checkers::gateways::GatewayChecker;
@@ -16,7 +17,8 @@ use wire::{Call, Code, Request};
 
 /// While faults are being injected, a caller hangs up early on one in this many requests.
 const IMPATIENT_ONE_IN: u32 = 6;
-/// The time that a caller normally waits for a reply, beyond the request's own wait time, in milliseconds.
+/// The time that a caller normally waits for a reply, beyond the request's own wait time, in
+/// milliseconds.
 const TIMEOUT_MS: u32 = 1_500;
 
 #[derive(Clone)]
@@ -48,8 +50,8 @@ pub(super) fn millis(ms: u32) -> Duration {
     Duration::from_millis(ms.into())
 }
 
-/// Returns the shortest duration on the simulator's clock that a shard can measure as `ms` milliseconds. The shard's
-/// clock may be 5 % fast.
+/// Returns the shortest duration on the simulator's clock that a shard can measure as `ms`
+/// milliseconds. The shard's clock may be 5 % fast.
 pub(super) fn at_least(ms: u32) -> Duration {
     millis(ms) * 20 / 21
 }
@@ -130,7 +132,8 @@ impl Caller {
         Response { sent, gateway, answer: answer.await }
     }
 
-    /// Sends a request up to 4 times, until it is answered. `Response::sent` is the time of the last attempt.
+    /// Sends a request up to 4 times, until it is answered. `Response::sent` is the time of the
+    /// last attempt.
     pub(super) async fn send_with_retries(&self, order: &Order) -> Response {
         for _ in 1..4 {
             let response = self.send(order).await;

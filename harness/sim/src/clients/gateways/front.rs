@@ -1,4 +1,5 @@
-//! The load balancer between callers and gateways. It delays requests, loses answers, and may report a hang-up late.
+//! The load balancer between callers and gateways. It delays requests, loses answers, and may
+//! report a hang-up late.
 
 use crate::checkers::gateways::GatewayChecker;
 use crate::checkers::gateways::locks::ClaimId;
@@ -50,8 +51,8 @@ struct Pending {
     answer: Option<(Time, Answer)>,
 }
 
-/// The simulated load balancer, with all state that the gateways share with their callers. An *exchange* is one request
-/// with its answer, and is identified by a number.
+/// The simulated load balancer, with all state that the gateways share with their callers. An
+/// *exchange* is one request with its answer, and is identified by a number.
 pub(super) struct Front {
     pub(super) now: Time,
     pub(super) is_faulty: bool,
@@ -102,7 +103,8 @@ impl Front {
 
     // ---- The callers' side ----
 
-    /// Passes a request to a random live gateway. Returns the request's exchange number and the gateway's id.
+    /// Passes a request to a random live gateway. Returns the request's exchange number and the
+    /// gateway's id.
     pub(super) fn send(&mut self, caller: usize, order: Order) -> (u64, Option<u32>) {
         self.exchanges += 1;
         let (exchange, arrives) = (self.exchanges, self.after_delay());
@@ -117,8 +119,8 @@ impl Front {
         (exchange, gateway)
     }
 
-    /// Takes an exchange's answer if it has arrived. Otherwise returns `Err` with its arrival time, which is
-    /// `Time::MAX` if the gateway has not answered yet.
+    /// Takes an exchange's answer if it has arrived. Otherwise returns `Err` with its arrival time,
+    /// which is `Time::MAX` if the gateway has not answered yet.
     pub(super) fn receive(&mut self, exchange: u64) -> Result<Answer, Time> {
         match self.pending[&exchange].answer.clone() {
             Some((at, answer)) if at <= self.now => {
@@ -150,8 +152,8 @@ impl Front {
         self.next_input(gateway).map_or(Time::MAX, |(_, at, _)| at)
     }
 
-    /// Takes the next input that has arrived at a gateway. Returns it with its exchange number, which identifies the
-    /// request.
+    /// Takes the next input that has arrived at a gateway. Returns it with its exchange number,
+    /// which identifies the request.
     pub(super) fn take_input(&mut self, gateway: u32) -> Option<(u64, Input)> {
         let key = self.next_input(gateway).filter(|(_, at, _)| *at <= self.now)?;
         Some((key.2, self.inputs.remove(&key)?))

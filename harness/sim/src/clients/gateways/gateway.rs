@@ -1,5 +1,5 @@
-//! One gateway process: the real client core and the real gateway logic, on a clock of its own. It does for an [`Order`] what
-//! `client::gateway::Delegate` does for an HTTP request.
+//! One gateway process: the real client core and the real gateway logic, on a clock of its own. It
+//! does for an [`Order`] what `client::gateway::Delegate` does for an HTTP request.
 
 use super::caller::millis;
 use super::front::{Answer, Front, Input, Order};
@@ -25,7 +25,8 @@ use wire::{Code, Request};
 const DEADLINE: Duration = Duration::from_secs(3);
 
 pub(crate) struct Gateway {
-    /// The gateway's id, which is also its connection index at each engine. A restarted gateway gets a new one.
+    /// The gateway's id, which is also its connection index at each engine. A restarted gateway
+    /// gets a new one.
     pub(crate) id: u32,
     pub(crate) conns: Connections,
 
@@ -45,11 +46,12 @@ pub(crate) struct Gateway {
 
 /// A request in progress.
 enum Exchange {
-    /// A lock acquisition, and the earliest time on the simulator's clock at which its wait may time out. That time
-    /// allows for clocks that run fast.
+    /// A lock acquisition, and the earliest time on the simulator's clock at which its wait may
+    /// time out. That time allows for clocks that run fast.
     Lock(Acquisition, Time),
-    /// A request that makes one call, or one call per shard. The first field combines the answers so far. The second is
-    /// the number of shards called so far, or `None` if the request is for a single shard.
+    /// A request that makes one call, or one call per shard. The first field combines the answers
+    /// so far. The second is the number of shards called so far, or `None` if the request is for a
+    /// single shard.
     Calls(Option<Answer>, Option<u32>),
 }
 
@@ -96,7 +98,8 @@ impl Gateway {
         self.core.calls() == 0
     }
 
-    /// Returns when the gateway next has work, on the simulator's clock rather than the gateway's local clock.
+    /// Returns when the gateway next has work, on the simulator's clock rather than the gateway's
+    /// local clock.
     pub(super) fn wake_at(&self, front: &Front) -> Time {
         let input = if self.is_ready { front.next_input_at(self.id) } else { Time::MAX };
         let frames = if self.unread.is_empty() && !self.has_output { Time::MAX } else { Time(0) };
@@ -284,8 +287,8 @@ impl Gateway {
             Exchange::Calls(earlier, asked) => {
                 // Also call any shards that the client core has learned of since the request began.
                 let asked = asked.map(|first| self.call_from(front.now, exchange, &it.ask, first));
-                // Report the first failure among the shards' answers. As in the real gateway, `OwnerUnknown` replaces
-                // any earlier failure.
+                // Report the first failure among the shards' answers. As in the real gateway,
+                // `OwnerUnknown` replaces any earlier failure.
                 let is_ended = answer == Answer::Refused(Code::OwnerUnknown);
                 let failed = earlier.filter(|it| !is_ended && !matches!(it, Answer::Done(_)));
                 let answer = failed.unwrap_or(answer);

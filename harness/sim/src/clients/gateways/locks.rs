@@ -1,4 +1,5 @@
-//! Simulated gateway callers that acquire locks: one lock under a lease, one in a session, or several in a transaction.
+//! Simulated gateway callers that acquire locks: one lock under a lease, one in a session, or
+//! several in a transaction.
 
 use super::caller::{Caller, Response, at_least, millis};
 use super::front::{Answer, Order};
@@ -31,7 +32,8 @@ struct Acquire {
     wait_ms: u32,
 }
 
-/// A lock grant that a caller holds. For a lease, `hold.until` is the time until which the grant is guaranteed.
+/// A lock grant that a caller holds. For a lease, `hold.until` is the time until which the grant is
+/// guaranteed.
 struct Held {
     want: Acquire,
     hold: Hold,
@@ -153,7 +155,8 @@ impl Caller {
         self.release(&held).await
     }
 
-    /// Acquires two locks in random order within one transaction, so concurrent callers may deadlock.
+    /// Acquires two locks in random order within one transaction, so concurrent callers may
+    /// deadlock.
     async fn use_transaction(&self, owner: [u8; 16]) -> Result<(), String> {
         let transaction = (self.draw(1..u32::MAX).into(), 1 + self.now().0 / 1_000_000);
         let (mut locks, mut all) = (Vec::from_iter(TRANSACTION_LOCKS), Vec::new());
@@ -174,10 +177,12 @@ impl Caller {
         Ok(())
     }
 
-    /// Sends an acquire. Returns the grant, or `None` if the acquire is refused or the caller gives up.
+    /// Sends an acquire. Returns the grant, or `None` if the acquire is refused or the caller gives
+    /// up.
     ///
-    /// An acquire with an idempotency key is usually retried after a lost answer. If `keep_ms` is set, the acquire
-    /// keeps its position in the wait queue after a timeout, so it is usually repeated then too.
+    /// An acquire with an idempotency key is usually retried after a lost answer. If `keep_ms` is
+    /// set, the acquire keeps its position in the wait queue after a timeout, so it is usually
+    /// repeated then too.
     async fn acquire(&self, want: Acquire) -> Result<Option<Held>, String> {
         let (asked, request, keep_ms) = (self.now(), want.request(), want.order.keep_ms);
         loop {
@@ -200,8 +205,9 @@ impl Caller {
                     let until =
                         if want.is_lease() { until } else { until.min(self.session_until()) };
                     self.report(|it| it.locks.on_polled(now, want.claim, until))?;
-                    // Pause before repeating the acquire. One pause in 8 may exceed `keep_ms`, so that the acquire's
-                    // position in the wait queue, or a grant made to it meanwhile, can expire.
+                    // Pause before repeating the acquire. One pause in 8 may exceed `keep_ms`, so
+                    // that the acquire's position in the wait queue, or a grant made to it
+                    // meanwhile, can expire.
                     let pause_ms = if self.one_in(8) { keep_ms * 2 } else { keep_ms / 2 };
                     self.sleep(0..pause_ms).await;
                 }
@@ -230,8 +236,8 @@ impl Caller {
         }
     }
 
-    /// Gives up on an acquire that has not succeeded. If the acquire has an idempotency key, sometimes also sends a
-    /// cancel request.
+    /// Gives up on an acquire that has not succeeded. If the acquire has an idempotency key,
+    /// sometimes also sends a cancel request.
     async fn give_up(&self, want: &Acquire) -> Result<(), String> {
         self.report(|it| it.locks.give_up_place(want.claim));
         let Some(key) = want.order.key.filter(|_| self.one_in(3)) else { return Ok(()) };
@@ -252,7 +258,8 @@ impl Caller {
         }
     }
 
-    /// Sometimes repeats a successful acquire with the same idempotency key. The repeat must return the same grant.
+    /// Sometimes repeats a successful acquire with the same idempotency key. The repeat must return
+    /// the same grant.
     async fn acquire_again(&self, held: &Held) -> Result<(), String> {
         if held.want.order.key.is_none() || !self.one_in(3) {
             return Ok(());
@@ -271,15 +278,15 @@ impl Caller {
         if held.want.is_lease() { held.hold.until } else { self.session_until() }
     }
 
-    /// Reports to the checker the interval during which this caller held the lock. The interval ends at `end`, or
-    /// earlier if the grant's lease or session may have expired by then.
+    /// Reports to the checker the interval during which this caller held the lock. The interval
+    /// ends at `end`, or earlier if the grant's lease or session may have expired by then.
     fn end_hold(&self, held: &Held, end: Time) {
         let until = self.promised(held).min(end);
         self.report(|it| it.locks.on_hold(Hold { until, ..held.hold }));
     }
 
-    /// For a grant with a lease: renews the lease and confirms that the grant still exists, as the HTTP API does. For a
-    /// grant in a session: only checks that `LockListOwned` lists it.
+    /// For a grant with a lease: renews the lease and confirms that the grant still exists, as the
+    /// HTTP API does. For a grant in a session: only checks that `LockListOwned` lists it.
     async fn renew(&self, held: &mut Held) -> Result<(), String> {
         let (LockOrder { owner, ttl_ms, .. }, name, fence) =
             (held.want.order, &held.want.name, held.hold.fence);
@@ -307,7 +314,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Tries to make a shared grant exclusive. The request is retried only if it has an idempotency key.
+    /// Tries to make a shared grant exclusive. The request is retried only if it has an idempotency
+    /// key.
     async fn upgrade(&self, held: &mut Held) {
         let Held { want: Acquire { claim, order, ref name, .. }, hold } = *held;
         let order = LockOrder {
@@ -330,10 +338,11 @@ impl Caller {
                 self.end_hold(held, asked);
                 held.hold = Hold { fence, mode, asked, from: self.now(), ..hold };
             }
-            // If the first attempt was refused (`sent == asked`), nothing changed and the hold continues. After a retry
-            // or any other answer, an attempt may have upgraded the lock and changed its fencing token without the
-            // caller's knowledge. In that case, end the hold and forget the old token. That includes `OwnerUnknown`:
-            // the owner may have expired after the upgrade, and before the gateway resent the request.
+            // If the first attempt was refused (`sent == asked`), nothing changed and the hold
+            // continues. After a retry or any other answer, an attempt may have upgraded the lock
+            // and changed its fencing token without the caller's knowledge. In that case, end the
+            // hold and forget the old token. That includes `OwnerUnknown`: the owner may have
+            // expired after the upgrade, and before the gateway resent the request.
             Answer::Refused(code) if response.sent == asked && code != Code::OwnerUnknown => {}
             _ => {
                 self.end_hold(held, asked);
@@ -365,7 +374,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Resends a finished acquire with its idempotency key, as a stalled gateway would. The duplicate must be refused.
+    /// Resends a finished acquire with its idempotency key, as a stalled gateway would. The
+    /// duplicate must be refused.
     async fn acquire_late(&self, want: &Acquire, what: &str) -> Result<(), String> {
         let answer = self.send(&want.request()).await.answer;
         self.count_answer(what, &answer);
@@ -392,7 +402,8 @@ impl Caller {
         Ok(response)
     }
 
-    /// Lists an owner's grants in the shard that has `name`, as pairs of lock index and fencing token.
+    /// Lists an owner's grants in the shard that has `name`, as pairs of lock index and fencing
+    /// token.
     async fn list(
         &self,
         owner: [u8; 16],
@@ -406,8 +417,8 @@ impl Caller {
         Ok(Some(rows.iter().map(|row| (lock(row.name), row.party.number)).collect()))
     }
 
-    /// Lists the session's grants and releases them. The caller believes that it holds no lock at this point, so any
-    /// listed grant is one whose answer was lost.
+    /// Lists the session's grants and releases them. The caller believes that it holds no lock at
+    /// this point, so any listed grant is one whose answer was lost.
     async fn release_lost_grants(&self) -> Result<(), String> {
         let Some(session) = self.session.get() else { return Ok(()) };
         for name in &lock_names(self.shards)[..2] {

@@ -1,8 +1,9 @@
 //! The gateways and their callers.
 //!
-//! Each initial node has a [`Gateway`]. A fault can pause a gateway, or kill it alone or together with its node. A
-//! killed gateway restarts with no state and a new clock origin. Callers reach any live gateway through the load
-//! balancer in [`front`]. [`locks`], [`writes`] and [`queues`] define what the callers do.
+//! Each initial node has a [`Gateway`]. A fault can pause a gateway, or kill it alone or together
+//! with its node. A killed gateway restarts with no state and a new clock origin. Callers reach any
+//! live gateway through the load balancer in [`front`]. [`locks`], [`writes`] and [`queues`] define
+//! what the callers do.
 
 mod caller;
 mod front;
@@ -29,8 +30,8 @@ use wire::random::Random;
 pub(crate) const GATEWAY_CONNECTIONS: Range<u32> = 920..1_100;
 /// The maximum error of a gateway's clock rate, in parts per million.
 const CLOCKS_OFF_MAX: i32 = 50_000;
-/// One in this many node crashes also kills the node's gateway. Nodes crash so often that a gateway would get no work
-/// done if it always died with its node.
+/// One in this many node crashes also kills the node's gateway. Nodes crash so often that a gateway
+/// would get no work done if it always died with its node.
 const DIES_WITH_NODE_ONE_IN: u32 = 2;
 
 type Work = Pin<Box<dyn Future<Output = Result<(), String>>>>;
@@ -43,9 +44,11 @@ struct Task {
 }
 
 pub(crate) struct Gateways {
-    /// Every gateway started so far, by id. Dead gateways are kept because their last frames may still arrive.
+    /// Every gateway started so far, by id. Dead gateways are kept because their last frames may
+    /// still arrive.
     pub(crate) all: Vec<Gateway>,
-    /// For each node: the index of its gateway in `all`, or `Err` with the time at which the gateway restarts.
+    /// For each node: the index of its gateway in `all`, or `Err` with the time at which the
+    /// gateway restarts.
     places: Vec<Result<usize, Time>>,
     clocks: Vec<Clock>,
     next_fault: Time,
@@ -100,7 +103,8 @@ impl Gateways {
         &mut self.all[(index - GATEWAY_CONNECTIONS.start) as usize]
     }
 
-    /// Tells the callers whether their queue has messages, which they must remove once the faults have ended.
+    /// Tells the callers whether their queue has messages, which they must remove once the faults
+    /// have ended.
     pub(crate) fn set_has_messages(&mut self, has_messages: bool) {
         self.front.borrow_mut().has_messages = has_messages;
     }
@@ -177,8 +181,8 @@ impl Gateways {
         front.live.push(id);
     }
 
-    /// Kills or pauses a random gateway. Some pauses are long enough to expire the gateway's own sessions, which it
-    /// uses to wait for locks.
+    /// Kills or pauses a random gateway. Some pauses are long enough to expire the gateway's own
+    /// sessions, which it uses to wait for locks.
     fn inject_fault(&mut self, front: &mut Front) {
         if !front.is_faulty {
             self.next_fault = Time::MAX;
@@ -209,8 +213,8 @@ impl Gateways {
         }
     }
 
-    /// Handles a node's power failure. If its gateway dies too, the other nodes are not told that the gateway's
-    /// connections are gone.
+    /// Handles a node's power failure. If its gateway dies too, the other nodes are not told that
+    /// the gateway's connections are gone.
     pub(crate) fn on_crash(&mut self, now: Time, node: u32) {
         let is_running = self.places.get(node as usize).is_some_and(Result::is_ok);
         if is_running && self.rng.u32(..DIES_WITH_NODE_ONE_IN) == 0 {

@@ -1,4 +1,5 @@
-//! Simulated gateway callers that push to a queue, or that receive messages from it under a lease or in a session.
+//! Simulated gateway callers that push to a queue, or that receive messages from it under a lease
+//! or in a session.
 
 use super::caller::{Caller, Response, at_least};
 use super::front::Answer;
@@ -35,8 +36,8 @@ impl Caller {
         Ok(())
     }
 
-    /// Consumes messages forever, so that the queue is emptied after fault injection ends. Like a gateway, it uses one
-    /// lease id for all batches.
+    /// Consumes messages forever, so that the queue is emptied after fault injection ends. Like a
+    /// gateway, it uses one lease id for all batches.
     pub(super) async fn consume_with_lease(self) -> Result<(), String> {
         let lease = self.new_id();
         loop {
@@ -100,7 +101,8 @@ impl Caller {
             .try_for_each(|receipt| self.report(|it| it.on_delivery(shard, *receipt, delivery)))
     }
 
-    /// Acks or nacks deliveries. The first attempt must succeed if their visibility timeout has not passed.
+    /// Acks or nacks deliveries. The first attempt must succeed if their visibility timeout has not
+    /// passed.
     async fn ack_or_nack(
         &self,
         behalf: Behalf,

@@ -1,5 +1,5 @@
-//! The callers that make cache writes with an idempotency key. Each write increments counters that no other write uses,
-//! so their values show how often it was applied.
+//! The callers that make cache writes with an idempotency key. Each write increments counters that
+//! no other write uses, so their values show how often it was applied.
 
 use super::caller::Caller;
 use super::front::{Answer, Order};
@@ -8,7 +8,8 @@ use client::core::gateway::Behalf;
 use wire::message::{CacheBatch, CacheIncrement};
 use wire::{Call, Code, batch};
 
-/// The number of writes that a caller resends after fault injection has ended. It resends its earliest writes.
+/// The number of writes that a caller resends after fault injection has ended. It resends its
+/// earliest writes.
 const REPEATED_AT_END: usize = 4;
 
 struct Write {

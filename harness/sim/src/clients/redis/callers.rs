@@ -98,7 +98,8 @@ impl Caller {
         self.pending.len()
     }
 
-    /// Returns the next commands, encoded. A caller with its own keys does not wait for earlier replies.
+    /// Returns the next commands, encoded. A caller with its own keys does not wait for earlier
+    /// replies.
     pub fn send(&mut self, now: Time, shared: &mut Shared) -> Vec<u8> {
         if self.is_unsure && self.pending.is_empty() {
             (self.generation, self.values, self.is_unsure) =

@@ -1,4 +1,5 @@
-//! A server that converts the databases. A run has several, which act at once, on outdated views, and crash in their steps.
+//! A server that converts the databases. A run has several, which act at once, on outdated views,
+//! and crash in their steps.
 
 use super::Shared;
 use super::tasks::Runner;
@@ -24,7 +25,8 @@ impl Converter {
         Converter { runner, next_at: Time::ZERO, last: None }
     }
 
-    /// Continues a conversion, as one of `metas` describes it. Returns the changes to ask of the meta shard after a step.
+    /// Continues a conversion, as one of `metas` describes it. Returns the changes to ask of the
+    /// meta shard after a step.
     pub fn step(
         &mut self,
         network: &mut Network,

@@ -2,7 +2,8 @@
 //!
 //! Their connections stall or break, and an operator changes the layout. The callers check that:
 //!
-//! - A pipeline takes effect in order, and a command that is reported as not applied has no effect ([callers]).
+//! - A pipeline takes effect in order, and a command that is reported as not applied has no effect
+//!   ([callers]).
 //! - A lock has one holder, and keeps its token and its TTL across conversions ([callers]).
 //! - No transaction sees a part of another, and none overwrites an increment ([bank]).
 
@@ -75,8 +76,8 @@ impl RedisPorts {
         RedisPorts { shared, network: Network::default(), ports, tellers, converters }
     }
 
-    /// Runs all clients. `metas` has each running node's knowledge of the cluster. Returns the lists of changes that the
-    /// converters ask of the meta shard.
+    /// Runs all clients. `metas` has each running node's knowledge of the cluster. Returns the
+    /// lists of changes that the converters ask of the meta shard.
     pub fn step(&mut self, metas: &[&Meta]) -> Result<Vec<Vec<Change>>, String> {
         self.note_epoch(metas);
 
@@ -103,7 +104,8 @@ impl RedisPorts {
         }
     }
 
-    /// True if every caller has had a reply after `since`, and a large transaction has read all accounts.
+    /// True if every caller has had a reply after `since`, and a large transaction has read all
+    /// accounts.
     pub fn are_served(&self, since: Time) -> bool {
         let mut callers = self.ports.iter().flat_map(|port| &port.callers);
         callers.all(|caller| caller.answered_at > since)

@@ -1,6 +1,7 @@
 //! One node's Redis port: its fronts, and the connections of its callers.
 //!
-//! The general path is not simulated. A connection that has left its front joins the newest one with its unanswered input.
+//! The general path is not simulated. A connection that has left its front joins the newest one
+//! with its unanswered input.
 
 use super::callers::{Answer, Caller, release_script};
 use super::wires::{CALLER_CONNECTIONS, Network, Wires, settings};
@@ -86,7 +87,8 @@ impl Port {
         }
     }
 
-    /// Passes the replies of a front to their callers, and takes out the connections that have left.
+    /// Passes the replies of a front to their callers, and takes out the connections that have
+    /// left.
     fn deliver(&mut self, now: Time, at: usize, shared: &mut Shared) -> Result<(), String> {
         let (epoch, front, _) = &mut self.fronts[at];
         while let Some(id) = front.next_changed() {

@@ -143,7 +143,8 @@ impl Shards for Client {
         shard: Option<u32>,
         request: CacheRequest<'_>,
     ) -> impl Future<Output = Answer> + use<> {
-        // The caller may learn of a split before this client does. The library then refuses the request too.
+        // The caller may learn of a split before this client does. The library then refuses the
+        // request too.
         let shards = self.0.borrow().core.layout().count();
         let pending = shard.is_none_or(|it| it < shards).then(|| self.submit(shard, request));
 

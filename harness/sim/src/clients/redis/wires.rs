@@ -1,5 +1,5 @@
-//! The connections between a client core and the cluster. Each keeps its order, but may stall or break, and what the client has
-//! sent still arrives after it has given up.
+//! The connections between a client core and the cluster. Each keeps its order, but may stall or
+//! break, and what the client has sent still arrives after it has given up.
 
 use crate::clients::sends::{Send, Sent, frames};
 use crate::layout::{EngineId, engine_at, initial_addresses};
@@ -17,7 +17,8 @@ use wire::random::Random;
 pub(crate) const CALLER_CONNECTIONS: Range<u32> = 100..200;
 /// The connection indexes with which a server acts for itself, as a converter does.
 pub(crate) const SERVER_CONNECTIONS: Range<u32> = 200..250;
-/// The time for which a connection stays open after its last frame was sent. No frame takes longer to arrive.
+/// The time for which a connection stays open after its last frame was sent. No frame takes longer
+/// to arrive.
 const LINGER: Duration = Duration::from_millis(250);
 /// The timeout for a node's `Welcome` on a new connection.
 const WELCOME_MAX: Duration = Duration::from_secs(3);
@@ -113,7 +114,8 @@ impl Wires {
         Wires { all: Vec::new(), indexes, rng: Random::new(seed) }
     }
 
-    /// Carries out the core's requests, and sends its output. Returns the frames that arrive for it.
+    /// Carries out the core's requests, and sends its output. Returns the frames that arrive for
+    /// it.
     pub fn exchange<A: ShardRequest>(
         &mut self,
         network: &mut Network,

@@ -1,5 +1,5 @@
-//! One topic client. It drives the real client core, and passes each reply to its shard's topic model. [`super::roles`] chooses
-//! its calls.
+//! One topic client. It drives the real client core, and passes each reply to its shard's topic
+//! model. [`super::roles`] chooses its calls.
 
 use super::generator::Parameters;
 use super::roles::{ClientState, Role};
@@ -40,8 +40,8 @@ pub(crate) struct TopicClient {
     /// The time of the client's next step.
     pub step_at: Time,
     pub open: Vec<CallId>,
-    /// The unanswered attempts, by connection generation and request id. Each has its shard's commit index at the time
-    /// of sending.
+    /// The unanswered attempts, by connection generation and request id. Each has its shard's
+    /// commit index at the time of sending.
     tries: BTreeMap<(u32, u64), (Index, Encoded)>,
     is_ready: bool,
     asleep_until: Time,
@@ -81,7 +81,8 @@ impl TopicClient {
         }
     }
 
-    /// Runs the core's timers, and may inject a client fault. Returns false while the client sleeps.
+    /// Runs the core's timers, and may inject a client fault. Returns false while the client
+    /// sleeps.
     pub fn tick(&mut self, now: Time, has_faults: bool) -> bool {
         self.now = now;
         if now < self.asleep_until {
@@ -110,7 +111,8 @@ impl TopicClient {
         self.ask_in(None, request);
     }
 
-    /// Submits a request to `shard`, or if that is `None`, to the shard that the request's name hashes to.
+    /// Submits a request to `shard`, or if that is `None`, to the shard that the request's name
+    /// hashes to.
     pub fn ask_in<'a>(&mut self, shard: Option<u32>, request: impl Into<Request<'a>>) {
         if self.is_ready {
             let (ask, caller) = (Encoded::of(request), Caller::Waits);

@@ -16,12 +16,14 @@ pub(crate) struct Parameters {
     padding_bytes_max: usize,
     /// The percentage of deliveries that consumers do not ack.
     pub failing_percent: u32,
-    /// The length of each workload phase. In the first phase consumers pause, in the second all clients work, and in
-    /// the third producers pause. This creates both backlogs and waiting consumers.
+    /// The length of each workload phase. In the first phase consumers pause, in the second all
+    /// clients work, and in the third producers pause. This creates both backlogs and waiting
+    /// consumers.
     pub phase_millis: u64,
-    /// The index of the topic that the operator sometimes deletes, if any. No schedule is created for this topic. A
-    /// schedule would keep sending after the deletion, when the name refers to a plain queue. The model could not
-    /// follow those messages, because a plain queue does not report their state changes.
+    /// The index of the topic that the operator sometimes deletes, if any. No schedule is created
+    /// for this topic. A schedule would keep sending after the deletion, when the name refers to a
+    /// plain queue. The model could not follow those messages, because a plain queue does not
+    /// report their state changes.
     pub deleted_topic: Option<usize>,
     pub has_subscriptions: bool,
 }
@@ -71,8 +73,8 @@ pub(crate) fn policy(rng: &mut Random, of: &Policy) -> Policy {
     }
 }
 
-/// Returns the default policy, but with the same partitions as `of`. The returned policy lets consumers receive every
-/// message.
+/// Returns the default policy, but with the same partitions as `of`. The returned policy lets
+/// consumers receive every message.
 pub(crate) fn open_policy(of: &Policy) -> Policy {
     Policy { partitions: of.partitions, settled: of.settled, ..Policy::DEFAULT }
 }

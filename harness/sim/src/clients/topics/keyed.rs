@@ -1,8 +1,8 @@
-//! The simulated producer's keyed batches. A *keyed batch* (`QueueSendKeyed`) is a set of messages whose deduplication
-//! ids have a common prefix, and which all go to the partition of one key.
+//! The simulated producer's keyed batches. A *keyed batch* (`QueueSendKeyed`) is a set of messages
+//! whose deduplication ids have a common prefix, and which all go to the partition of one key.
 //!
-//! The producer sends and retries such batches. If the topic gains partitions and the key moves, it resends the batch
-//! to the key's new partition.
+//! The producer sends and retries such batches. If the topic gains partitions and the key moves, it
+//! resends the batch to the key's new partition.
 
 use super::driver::TopicClient;
 use crate::workload::topics::{Place, rows};
@@ -10,7 +10,8 @@ use wire::Call;
 use wire::message::{QueueSend, QueueSendKeyed};
 use wire::queues::{Draft, Policy, Receipt, Row, SendStatus, partition};
 
-/// A batch of messages that belong to no message group, and whose deduplication ids have a common prefix.
+/// A batch of messages that belong to no message group, and whose deduplication ids have a common
+/// prefix.
 #[derive(Clone)]
 pub(crate) struct KeyedBatch {
     prefix: Vec<u8>,
@@ -18,8 +19,8 @@ pub(crate) struct KeyedBatch {
 }
 
 impl TopicClient {
-    /// Sends a new batch or repeats the last one. Some new batches are sent message by message to separate partitions,
-    /// as clients do below feature level 15.
+    /// Sends a new batch or repeats the last one. Some new batches are sent message by message to
+    /// separate partitions, as clients do below feature level 15.
     pub fn produce_keyed(&mut self, topic: usize, version: u64, policy: Policy) {
         let last = self.state.batches[topic].clone().filter(|_| self.rng.bool());
         let spreads = last.is_none() && self.rng.u32(..3) == 0;

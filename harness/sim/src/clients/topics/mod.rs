@@ -1,6 +1,7 @@
 //! The clients of the topic workload: producers, consumers and an operator.
 //!
-//! They have their own sessions, names and random streams. Once the faults stop, they drain the topics and go idle.
+//! They have their own sessions, names and random streams. Once the faults stop, they drain the
+//! topics and go idle.
 
 pub(crate) mod driver;
 mod generator;

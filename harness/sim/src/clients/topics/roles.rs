@@ -25,7 +25,8 @@ const CALL: Call = Call::NONE;
 const OPEN_MAX: usize = 4;
 /// The maximum number of partitions of a topic.
 pub(super) const PARTITIONS_MAX: u32 = 4;
-/// The number of recent messages with a deduplication id that are kept, so that one can be resent as a duplicate.
+/// The number of recent messages with a deduplication id that are kept, so that one can be resent
+/// as a duplicate.
 const RESENT_MAX: usize = 12;
 /// The maximum number of messages that one receive asks for.
 const CREDIT_MAX: u32 = 8;
@@ -46,21 +47,24 @@ pub(crate) struct ClientState {
     pub made: u64,
     /// The last known version and policy of each topic and subscription.
     pub known: [Option<(u64, Policy)>; TOPICS.len() + SUBSCRIPTIONS.len()],
-    /// For each topic, recent messages that were sent with a deduplication id, whether or not the send succeeded.
+    /// For each topic, recent messages that were sent with a deduplication id, whether or not the
+    /// send succeeded.
     sent: [Vec<Vec<u8>>; TOPICS.len()],
     /// The last keyed batch that was sent to each topic, whether or not the send succeeded.
     pub batches: [Option<KeyedBatch>; TOPICS.len()],
-    /// The deliveries that this client holds, each with the time at which it will be acked or nacked. They are kept
-    /// even after the session has ended.
+    /// The deliveries that this client holds, each with the time at which it will be acked or
+    /// nacked. They are kept even after the session has ended.
     held: Vec<(Time, Place, Vec<Receipt>)>,
-    /// The partitions that have reported no unmigrated keys, each with the policy version of its report. Such a key
-    /// has mapped to another partition since the topic grew. Once all of a topic's partitions are listed,
-    /// the operator completes the growth by raising `Policy::settled`.
+    /// The partitions that have reported no unmigrated keys, each with the policy version of its
+    /// report. Such a key has mapped to another partition since the topic grew. Once all of a
+    /// topic's partitions are listed, the operator completes the growth by raising
+    /// `Policy::settled`.
     clean: BTreeSet<(Place, u64)>,
 }
 
 impl TopicClient {
-    /// Begins the client's next call. A call that sets a quota goes to one of the first `shards` shards.
+    /// Begins the client's next call. A call that sets a quota goes to one of the first `shards`
+    /// shards.
     pub fn work(&mut self, shards: u32) {
         while let Some(due) = self.state.held.iter().position(|(at, ..)| *at <= self.now) {
             let (_, place, receipts) = self.state.held.remove(due);
@@ -109,9 +113,9 @@ impl TopicClient {
                 None => self.show(Place(place.0, 0)),
             }
         } else if it.on(SubQueue::Dead).any(|it| it.stage().0 == MessageState::Delayed) {
-            // Some dead letters are delayed. Redrive them to the live queue instead of waiting until they can be
-            // received. A dead letter's delay follows the backoff of a plain queue rather than the topic's policy, and
-            // would outlast the run.
+            // Some dead letters are delayed. Redrive them to the live queue instead of waiting
+            // until they can be received. A dead letter's delay follows the backoff of a plain
+            // queue rather than the topic's policy, and would outlast the run.
             let (action, states, name) =
                 (Action::Redrive, MessageState::Delayed.bit(), &place.name());
             self.ask(QueueChange {
@@ -270,7 +274,8 @@ impl TopicClient {
         self.set(place.0, version, changed);
     }
 
-    /// Deletes a topic, usually after a purge. A client that finds the topic missing creates it again.
+    /// Deletes a topic, usually after a purge. A client that finds the topic missing creates it
+    /// again.
     fn delete(&mut self, topic: usize, version: u64, partitions: u32) {
         let (action, states) = (Action::Remove, MessageState::ANY);
         let (from, to, most, amount, group, tag) = (0, u64::MAX, PURGED_MAX, 0, b"", b"");
@@ -429,11 +434,13 @@ impl TopicClient {
     }
 
     fn follow_moved(&mut self, Place(topic, from): Place, send: &QueueSend<'_>, receipts: &[u8]) {
-        // Resend each message that partition `from` reported as moved. A producer must try a key's possible partitions
-        // in ascending order, so `partition::next` returns the next one above `from`.
+        // Resend each message that partition `from` reported as moved. A producer must try a key's
+        // possible partitions in ascending order, so `partition::next` returns the next one above
+        // `from`.
         //
-        // Give up if the policy version has changed since `send`. The topic may have been deleted and recreated, and
-        // continuing above `from` would skip the new topic's lower partitions, which may hold the key.
+        // Give up if the policy version has changed since `send`. The topic may have been deleted
+        // and recreated, and continuing above `from` would skip the new topic's lower partitions,
+        // which may hold the key.
         let known = self.state.known[topic].filter(|(version, _)| *version == send.version);
         let Some((version, policy)) = known else { return };
         let all = Draft::each(send.drafts).flatten().zip(Receipt::each(receipts).flatten());
@@ -467,9 +474,10 @@ impl TopicClient {
                 self.set(place.0, 0, policy);
             }
             (0, _) => self.state.known[place.0] = Some((it.version, it.policy)),
-            // This partition has an older policy than partition 0, so send it `PolicyAction::Adopt`, as the clients of
-            // earlier releases do. The servers copy the policy to all partitions by themselves, so the request only
-            // waits until the new policy has arrived.
+            // This partition has an older policy than partition 0, so send it
+            // `PolicyAction::Adopt`, as the clients of earlier releases do. The servers copy the
+            // policy to all partitions by themselves, so the request only waits until the new
+            // policy has arrived.
             (_, Some((version, policy))) if it.version < version && place.1 < policy.partitions => {
                 self.configure(place, version, policy)
             }
@@ -478,7 +486,8 @@ impl TopicClient {
     }
 }
 
-/// Builds a request to receive a single message. Only such a request can receive a suspected poison message.
+/// Builds a request to receive a single message. Only such a request can receive a suspected poison
+/// message.
 fn receive_one(name: &[u8]) -> QueueReceive<'_> {
     QueueReceive {
         call: CALL,

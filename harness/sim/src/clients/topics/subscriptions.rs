@@ -19,7 +19,8 @@ const FILTERS: [&[(bool, &str, &str)]; 6] = [
 ];
 
 impl TopicClient {
-    /// Returns the index of the topic, or of one of its subscriptions, for a consumer's or the operator's next call.
+    /// Returns the index of the topic, or of one of its subscriptions, for a consumer's or the
+    /// operator's next call.
     pub fn choose_subscription(&mut self, topic: usize) -> usize {
         if !self.parameters.has_subscriptions
             || self.role == Role::Producer
@@ -31,7 +32,8 @@ impl TopicClient {
         self.one_of(&all).0
     }
 
-    /// Remembers a subscription's policy, and creates a missing one. Consumers create those that end with their sessions.
+    /// Remembers a subscription's policy, and creates a missing one. Consumers create those that
+    /// end with their sessions.
     pub fn on_subscription_status(&mut self, place: Place, it: &QueueState<'_>) {
         if place.1 > 0 {
             return;

@@ -10,7 +10,8 @@ use wire::message::LockGuarded;
 const NOBODY: Id = [0; 16];
 
 impl Model {
-    /// Ends the grants of the fillers whose key `entry` has written, unless the write was their own.
+    /// Ends the grants of the fillers whose key `entry` has written, unless the write was their
+    /// own.
     pub(in crate::model) fn cancel_fills(&mut self, entry: &Entry<'_>) {
         let written = std::mem::take(&mut self.written_keys);
         if written.is_empty() || self.level < Level::CANCELLED_FILLS.0 {
@@ -32,14 +33,16 @@ impl Model {
         }
     }
 
-    /// True if the grant with this fencing token, now or before an upgrade, was a fill that is cancelled.
+    /// True if the grant with this fencing token, now or before an upgrade, was a fill that is
+    /// cancelled.
     pub(in crate::model) fn is_cancelled_fill(&self, fence: u64) -> bool {
         let fills = self.taken.iter().filter(|it| it.session == NOBODY && it.reason.is_none());
         let mut fences = fills.flat_map(|it| it.fences_before.iter().chain([&it.fence]));
         fences.any(|made| self.is(*made, fence))
     }
 
-    /// Ends the grant of a cancelled fill. Unlike after a force-release, its session is given no reason.
+    /// Ends the grant of a cancelled fill. Unlike after a force-release, its session is given no
+    /// reason.
     fn end_fill(&mut self, at: usize) {
         let Grant { lock, fence, fences_before, .. } = self.end_grant(at, EndReason::Taken);
         self.advance_lock(&lock);

@@ -33,7 +33,8 @@ pub struct Taken {
 }
 
 impl Taken {
-    /// True if the grant belonged to `session`. For a force-released grant, `reason` must match too.
+    /// True if the grant belonged to `session`. For a force-released grant, `reason` must match
+    /// too.
     pub(super) fn matches(&self, session: Id, reason: u64) -> bool {
         self.session == session && self.reason.is_none_or(|known| known == reason)
     }
@@ -43,13 +44,15 @@ impl Taken {
         self.fence
     }
 
-    /// True if the grant was force-released, and `fence` could be its fencing token given the replies seen so far.
+    /// True if the grant was force-released, and `fence` could be its fencing token given the
+    /// replies seen so far.
     pub(super) fn is_forced(&self, model: &Model, fence: u64) -> bool {
         self.reason.is_some() && model.conflict(self.fence, fence).is_none()
     }
 }
 
-/// A lock that stays unavailable after its grant ended, because the minimum hold time has not elapsed.
+/// A lock that stays unavailable after its grant ended, because the minimum hold time has not
+/// elapsed.
 #[derive(Clone, Debug)]
 pub struct Closed {
     pub lock: Vec<u8>,
@@ -255,7 +258,8 @@ impl Model {
         Answer::Done(None)
     }
 
-    /// Force-releases the grant with the fencing token `m.fence`. A token of 0 selects the oldest grant.
+    /// Force-releases the grant with the fencing token `m.fence`. A token of 0 selects the oldest
+    /// grant.
     pub(super) fn force_release(&mut self, m: &LockTake<'_>) -> Answer {
         let held = self.grants.iter().enumerate().filter(|(_, grant)| grant.lock == m.name);
         let asked = held.filter(|(_, grant)| m.fence == 0 || self.is(grant.fence, m.fence));
@@ -272,7 +276,8 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// Force-releases a lock that has no holder, which ends its minimum hold time. No session loses a grant.
+    /// Force-releases a lock that has no holder, which ends its minimum hold time. No session loses
+    /// a grant.
     fn reopen(&mut self, m: &LockTake<'_>) -> Answer {
         let asked = |it: &Closed| it.lock == m.name && (m.fence == 0 || self.is(it.fence, m.fence));
         let Some(at) = self.closed.iter().position(asked).filter(|_| self.level >= MINIMUM_HOLDS)
@@ -331,7 +336,8 @@ impl Model {
         self.suspect(owner);
     }
 
-    /// Transfers a grant to the caller, who must supply the current holder's session and the grant's fencing token.
+    /// Transfers a grant to the caller, who must supply the current holder's session and the
+    /// grant's fencing token.
     pub(super) fn resume(&mut self, by: (Id, u64), m: &LockResume<'_>) -> Answer {
         if !self.lives(m.from) {
             return Answer::Refused(Code::NotHolder, None);
@@ -358,11 +364,12 @@ impl Model {
         answer
     }
 
-    /// Refuses a call whose session has no grant with this fencing token. The error is `Code::Taken` if the grant was
-    /// force-released or resumed by another owner, and `code` otherwise.
+    /// Refuses a call whose session has no grant with this fencing token. The error is
+    /// `Code::Taken` if the grant was force-released or resumed by another owner, and `code`
+    /// otherwise.
     ///
-    /// The state machine remembers only a limited number of taken grants. The model ignores that limit, because no
-    /// simulated client exceeds it.
+    /// The state machine remembers only a limited number of taken grants. The model ignores that
+    /// limit, because no simulated client exceeds it.
     pub(super) fn refused_under(&self, session: Id, fence: u64, code: Code) -> Answer {
         let under = |it: &&Taken| it.session == session && self.is(it.fence, fence);
         match self.taken.iter().find(under) {
@@ -373,8 +380,9 @@ impl Model {
         }
     }
 
-    /// The time at which a grant was taken from its holder, if it was. `fence` may also be the grant's token from
-    /// before a shared-to-exclusive upgrade, because the holder may have missed the upgrade's reply.
+    /// The time at which a grant was taken from its holder, if it was. `fence` may also be the
+    /// grant's token from before a shared-to-exclusive upgrade, because the holder may have missed
+    /// the upgrade's reply.
     pub fn taken_at(&self, lock: &[u8], fence: u64) -> Option<Time> {
         let under = |it: &Taken| {
             let mut fences = it.fences_before.iter().chain([&it.fence]);
@@ -384,8 +392,8 @@ impl Model {
         taken.map(|taken| taken.at)
     }
 
-    /// Decodes the write nested in `m`. Fails if the write is invalid, or the lock is not held exclusively under `m`'s
-    /// fencing token.
+    /// Decodes the write nested in `m`. Fails if the write is invalid, or the lock is not held
+    /// exclusively under `m`'s fencing token.
     pub(super) fn guarded<'a>(&self, m: &LockGuarded<'a>) -> Result<Request<'a>, Code> {
         let mut write = Request::read(Kind(m.kind), m.request)?;
         use wire::message::CacheRequest::*;
@@ -463,7 +471,8 @@ impl Model {
         self.grants.iter().filter(|grant| grant.lock == name).count() == 1
     }
 
-    /// Makes an owner's shared grant exclusive, under a new fencing token. Fails if the grant has ended.
+    /// Makes an owner's shared grant exclusive, under a new fencing token. Fails if the grant has
+    /// ended.
     fn upgrade(&mut self, name: &[u8], owner: Owner) -> Answer {
         let Some(at) = self.grant_of(name, owner) else {
             return Answer::Refused(Code::NotHolder, None);
@@ -478,8 +487,8 @@ impl Model {
         Answer::Done(Some(fence))
     }
 
-    /// Returns the index of the waiter to serve next for a lock: a waiting upgrade if there is one, otherwise the
-    /// oldest waiter.
+    /// Returns the index of the waiter to serve next for a lock: a waiting upgrade if there is one,
+    /// otherwise the oldest waiter.
     fn next_for(&self, name: &[u8]) -> Option<usize> {
         let mut waits = self.waits.iter();
         let ahead = |wait: &Wait| matches!(&wait.ask, Ask::Upgrade { name: of, .. } if of == name);
@@ -516,7 +525,8 @@ impl Model {
         }
     }
 
-    /// After an owner is granted a lock, answers that owner's other waits for the same lock as reentrant acquires.
+    /// After an owner is granted a lock, answers that owner's other waits for the same lock as
+    /// reentrant acquires.
     fn answer_others(&mut self, name: &[u8], owner: Owner) {
         let own = |wait: &Wait| {
             let asks = matches!(&wait.ask, Ask::Lock { owner: of, .. } if of.is(owner));
@@ -564,8 +574,9 @@ impl Wait {
         self.owner().is_some_and(|by| by.is(owner))
     }
 
-    /// True if `grant` blocks this wait, which gives an edge in the wait-for graph of deadlock detection. A wait for
-    /// semaphore permits does not depend on any particular holder of permits, because another holder may release some.
+    /// True if `grant` blocks this wait, which gives an edge in the wait-for graph of deadlock
+    /// detection. A wait for semaphore permits does not depend on any particular holder of permits,
+    /// because another holder may release some.
     fn is_for(&self, grant: &Grant) -> bool {
         let for_any = grant.weight > 0 && self.ask.weight() > 0;
         self.ask.is_for_lock(&grant.lock) && !for_any && !self.is_by(grant.owner)
@@ -580,7 +591,8 @@ pub struct Blocked {
 }
 
 impl Model {
-    /// Queues an owner for deadlock detection, because its new wait or grant may have closed a cycle.
+    /// Queues an owner for deadlock detection, because its new wait or grant may have closed a
+    /// cycle.
     fn suspect(&mut self, owner: Owner) {
         let holds = self.grants.iter().any(|grant| grant.owner.is(owner));
         if owner.begun_ms > 0 && holds && self.waits.iter().any(|wait| wait.is_by(owner)) {
@@ -588,8 +600,8 @@ impl Model {
         }
     }
 
-    /// Breaks each deadlock cycle that this log entry created, by aborting the wait of the cycle's youngest
-    /// transaction.
+    /// Breaks each deadlock cycle that this log entry created, by aborting the wait of the cycle's
+    /// youngest transaction.
     pub(super) fn break_cycles(&mut self) {
         while let Some(owner) = self.suspects.pop() {
             while let Some(cycle) = self.cycle(owner) {
@@ -606,12 +618,12 @@ impl Model {
         }
     }
 
-    /// Finds the shortest wait-for cycle through `owner`, by breadth-first search. Returns the identifying number of
-    /// each wait in the cycle.
+    /// Finds the shortest wait-for cycle through `owner`, by breadth-first search. Returns the
+    /// identifying number of each wait in the cycle.
     fn cycle(&self, owner: Owner) -> Option<Vec<u64>> {
         let mut paths: Vec<(Owner, Vec<u64>)> = vec![(owner, Vec::new())];
-        // Each iteration extends the paths by one wait. A shortest path uses no wait twice, so the number of waits
-        // limits the iterations.
+        // Each iteration extends the paths by one wait. A shortest path uses no wait twice, so the
+        // number of waits limits the iterations.
         for _ in 0..=self.waits.len() {
             let mut longer = Vec::new();
             for (last, path) in paths {
@@ -635,7 +647,8 @@ impl Model {
         None
     }
 
-    /// Applies an entry that breaks a cross-shard deadlock. It aborts the wait only if the same holder still blocks it.
+    /// Applies an entry that breaks a cross-shard deadlock. It aborts the wait only if the same
+    /// holder still blocks it.
     pub(super) fn end_deadlock(&mut self, payload: &[u8]) -> Result<(), String> {
         let deadlock =
             Deadlock::decode(payload).ok_or("an entry that breaks a cycle is malformed")?;
@@ -658,9 +671,9 @@ impl Model {
         Ok(())
     }
 
-    /// Lists the transactions that wait for a lock in this shard, each with the holders that block it. A waiting
-    /// transaction is listed even if it holds no lock here, because it may hold one in another shard and so be part of
-    /// a deadlock.
+    /// Lists the transactions that wait for a lock in this shard, each with the holders that block
+    /// it. A waiting transaction is listed even if it holds no lock here, because it may hold one
+    /// in another shard and so be part of a deadlock.
     pub fn blocked(&self) -> impl Iterator<Item = Blocked> {
         let waits = self.waits.iter().filter_map(|wait| Some((wait, wait.owner()?)));
         waits.filter(|(_, by)| by.begun_ms > 0).map(|(wait, by)| {

@@ -2,9 +2,11 @@
 //!
 //! The shadow reports each copy that it makes. The model checks that:
 //!
-//! - each message that the topic had at the creation is copied once, unless it leaves the topic first;
+//! - each message that the topic had at the creation is copied once, unless it leaves the topic
+//!   first;
 //! - the copies keep the order of their originals, with the retained ones first;
-//! - a copy stays exactly if the filter selects it, and nothing is delivered until all were filtered.
+//! - a copy stays exactly if the filter selects it, and nothing is delivered until all were
+//!   filtered.
 
 use super::TopicModel;
 use super::partition::{Message, NEVER, Partition, State, millis};
@@ -21,9 +23,11 @@ use wire::queues::{Body, Event, MessageState, Row, SubQueue, Transition};
 /// The progress of a subscription's partition that is loading.
 #[derive(Clone, Default)]
 pub(crate) struct Backfill {
-    /// The bodies that are still to be copied, each with its position in the topic. `None` during the creation.
+    /// The bodies that are still to be copied, each with its position in the topic. `None` during
+    /// the creation.
     owed: Option<BTreeMap<Rc<[u8]>, usize>>,
-    /// The id of the copy at each position. Copies that an acknowledgement caused are left out, because they come early.
+    /// The id of the copy at each position. Copies that an acknowledgement caused are left out,
+    /// because they come early.
     copies: BTreeMap<usize, u64>,
     /// The ids of the copies to which the filter has not been applied.
     unfiltered: BTreeSet<u64>,
@@ -56,7 +60,8 @@ fn body_of(message: &Message) -> Body<'_> {
 }
 
 impl TopicModel {
-    /// Takes the copies that the shadow has made. The model must not have replayed the current log entry yet.
+    /// Takes the copies that the shadow has made. The model must not have replayed the current log
+    /// entry yet.
     pub(super) fn take_copies(&mut self) -> Result<Vec<Copied>, String> {
         let copies = self.shadow.take_backfill_copies();
         let with_original = |BackfillCopy { partition, id, original }| {
@@ -72,7 +77,8 @@ impl TopicModel {
         own.map(with_original).collect()
     }
 
-    /// Adds the copies that the timers have made, before the model replays any transition of the log entry.
+    /// Adds the copies that the timers have made, before the model replays any transition of the
+    /// log entry.
     pub(super) fn add_copies_of_timers(&mut self) -> Result<(), String> {
         for Copied { place, id, original } in self.take_copies()? {
             let it = self.partitions.get_mut(&place).ok_or("a copy has no subscription")?;
@@ -107,7 +113,8 @@ impl Partition {
         self.backfill().is_some_and(|it| it.recent.contains(&id))
     }
 
-    /// True if this message leaves no dead letter when it expires, because the filter may reject it.
+    /// True if this message leaves no dead letter when it expires, because the filter may reject
+    /// it.
     pub fn expires_unfiltered(&self, id: u64) -> bool {
         self.level >= Level::UNFILTERED_EXPIRY
             && self.backfill().is_some_and(|it| it.unfiltered.contains(&id))
@@ -122,7 +129,8 @@ impl Partition {
         backfill.unfiltered.insert(id);
         backfill.recent.insert(id);
 
-        // A delay that ends in this log entry is copied only if the copy precedes the original's own transition.
+        // A delay that ends in this log entry is copied only if the copy precedes the original's
+        // own transition.
         let mut transitions = Transition::each(&self.transitions).flatten();
         let becomes_due = transitions.any(|it| (it.id, it.event) == (id, Event::Due));
         let (state, ready_at) = match (original.state, self.after(1)) {
@@ -174,7 +182,8 @@ impl Partition {
         }
     }
 
-    /// Checks the copies that a `BACKFILL` entry has selected, which `claims` reports, and those that it has removed.
+    /// Checks the copies that a `BACKFILL` entry has selected, which `claims` reports, and those
+    /// that it has removed.
     pub(super) fn filter_copies(
         &mut self,
         source: &Source,
@@ -211,7 +220,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Adds the copies that the log entry's request has made, and ends the backfill if the shadow has.
+    /// Adds the copies that the log entry's request has made, and ends the backfill if the shadow
+    /// has.
     pub(super) fn advance_backfill(
         &mut self,
         source: &Source,

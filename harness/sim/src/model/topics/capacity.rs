@@ -1,9 +1,10 @@
-//! The model of the limits on queues' memory and disk space: a queue may grow only while it uses less than 8 times its
-//! shard's free space.
+//! The model of the limits on queues' memory and disk space: a queue may grow only while it uses
+//! less than 8 times its shard's free space.
 //!
-//! The model does not compute usage and free space. It reads them from the shadow, an extra production `Machine` that
-//! applies the same log. It does so for each log entry, after due timers have fired and before the entry's request is
-//! applied. `Machine::verify` checks that the state machine counts correctly.
+//! The model does not compute usage and free space. It reads them from the shadow, an extra
+//! production `Machine` that applies the same log. It does so for each log entry, after due timers
+//! have fired and before the entry's request is applied. `Machine::verify` checks that the state
+//! machine counts correctly.
 
 use engine::budget::node::Shortage;
 use engine::machine::Machine;
@@ -21,11 +22,12 @@ const SEND_BYTES_MAX: u64 = 4 << 10;
 /// A queue's usage and its shard's free space, in bytes.
 #[derive(Clone, Copy)]
 pub struct Room {
-    /// The memory for rows, which store message metadata, as (used by this queue, free in the shard). The free amount
-    /// is negative if one call overshot the limit.
+    /// The memory for rows, which store message metadata, as (used by this queue, free in the
+    /// shard). The free amount is negative if one call overshot the limit.
     rows: (u64, i128),
     bodies: (u64, u64),
-    /// The kinds of state that must not grow, because a node of the shard is short of memory or disk space.
+    /// The kinds of state that must not grow, because a node of the shard is short of memory or
+    /// disk space.
     shortage: Shortage,
 }
 
@@ -42,7 +44,8 @@ impl Room {
         }
     }
 
-    /// True if the topic with these partitions of subscriptions, its own included, may be beyond its share.
+    /// True if the topic with these partitions of subscriptions, its own included, may be beyond
+    /// its share.
     pub fn is_crowded(machine: &Machine, names: &[Vec<u8>]) -> bool {
         let each: Vec<_> = names.iter().map(|it| Room::of(machine, it)).collect();
         let rows = each.iter().map(|it| it.rows.0).sum();
@@ -59,7 +62,8 @@ impl Room {
         self.rows.0 > 0
     }
 
-    /// Returns the room available to a message that a schedule pushes. The schedule's own memory counts as free.
+    /// Returns the room available to a message that a schedule pushes. The schedule's own memory
+    /// counts as free.
     pub fn of_tick(self) -> Room {
         Room {
             rows: (self.rows.0 - SCHEDULE_BYTES, self.rows.1 + i128::from(SCHEDULE_BYTES)),
@@ -73,7 +77,8 @@ impl Room {
             .then_some(Code::QueueMemory)
     }
 
-    /// Returns the error code if the queue's limits do not allow more messages with `bytes` of bodies in total.
+    /// Returns the error code if the queue's limits do not allow more messages with `bytes` of
+    /// bodies in total.
     pub fn refuses(&self, bytes: u64) -> Option<Code> {
         let free = self.bodies.1.saturating_sub(bytes);
         let is_full = self.bodies.0 >= free.saturating_mul(SHARE_OF_FREE);

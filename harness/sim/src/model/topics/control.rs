@@ -1,4 +1,5 @@
-//! The control messages that a topic's partition 0 sends to its other partitions, and the invariants across partitions.
+//! The control messages that a topic's partition 0 sends to its other partitions, and the
+//! invariants across partitions.
 
 use super::partition::{Breaker, Partition};
 use super::subscriptions::check_subscriptions;
@@ -9,7 +10,8 @@ use std::collections::BTreeMap;
 use wire::bytes::Reader;
 use wire::queues::{Policy, Row};
 
-/// A control message for a partition. Its format is defined in `engine/src/machine/queues/topics/control.rs`.
+/// A control message for a partition. Its format is defined in
+/// `engine/src/machine/queues/topics/control.rs`.
 #[derive(Clone, Copy)]
 pub(crate) enum Control {
     Reserve,
@@ -30,8 +32,8 @@ pub(crate) enum Control {
 }
 
 impl Control {
-    /// Decodes a cross-shard message. Returns `None` if the message is for partition 0, or for a topic outside the
-    /// workload.
+    /// Decodes a cross-shard message. Returns `None` if the message is for partition 0, or for a
+    /// topic outside the workload.
     pub fn read(message: &[u8]) -> Option<(Place, Control)> {
         let from = &mut Reader::new(message);
         let (kind, topic, number) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
@@ -87,7 +89,8 @@ impl Partition {
         }
     }
 
-    /// Resets the partition after its topic is deleted, including its deduplication ids and the reader's position.
+    /// Resets the partition after its topic is deleted, including its deduplication ids and the
+    /// reader's position.
     pub fn end_topic(&mut self) {
         self.take_policy(0, 0, Policy::PLAIN);
         self.seen.clear();
@@ -96,8 +99,9 @@ impl Partition {
     }
 }
 
-/// Checks that each topic is consistent across shards. All partitions that partition 0's policy counts must exist, no
-/// other partition may have messages, and no message group may be in two partitions.
+/// Checks that each topic is consistent across shards. All partitions that partition 0's policy
+/// counts must exist, no other partition may have messages, and no message group may be in two
+/// partitions.
 pub fn check_topics(models: &[Model]) -> Result<(), String> {
     let used = partitions(models).filter(|it| it.version > 0 || it.is_held);
     let all: BTreeMap<Place, &Partition> = used.map(|it| (it.place, it)).collect();

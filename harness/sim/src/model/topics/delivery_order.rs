@@ -1,4 +1,5 @@
-//! The rules for which message may be delivered, and to which consumer: "Order" and "Consuming" in docs/guide/queues.md.
+//! The rules for which message may be delivered, and to which consumer: "Order" and "Consuming" in
+//! docs/guide/queues.md.
 
 use super::partition::{Message, Partition, State, millis};
 use super::transitions::Claims;
@@ -24,7 +25,8 @@ impl Partition {
         heads.into_iter().map(|(_, it)| it).filter(|it| it.state == State::Ready).collect()
     }
 
-    /// Returns the first queued message of a message group, or `None` while the group is paused between deliveries.
+    /// Returns the first queued message of a message group, or `None` while the group is paused
+    /// between deliveries.
     fn head_of<'a>(&'a self, name: &'a [u8]) -> Option<&'a Message> {
         self.of_group(name)
             .find(|it| it.blocks_group())
@@ -39,19 +41,20 @@ impl Partition {
             && !self.heads(ask.side).is_empty()
     }
 
-    /// Returns the id of the message that must be delivered next from the sub-queue of `message`. The caller compares
-    /// it with `message`, which the state machine has delivered.
+    /// Returns the id of the message that must be delivered next from the sub-queue of `message`.
+    /// The caller compares it with `message`, which the state machine has delivered.
     fn next_to_deliver(&self, message: &Message) -> Option<u64> {
         let mut heads = self.heads(message.sub_queue);
         heads.dedup_by_key(|it| it.priority);
         let step = millis(self.policy.ageing_ms);
         if step > 0 && message.sub_queue == SubQueue::Live {
-            // With ageing, a message that has waited long enough overtakes those of more urgent priorities. `heads` has
-            // the first deliverable message of each priority, so sort them by arrival time plus `step` per priority.
+            // With ageing, a message that has waited long enough overtakes those of more urgent
+            // priorities. `heads` has the first deliverable message of each priority, so sort them
+            // by arrival time plus `step` per priority.
             //
-            // If a message group's pause ends during this log entry (`wakes`), the model cannot tell whether it ended
-            // before this delivery, so `heads` may be wrong. In that case, check the order only within `message`'s
-            // priority.
+            // If a message group's pause ends during this log entry (`wakes`), the model cannot
+            // tell whether it ended before this delivery, so `heads` may be wrong. In that case,
+            // check the order only within `message`'s priority.
             let wakes =
                 self.groups.values().any(|it| it.paused_until.is_some_and(|at| at <= self.now));
             heads.retain(|it| !wakes || it.priority == message.priority);
@@ -120,8 +123,8 @@ impl Partition {
         group.paused_until = (gap > 0).then_some(self.now + gap);
     }
 
-    /// Ends a group's pause if its time is up. Fails if the group still queues a message with an id up to
-    /// `Group::dead_up_to`, because those messages must have been dead-lettered by now.
+    /// Ends a group's pause if its time is up. Fails if the group still queues a message with an id
+    /// up to `Group::dead_up_to`, because those messages must have been dead-lettered by now.
     pub fn wake_group(&mut self, name: &[u8]) -> Result<(), String> {
         let first = self.of_group(name).find(|it| it.blocks_group()).map(|it| it.id);
         if let Some(group) = self.groups.get_mut(name)

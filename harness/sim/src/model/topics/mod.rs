@@ -1,10 +1,11 @@
-//! The reference model of a shard's topics, which checks the guarantees of docs/guide/queues.md. For each committed
-//! entry:
+//! The reference model of a shard's topics, which checks the guarantees of docs/guide/queues.md.
+//! For each committed entry:
 //!
-//! 1. A *shadow* state machine applies the entry, and reports each message's transitions, such as a delivery or an ack.
-//!    The shadow is the production `Machine`, run without snapshots or a disk.
+//! 1. A *shadow* state machine applies the entry, and reports each message's transitions, such as a
+//!    delivery or an ack. The shadow is the production `Machine`, run without snapshots or a disk.
 //! 2. The model replays those transitions on its own message lists, and checks that each is legal.
-//! 3. The model checks that no transition is overdue, and that it has the same messages as the shadow.
+//! 3. The model checks that no transition is overdue, and that it has the same messages as the
+//!    shadow.
 //!
 //! Replicas and replies ([`replies`]) are then compared with the shadow.
 
@@ -53,7 +54,8 @@ pub struct TopicModel {
     pub config: MachineConfig,
     /// The range of names that the shard owns.
     range: Range,
-    /// The pages of message bodies that the shadow uses, each with the index of the log entry that sealed it.
+    /// The pages of message bodies that the shadow uses, each with the index of the log entry that
+    /// sealed it.
     pub pages: BTreeMap<u64, Index>,
     /// The cases that this run has reached, recorded to measure coverage.
     pub cells: BTreeSet<(&'static str, String)>,
@@ -64,14 +66,16 @@ pub struct TopicModel {
     wakes: Vec<Wake>,
     /// The deadline of each session that was alive before the current log entry.
     deadlines: BTreeMap<Id, u64>,
-    /// Maps the id of every message created so far to the index of the log entry that created it, and to its body.
+    /// Maps the id of every message created so far to the index of the log entry that created it,
+    /// and to its body.
     pub(crate) bodies: BTreeMap<u64, (Index, Rc<[u8]>)>,
     /// The bodies of the messages that subscriptions had when they ended in the current log entry.
     ended_bodies: Vec<Rc<[u8]>>,
-    /// The possible bodies of each dead letter that a subscription made and delivered in the entry in which it ended.
+    /// The possible bodies of each dead letter that a subscription made and delivered in the entry
+    /// in which it ended.
     pub(crate) last_dead_letters: BTreeMap<u64, Vec<Rc<[u8]>>>,
-    /// True if a wall clock jumps in this run, so a cron schedule may miss a tick. Without a jump, no run lasts long
-    /// enough to miss one.
+    /// True if a wall clock jumps in this run, so a cron schedule may miss a tick. Without a jump,
+    /// no run lasts long enough to miss one.
     pub may_miss_ticks: bool,
     /// True if the run's topics have subscriptions.
     pub has_subscriptions: bool,
@@ -143,9 +147,9 @@ impl TopicModel {
         is_idle && self.partitions.values().all(|it| it.is_empty() && !it.is_held)
     }
 
-    /// Starts to apply a log entry, which `step` then finishes. Fires the due timers of `shadow`, and records each
-    /// partition's capacity as it is before the entry's request. `sessions` lists the sessions that were alive before
-    /// the entry.
+    /// Starts to apply a log entry, which `step` then finishes. Fires the due timers of `shadow`,
+    /// and records each partition's capacity as it is before the entry's request. `sessions` lists
+    /// the sessions that were alive before the entry.
     pub fn begin(&mut self, entry: &Entry<'_>, sessions: impl Iterator<Item = Id>) {
         let paused = super::outages::pause_in(entry, self.shadow.level().0);
         let clock = self.shadow.clock().0;
@@ -170,7 +174,8 @@ impl TopicModel {
         }
         for (place, it) in &mut self.partitions {
             (it.room, it.level) = (Room::of(&self.shadow, &place.name()), self.shadow.level());
-            // Read the partition's transitions first: this entry may delete the topic, which discards them.
+            // Read the partition's transitions first: this entry may delete the topic, which
+            // discards them.
             if matches!(entry.header.kind, QueueConfigure::KIND | kind::OUTBOX_DELIVER) {
                 read_transitions(&self.shadow, it);
             }
@@ -182,9 +187,10 @@ impl TopicModel {
         if !matches!(entry.header.kind, kind::SPLIT | kind::OUTAGE) {
             return self.check(entry);
         }
-        // Timers that fired at this entry may have changed the states of messages. Check those changes first, as if this
-        // were a `NOOP` entry with the same timestamp: a `SPLIT` freezes `shadow`, which then cannot report them, and an
-        // `OUTAGE` postpones only the deadlines that have not passed.
+        // Timers that fired at this entry may have changed the states of messages. Check those
+        // changes first, as if this were a `NOOP` entry with the same timestamp: a `SPLIT` freezes
+        // `shadow`, which then cannot report them, and an `OUTAGE` postpones only the deadlines
+        // that have not passed.
         let header = EntryHeader { kind: kind::NOOP, ..entry.header };
         self.check(&Entry { header, payload: &[], ..*entry })?;
         if entry.header.kind == kind::OUTAGE {
@@ -241,8 +247,8 @@ impl TopicModel {
         Ok(())
     }
 
-    /// Notes the deliveries that no transition explains, because an ended subscription reports none. When its owner's
-    /// session ends, one log entry may do all of this:
+    /// Notes the deliveries that no transition explains, because an ended subscription reports
+    /// none. When its owner's session ends, one log entry may do all of this:
     ///
     /// 1. The owner's deliveries fail, and one becomes a dead letter under a new id.
     /// 2. Another consumer, which waits for dead letters, receives it.
@@ -257,7 +263,8 @@ impl TopicModel {
         }
     }
 
-    /// Compares a partition with the shadow's, after a log entry that caused the transitions in `rest`.
+    /// Compares a partition with the shadow's, after a log entry that caused the transitions in
+    /// `rest`.
     fn compare_partition(
         &mut self,
         step: &Step<'_>,
@@ -275,7 +282,8 @@ impl TopicModel {
         let (_, standing) = show(&self.shadow, &name, QueueReport::Standing, 0);
         it.compare(&QueueState::only(&standing).map_err(|e| e.to_string())?)?;
         let is_held = self.shadow.is_queue_held(&name);
-        // The model does not know whether a subscription that ended in this entry did so before the partition voted.
+        // The model does not know whether a subscription that ended in this entry did so before the
+        // partition voted.
         if take(&mut it.fan.has_lost_messages) {
             it.is_held = is_held;
         }
@@ -305,7 +313,8 @@ impl TopicModel {
         Ok(())
     }
 
-    /// Decodes the request in a log entry. Returns `None` unless it is for a topic partition of this shard.
+    /// Decodes the request in a log entry. Returns `None` unless it is for a topic partition of
+    /// this shard.
     fn own_request<'a>(&self, entry: &Entry<'a>) -> Option<Request<'a>> {
         let request = Request::decode(entry.header.kind, entry.payload).ok();
         request.filter(|it| {
@@ -320,8 +329,9 @@ impl TopicModel {
         }
     }
 
-    /// Sets each partition's quota to the namespace's message quota, minus the messages of the shard's other partitions and
-    /// their subscriptions. The message counts come from the shadow, and `Partition::compare` checks them afterwards.
+    /// Sets each partition's quota to the namespace's message quota, minus the messages of the
+    /// shard's other partitions and their subscriptions. The message counts come from the shadow,
+    /// and `Partition::compare` checks them afterwards.
     fn share_quota(&mut self) {
         let shown = |place: &Place, shown| show(&self.shadow, &place.name(), shown, 0).1;
         let Some(any) = self.partitions.keys().next() else { return };
@@ -385,7 +395,8 @@ impl TopicModel {
         match step.refused() {
             _ if self.outcomes.contains_key(&by) => return step,
             Some(Code::SessionUnknown | Code::SequenceStale) => return step,
-            // Do not store `Busy` in `outcomes`: the call had no effect, and its retry will be executed.
+            // Do not store `Busy` in `outcomes`: the call had no effect, and its retry will be
+            // executed.
             Some(Code::Busy) if entry.header.kind == QueueConfigure::KIND => {}
             Some(Code::Busy) => drop(self.cells.insert(("a topic", "pushes back".into()))),
             _ => drop(self.outcomes.insert(by, step.applied.clone())),
@@ -397,8 +408,8 @@ impl TopicModel {
         step
     }
 
-    /// Updates the waiting receive calls, and checks that they are served in order. Returns the calls that got
-    /// deliveries.
+    /// Updates the waiting receive calls, and checks that they are served in order. Returns the
+    /// calls that got deliveries.
     fn serve(
         &mut self,
         step: &Step<'_>,
@@ -464,18 +475,20 @@ impl Step<'_> {
         }
     }
 
-    /// Replays on the partition `it` the message state changes (`claims`) that the state machine reported for this log
-    /// entry: first those that timers caused, then those that the entry's request caused. Returns true if the request
-    /// was refused with an error that the model of this partition allows.
+    /// Replays on the partition `it` the message state changes (`claims`) that the state machine
+    /// reported for this log entry: first those that timers caused, then those that the entry's
+    /// request caused. Returns true if the request was refused with an error that the model of this
+    /// partition allows.
     fn check(&self, it: &mut Partition, claims: Claims<'_>) -> Result<bool, String> {
         let is_own = |claim: &Transition| match (claim.event, &self.applied) {
             (Event::Delivered, Applied::Done(Outcome::Deliveries(rows))) => {
                 !self.writes.is_empty() && rows.iter().any(|row| row.id == claim.id)
             }
-            // `Orphaned` means that the consumer's session ended while it held the message. If the message was already
-            // in flight and the session's deadline has passed, a timer caused this, so return false. Return true in the
-            // other two cases: this entry closed the session, or the message was delivered during this same entry, so
-            // that the model does not know its session yet.
+            // `Orphaned` means that the consumer's session ended while it held the message. If the
+            // message was already in flight and the session's deadline has passed, a timer caused
+            // this, so return false. Return true in the other two cases: this entry closed the
+            // session, or the message was delivered during this same entry, so that the model does
+            // not know its session yet.
             (Event::Orphaned, _) => {
                 it.find(claim.id).is_none_or(|at| match it.messages[at].state {
                     State::InFlight { session, .. } => {
@@ -490,9 +503,10 @@ impl Step<'_> {
         if matches!(self.writes[..], [(_, QueueRequest::QueueConfigure(_))])
             || !self.orders.is_empty()
         {
-            // This entry may change the partition's policy. The change itself is not among the reported transitions, so
-            // it is unknown how many of the first `timers` transitions came before it. Try each number on a copy of the
-            // partition, and use the highest that is legal.
+            // This entry may change the partition's policy. The change itself is not among the
+            // reported transitions, so it is unknown how many of the first `timers` transitions
+            // came before it. Try each number on a copy of the partition, and use the highest that
+            // is legal.
             let fits = (0..=timers)
                 .rev()
                 .find(|timers| self.follow(&mut it.clone(), claims, *timers).is_ok());
@@ -536,10 +550,11 @@ impl Step<'_> {
     }
 }
 
-/// Applies `orders`, the control messages that one log entry delivers from the topic's partition 0. Each must be
-/// followed by the transitions in `claims` that it caused, but the state machine does not report which those are. So
-/// this tries each way to divide the transitions among `orders`, and succeeds if one is legal. The state machine
-/// serves waiters after each control message, so a transition belongs to the earliest one that allows it.
+/// Applies `orders`, the control messages that one log entry delivers from the topic's partition 0.
+/// Each must be followed by the transitions in `claims` that it caused, but the state machine does
+/// not report which those are. So this tries each way to divide the transitions among `orders`, and
+/// succeeds if one is legal. The state machine serves waiters after each control message, so a
+/// transition belongs to the earliest one that allows it.
 fn apply_control(
     it: &mut Partition,
     orders: &[Control],
@@ -565,7 +580,8 @@ fn apply_control(
     Err(why)
 }
 
-/// Extracts the queue requests from a request or batch of the topic workload, each with its target partition.
+/// Extracts the queue requests from a request or batch of the topic workload, each with its target
+/// partition.
 fn writes(request: Request<'_>) -> Vec<(Place, QueueRequest<'_>)> {
     let all = match request {
         _ if !is_topic_workload(&request) => Vec::new(),

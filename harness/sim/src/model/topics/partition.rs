@@ -1,4 +1,5 @@
-//! A partition in the model: a single list of its messages, searched linearly. Times are in nanoseconds of the shard's clock.
+//! A partition in the model: a single list of its messages, searched linearly. Times are in
+//! nanoseconds of the shard's clock.
 
 use super::capacity::Room;
 use super::subscriptions::{Fan, Subscriber};
@@ -37,7 +38,8 @@ pub(crate) struct Message {
     pub is_suspect: bool,
     /// True if the message was dead-lettered because its TTL expired.
     pub has_expired: bool,
-    /// True for a backfill's copy whose group has moved to another partition, where its later messages go.
+    /// True for a backfill's copy whose group has moved to another partition, where its later
+    /// messages go.
     pub is_detached: bool,
     pub group: Vec<u8>,
     pub tag: Vec<u8>,
@@ -55,8 +57,8 @@ pub(crate) struct Group {
     pub is_unique: bool,
     /// The id of the last message that was pushed to this group.
     pub last: u64,
-    /// The group's queued messages up to this id must be dead-lettered, because another message of the group failed and
-    /// was dead-lettered.
+    /// The group's queued messages up to this id must be dead-lettered, because another message of
+    /// the group failed and was dead-lettered.
     pub dead_up_to: u64,
     pub paused_until: Option<u64>,
 }
@@ -99,15 +101,18 @@ pub(crate) struct Partition {
     pub ungrouped_ranks: BTreeMap<u8, u64>,
     pub last_rank: u64,
     pub breaker: Breaker,
-    /// For each deduplication id: the message's id and routing key, and the end of the deduplication window.
+    /// For each deduplication id: the message's id and routing key, and the end of the
+    /// deduplication window.
     pub seen: BTreeMap<Vec<u8>, (u64, Vec<u8>, u64)>,
     /// The waiting receives in arrival order, each with its deadline.
     pub waiters: Vec<(Receive, u64)>,
     pub schedule: Option<Schedule>,
-    /// The reader's stored offset, and the time until which the partition is guaranteed to keep that offset.
+    /// The reader's stored offset, and the time until which the partition is guaranteed to keep
+    /// that offset.
     pub position: (u64, u64),
-    /// The number of messages that the namespace's quota leaves for this partition and its subscriptions, after the shard's
-    /// other partitions are counted. For a subscription, it is the whole quota.
+    /// The number of messages that the namespace's quota leaves for this partition and its
+    /// subscriptions, after the shard's other partitions are counted. For a subscription, it is the
+    /// whole quota.
     pub quota: u64,
     /// The capacity that is still available under the nodes' memory and disk limits.
     pub room: Room,
@@ -218,14 +223,15 @@ impl Partition {
         self.is_unmigrated(key) && !self.groups_kept().any(|group| group == key)
     }
 
-    /// The message groups that remain in this partition, because a subscription has live messages or dead letters of them.
+    /// The message groups that remain in this partition, because a subscription has live messages
+    /// or dead letters of them.
     fn groups_kept(&self) -> impl Iterator<Item = &Vec<u8>> {
         let all = [self].into_iter().chain(&self.fan.subscriptions).flat_map(|it| &it.messages);
         all.filter(|it| it.keeps_group()).map(|it| &it.group)
     }
 
-    /// True if the number of dead letters whose `has_expired` equals `expired` has reached the policy's `dead_max`.
-    /// Expired and failed messages are counted separately.
+    /// True if the number of dead letters whose `has_expired` equals `expired` has reached the
+    /// policy's `dead_max`. Expired and failed messages are counted separately.
     pub fn is_dead_full(&self, expired: bool) -> bool {
         let dead = self.on(SubQueue::Dead).filter(|it| it.has_expired == expired);
         dead.count() as u64 >= self.policy.dead_max
@@ -273,9 +279,10 @@ impl Partition {
         }
     }
 
-    /// Requeues a message. While it was in flight, another message of its group may have failed and set `dead_up_to`.
-    /// If that id covers this message, the state machine must dead-letter it too. The group then gets a pause that
-    /// expires immediately, so that `wake_group` runs and checks that the message was dead-lettered.
+    /// Requeues a message. While it was in flight, another message of its group may have failed and
+    /// set `dead_up_to`. If that id covers this message, the state machine must dead-letter it too.
+    /// The group then gets a pause that expires immediately, so that `wake_group` runs and checks
+    /// that the message was dead-lettered.
     pub fn requeue(&mut self, at: usize, delay_ms: u32) {
         self.messages[at].state = self.after(delay_ms);
         let it = &self.messages[at];
@@ -336,7 +343,8 @@ impl Partition {
         })
     }
 
-    /// Checks that the counts and the policy that the state machine reports match those of the model.
+    /// Checks that the counts and the policy that the state machine reports match those of the
+    /// model.
     pub fn compare(&self, it: &QueueState<'_>) -> Result<(), String> {
         let [ready, in_flight, delayed] =
             [MessageState::Ready, MessageState::InFlight, MessageState::Delayed]

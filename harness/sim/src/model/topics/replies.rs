@@ -1,5 +1,5 @@
-//! Checks the replies that topic clients receive against the shadow state machine's outcomes and the message bodies
-//! that were sent.
+//! Checks the replies that topic clients receive against the shadow state machine's outcomes and
+//! the message bodies that were sent.
 
 use super::TopicModel;
 use crate::workload::topics::{Place, receipt, rows};
@@ -11,7 +11,8 @@ use wire::queues::{Body, Envelope, PolicyAction, Receipt, Row};
 use wire::{Code, Request};
 
 impl TopicModel {
-    /// Checks the reply to a request against the log. `since` was the commit index when the request was sent.
+    /// Checks the reply to a request against the log. `since` was the commit index when the request
+    /// was sent.
     pub(crate) fn check_reply(
         &mut self,
         request: &Request<'_>,
@@ -42,7 +43,8 @@ impl TopicModel {
             (None, Some(Outcome::Deliveries(all)), _) => {
                 let reported: Vec<_> =
                     self.envelopes(got?.rows)?.into_iter().map(receipt).collect();
-                // The reply must list each delivery that is still in flight. It may omit those that have ended since.
+                // The reply must list each delivery that is still in flight. It may omit those that
+                // have ended since.
                 let stays = |it: &Receipt| {
                     reported.contains(it)
                         || self.partitions[&place].in_flight(it.id, it.number).is_ok()
@@ -69,7 +71,8 @@ impl TopicModel {
     fn envelopes<'a>(&self, rows: &'a [u8]) -> Result<Vec<Envelope<'a>>, String> {
         let all = Envelope::each(rows).collect::<Result<Vec<_>, _>>().map_err(|e| e.to_string())?;
         for Envelope { label, body } in &all {
-            // The model has 0 for an original id that no reply and no default subscription revealed.
+            // The model has 0 for an original id that no reply and no default subscription
+            // revealed.
             let is_pushed = |pushed: &[u8]| {
                 [*body, Body { first: 0, ..*body }].iter().any(|it| it.to_bytes() == pushed)
             };

@@ -1,5 +1,5 @@
-//! Compares the shadow's reports on a partition with the model. Workers choose a partition by its priorities, and operators
-//! read the other reports.
+//! Compares the shadow's reports on a partition with the model. Workers choose a partition by its
+//! priorities, and operators read the other reports.
 
 use super::partition::{Partition, State};
 use super::show;
@@ -43,7 +43,8 @@ pub(super) fn compare_reports(machine: &Machine, it: &Partition) -> Result<(), S
     compare_deliverable(machine, it)
 }
 
-/// Checks that a priority is reported as deliverable exactly if a receive could get a message of it.
+/// Checks that a priority is reported as deliverable exactly if a receive could get a message of
+/// it.
 fn compare_deliverable(machine: &Machine, it: &Partition) -> Result<(), String> {
     let heads = if it.halt() == Halt::No { it.heads(SubQueue::Live) } else { Vec::new() };
     let ours = BTreeSet::from_iter(heads.iter().map(|message| u64::from(message.priority)));

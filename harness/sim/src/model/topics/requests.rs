@@ -1,4 +1,5 @@
-//! The model of a partition's requests: the effect that each must have, and the reply that it must get.
+//! The model of a partition's requests: the effect that each must have, and the reply that it must
+//! get.
 
 use super::capacity::Room;
 use super::partition::{Message, NEVER, Partition, Schedule, State, millis};
@@ -22,9 +23,9 @@ const DONE: Outcome = Outcome::Done { token: 0 };
 /// A message being sent, with the routing key that selects its partition.
 struct Routed<'a> {
     draft: Draft<'a>,
-    /// The routing key. `None` if this message belongs to a `QueueSendKeyed` batch whose earlier attempt routed each
-    /// message by its own deduplication id. Unless it is a duplicate, the message is then answered with
-    /// `SendStatus::Moved`, so that the client routes it as before.
+    /// The routing key. `None` if this message belongs to a `QueueSendKeyed` batch whose earlier
+    /// attempt routed each message by its own deduplication id. Unless it is a duplicate, the
+    /// message is then answered with `SendStatus::Moved`, so that the client routes it as before.
     key: Option<&'a [u8]>,
 }
 
@@ -81,9 +82,10 @@ impl Partition {
         }
     }
 
-    /// True if a `QueueConfigure` may be refused with `code` because of the state of the topic's other partitions. This
-    /// partition's model cannot see them, so it allows both that refusal and success. If the request succeeds wrongly,
-    /// `check_topics` catches the resulting inconsistency.
+    /// True if a `QueueConfigure` may be refused with `code` because of the state of the topic's
+    /// other partitions. This partition's model cannot see them, so it allows both that refusal and
+    /// success. If the request succeeds wrongly, `check_topics` catches the resulting
+    /// inconsistency.
     pub fn may_refuse(&self, request: &QueueRequest<'_>, code: Code) -> bool {
         let QueueRequest::QueueConfigure(it) = request else {
             return self.may_refuse_send(request, code);
@@ -99,14 +101,14 @@ impl Partition {
         }
     }
 
-    /// True if `version` belongs to an earlier topic of the same name, which was deleted before the current topic was
-    /// created.
+    /// True if `version` belongs to an earlier topic of the same name, which was deleted before the
+    /// current topic was created.
     fn is_newer_than(&self, version: u64) -> bool {
         0 < version && version < self.incarnation
     }
 
-    /// Executes a request that was not refused. Returns its outcome, or `None` for a receive. `made` is the token, such
-    /// as a message id, that applying the log entry created.
+    /// Executes a request that was not refused. Returns its outcome, or `None` for a receive.
+    /// `made` is the token, such as a message id, that applying the log entry created.
     pub fn request(
         &mut self,
         request: &QueueRequest<'_>,
@@ -139,8 +141,8 @@ impl Partition {
         }))
     }
 
-    /// False for a plain queue that has no messages and no waiting consumers. A `QueueChange` on such a queue does
-    /// nothing, so it needs no capacity.
+    /// False for a plain queue that has no messages and no waiting consumers. A `QueueChange` on
+    /// such a queue does nothing, so it needs no capacity.
     fn exists(&self) -> bool {
         let is_awaited = self.waiters.iter().any(|((_, ask), _)| ask.side == SubQueue::Live);
         self.version > 0 || self.is_held || is_awaited || self.room.has_rows()
@@ -150,7 +152,8 @@ impl Partition {
         self.position.0 > 0 && self.now < self.position.1 + millis(POSITION_SLACK_MS)
     }
 
-    /// The error if the namespace's quota, the policy or the shard has no room for `drafts` in a topic without subscriptions.
+    /// The error if the namespace's quota, the policy or the shard has no room for `drafts` in a
+    /// topic without subscriptions.
     fn limit_or_quota_met(&self, drafts: &[Draft<'_>], room: Room) -> Option<Code> {
         self.exceeds_quota(drafts).then_some(Code::NamespaceFull).or(self.limit_met(drafts, room))
     }
@@ -204,8 +207,8 @@ impl Partition {
         last.filter(|it| it.delivery == 0 && it.id > self.groups[group].dead_up_to).map(|it| it.id)
     }
 
-    /// Returns the status that sending a message must report, and the id of any existing message that it duplicates or
-    /// conflicts with.
+    /// Returns the status that sending a message must report, and the id of any existing message
+    /// that it duplicates or conflicts with.
     fn send_status(&self, Routed { draft, key }: &Routed<'_>) -> (SendStatus, Option<u64>) {
         let queued = if self.fans_out() {
             self.conflict_in_all(draft)
@@ -250,7 +253,8 @@ impl Partition {
         each.collect()
     }
 
-    /// Appends a message to this partition alone. `first` is the id in its body, if that is not the message's own.
+    /// Appends a message to this partition alone. `first` is the id in its body, if that is not the
+    /// message's own.
     pub fn push(
         &mut self,
         draft: &Draft<'_>,
@@ -283,7 +287,8 @@ impl Partition {
         Ok(id)
     }
 
-    /// Returns the position of message `id` in `messages`, provided that the given delivery of it is still in flight.
+    /// Returns the position of message `id` in `messages`, provided that the given delivery of it
+    /// is still in flight.
     pub fn in_flight(&self, id: u64, delivery: u32) -> Result<usize, Code> {
         let at = self.find(id).filter(|at| self.messages[*at].sub_queue != SubQueue::Kept);
         let at = at.ok_or(Code::MessageUnknown)?;
@@ -401,8 +406,8 @@ impl Partition {
                 let policy = Policy::only(it.policy).expect("a client wrote it");
                 self.take_policy(incarnation, made, policy);
             }
-            // These requests change nothing, because partitions other than 0 get their policy only through control
-            // messages.
+            // These requests change nothing, because partitions other than 0 get their policy only
+            // through control messages.
             PolicyAction::Open | PolicyAction::Adopt => {}
         }
         Ok(Outcome::Done { token: self.version })
@@ -422,7 +427,8 @@ impl Partition {
         DONE
     }
 
-    /// Applies a tick of a schedule, as proposed by the leader. Each tick pushes at most one message.
+    /// Applies a tick of a schedule, as proposed by the leader. Each tick pushes at most one
+    /// message.
     pub fn fire(
         &mut self,
         tick: ScheduleTick,

@@ -6,8 +6,8 @@ use engine::entry::Entry;
 use engine::machine::Machine;
 use wire::layout::Range;
 
-/// Clones the model. `shadow` is copied through a snapshot, which omits the state machine's list of recent message
-/// transitions. Each partition's `cursor` into that list is therefore reset.
+/// Clones the model. `shadow` is copied through a snapshot, which omits the state machine's list of
+/// recent message transitions. Each partition's `cursor` into that list is therefore reset.
 impl Clone for TopicModel {
     fn clone(&self) -> TopicModel {
         let mut partitions = self.partitions.clone();
@@ -40,7 +40,8 @@ impl TopicModel {
         self.partitions.retain(|place, _| range.contains(&place.name()));
     }
 
-    /// Applies a log entry while the shard is paused for a split. No message changes its state during the pause.
+    /// Applies a log entry while the shard is paused for a split. No message changes its state
+    /// during the pause.
     pub fn step_paused(&mut self, entry: &Entry<'_>) {
         let header = entry.header;
         self.woken.clear();
@@ -48,7 +49,8 @@ impl TopicModel {
         self.note_pages(header.index);
     }
 
-    /// Returns a label for each kind of topic state, paired with true if this shard currently has such state.
+    /// Returns a label for each kind of topic state, paired with true if this shard currently has
+    /// such state.
     pub fn kinds_of_state(&self) -> [(&'static str, bool); 8] {
         let any = |is: &dyn Fn(&Partition) -> bool| self.partitions.values().any(is);
         let is_in_flight = |state| matches!(state, State::InFlight { .. });

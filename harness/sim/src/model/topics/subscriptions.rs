@@ -1,8 +1,10 @@
-//! The model of subscriptions. Each partition of a subscription is a [`Partition`] with all of that model's checks. This file adds:
+//! The model of subscriptions. Each partition of a subscription is a [`Partition`] with all of that
+//! model's checks. This file adds:
 //!
 //! - which subscriptions must get a copy of a message, and when a full one refuses or drops;
 //! - how requests and ended sessions must change the subscriptions of partition 0;
-//! - what the other partitions must have fetched. The model observes their subscriptions, and does not predict them.
+//! - what the other partitions must have fetched. The model observes their subscriptions, and does
+//!   not predict them.
 
 use super::backfill::{Backfill, Source};
 use super::capacity::Room;
@@ -24,7 +26,8 @@ use wire::queues::{
 };
 use wire::{Code, Kind};
 
-/// The number of messages that a send drops from a full subscription at least, if it has that many too many.
+/// The number of messages that a send drops from a full subscription at least, if it has that many
+/// too many.
 const DROPS_MIN: usize = 8;
 
 /// The state of a subscription's partition.
@@ -35,7 +38,8 @@ pub(crate) struct Subscriber {
     filter: Vec<u8>,
     owner: Option<Id>,
     pub backfill: Option<Backfill>,
-    /// The transitions of the current log entry from the first copy on, which the topic's partition has yet to explain.
+    /// The transitions of the current log entry from the first copy on, which the topic's partition
+    /// has yet to explain.
     unexplained: Vec<Transition>,
 }
 
@@ -53,16 +57,19 @@ pub(crate) struct Fan {
     pub told: VecDeque<u64>,
     /// The error of the send that is being checked.
     refused: Option<Code>,
-    /// The policy version with which the partition was created. It must have all older subscriptions before a send.
+    /// The policy version with which the partition was created. It must have all older
+    /// subscriptions before a send.
     pub created: u64,
-    /// The version up to which the partition must have all changes, because it has accepted a send or answered a wait.
+    /// The version up to which the partition must have all changes, because it has accepted a send
+    /// or answered a wait.
     promised: u64,
-    /// For each subscription's index, its version when it last ended here, and the deletion's version if a reply revealed it.
+    /// For each subscription's index, its version when it last ended here, and the deletion's
+    /// version if a reply revealed it.
     ended: BTreeMap<usize, (u64, Option<u64>)>,
     /// True if a subscription with messages ended in the current log entry.
     pub has_lost_messages: bool,
-    /// True if a refused send has just made this subscription drop messages. That can unblock a message group, and a deferred
-    /// job serves its consumer at the next log entry.
+    /// True if a refused send has just made this subscription drop messages. That can unblock a
+    /// message group, and a deferred job serves its consumer at the next log entry.
     pub has_made_room: bool,
 }
 
@@ -73,7 +80,8 @@ impl Fan {
 }
 
 impl Partition {
-    /// The position in a subscription's `transitions` at which the copies of a send or of a backfill begin.
+    /// The position in a subscription's `transitions` at which the copies of a send or of a
+    /// backfill begin.
     fn first_copy(&self, transitions: &[Transition]) -> usize {
         let is_copy = |claim: &Transition| {
             let is_dead = |at: usize| self.messages[at].sub_queue == SubQueue::Dead;
@@ -130,8 +138,8 @@ impl Partition {
         copies > 0 && (stored + copies) as u64 > self.quota
     }
 
-    /// The error if the namespace or a subscription has no room for the copies of `drafts`. If several subscriptions are full,
-    /// any one may decide.
+    /// The error if the namespace or a subscription has no room for the copies of `drafts`. If
+    /// several subscriptions are full, any one may decide.
     pub fn error_if_full(&self, drafts: &[Draft<'_>]) -> Option<Code> {
         if self.exceeds_quota(drafts) {
             return Some(self.when_full(Code::NamespaceFull));
@@ -144,8 +152,8 @@ impl Partition {
         codes.max_by_key(|code| Some(*code) == self.fan.refused)
     }
 
-    /// True if a send may be refused for a reason that the model does not predict: the partition is still fetching its first
-    /// subscriptions, or the topic is beyond its share.
+    /// True if a send may be refused for a reason that the model does not predict: the partition is
+    /// still fetching its first subscriptions, or the topic is beyond its share.
     pub fn may_refuse_send(&self, request: &QueueRequest<'_>, code: Code) -> bool {
         let is_short = matches!(code, Code::QueueMemory | Code::QueueDisk | Code::Busy);
         matches!(request, QueueRequest::QueueSend(_) | QueueRequest::QueueSendKeyed(_))
@@ -153,8 +161,8 @@ impl Partition {
                 || self.fan.is_crowded && is_short)
     }
 
-    /// A message that a unique one conflicts with, if it has a conflict in every subscription that selects it. The receipt
-    /// may name any of them.
+    /// A message that a unique one conflicts with, if it has a conflict in every subscription that
+    /// selects it. The receipt may name any of them.
     pub fn conflict_in_all(&self, draft: &Draft<'_>) -> Option<u64> {
         let all = [self].into_iter().chain(&self.fan.subscriptions).filter(|it| it.selects(draft));
         let conflicts: Option<Vec<_>> = all.map(|it| it.undelivered(draft.group)).collect();
@@ -170,7 +178,8 @@ impl Partition {
         others.flat_map(|it| &it.unexplained).chain(claims.rest).any(|it| it.event == Event::Pushed)
     }
 
-    /// Appends a message to each subscription that selects it. Returns its id, which is `told` unless a transition has it.
+    /// Appends a message to each subscription that selects it. Returns its id, which is `told`
+    /// unless a transition has it.
     pub fn publish(
         &mut self,
         draft: &Draft<'_>,
@@ -205,7 +214,8 @@ impl Partition {
         &mut self.subscriber.as_mut().expect("it is a subscription").unexplained
     }
 
-    /// Appends a message if this subscription selects it, and resolves a conflict of unique messages.
+    /// Appends a message if this subscription selects it, and resolves a conflict of unique
+    /// messages.
     fn offer(
         &mut self,
         draft: &Draft<'_>,
@@ -242,7 +252,8 @@ impl Partition {
 }
 
 impl TopicModel {
-    /// Notes for each partition whether its topic is beyond its share, before a log entry's request is applied.
+    /// Notes for each partition whether its topic is beyond its share, before a log entry's request
+    /// is applied.
     pub(super) fn note_crowding(&mut self) {
         for (place, it) in &mut self.partitions {
             let all = [place.topic()].into_iter().chain(place.topic().subscriptions());
@@ -252,8 +263,8 @@ impl TopicModel {
         }
     }
 
-    /// Checks a log entry's transitions in a topic's partition and its subscriptions. Returns true if one of them explains
-    /// the refusal of the entry's call.
+    /// Checks a log entry's transitions in a topic's partition and its subscriptions. Returns true
+    /// if one of them explains the refusal of the entry's call.
     pub(super) fn check_partition(
         &mut self,
         step: &Step<'_>,
@@ -263,7 +274,8 @@ impl TopicModel {
     ) -> Result<bool, String> {
         let named = |place: Place| move |why| format!("{}: {why}", place.name().escape_ascii());
         let (mut is_refused, mut subscriptions) = (false, Vec::new());
-        // The timers and the subscription's own calls come before the copies of a send, and before a backfill's step.
+        // The timers and the subscription's own calls come before the copies of a send, and before
+        // a backfill's step.
         for (place, rest) in topic.subscriptions().filter_map(|it| Some((it, all.get(&it)?))) {
             let it = self.partitions.get_mut(&place).expect("it has transitions");
             let (before, copies) = rest.split_at(it.first_copy(rest));
@@ -321,8 +333,8 @@ impl TopicModel {
         Ok(is_refused)
     }
 
-    /// Reads the shadow's subscriptions after a log entry, and checks those of partition 0. Adds an order to `step` for each
-    /// that was created or changed, and returns those that have ended.
+    /// Reads the shadow's subscriptions after a log entry, and checks those of partition 0. Adds an
+    /// order to `step` for each that was created or changed, and returns those that have ended.
     pub(super) fn observe_subscriptions(
         &mut self,
         step: &mut Step<'_>,
@@ -401,7 +413,8 @@ impl TopicModel {
         fan.has_lost_messages |= had_messages;
     }
 
-    /// Returns the order that gives a subscription's partition the settings that it is seen to have, unless it has them.
+    /// Returns the order that gives a subscription's partition the settings that it is seen to
+    /// have, unless it has them.
     fn follow_settings(
         &mut self,
         place: Place,
@@ -430,7 +443,8 @@ impl TopicModel {
             "a subscription",
             if it.version == 0 { "is created" } else { "is changed" }.into(),
         ));
-        // A partition other than 0 may first see a later version. `check_subscriptions` allows for that.
+        // A partition other than 0 may first see a later version. `check_subscriptions` allows for
+        // that.
         let incarnation = if it.version == 0 { version } else { it.incarnation };
         let subscriber = it.subscriber.get_or_insert_default();
         if it.version == 0 && from_retained {
@@ -445,7 +459,8 @@ impl TopicModel {
         Ok(Some(Control::Subscribe { incarnation, version, policy, drops_oldest }))
     }
 
-    /// Checks the outcome of a `QueueSubscribe`. Returns the request if it has changed a subscription.
+    /// Checks the outcome of a `QueueSubscribe`. Returns the request if it has changed a
+    /// subscription.
     fn check_subscribe<'a>(
         &mut self,
         step: &Step<'a>,
@@ -486,7 +501,8 @@ impl TopicModel {
 }
 
 impl Step<'_> {
-    /// Checks what is left of a log entry in a subscription's partition, after its topic's partition was checked.
+    /// Checks what is left of a log entry in a subscription's partition, after its topic's
+    /// partition was checked.
     fn end_in_subscription(
         &self,
         it: &mut Partition,
@@ -534,8 +550,8 @@ fn shown(machine: &Machine, place: Place) -> Vec<u8> {
     QueueRows::decode(&body).expect("a machine wrote it").rows.to_vec()
 }
 
-/// Checks each topic's other partitions against partition 0. They may lag, but not behind what they have promised, and not
-/// once the shards are idle.
+/// Checks each topic's other partitions against partition 0. They may lag, but not behind what they
+/// have promised, and not once the shards are idle.
 pub(super) fn check_subscriptions(
     all: &BTreeMap<Place, &Partition>,
     is_idle: bool,

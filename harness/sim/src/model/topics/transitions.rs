@@ -1,6 +1,6 @@
-//! Checks how a log entry changes the states of a topic's messages, for example by a delivery or an ack.
-//! `TopicModel::shadow`, a production state machine, reports these *transitions*. Each must be legal, and every
-//! transition that is due must be reported.
+//! Checks how a log entry changes the states of a topic's messages, for example by a delivery or an
+//! ack. `TopicModel::shadow`, a production state machine, reports these *transitions*. Each must be
+//! legal, and every transition that is due must be reported.
 
 use super::partition::{Breaker, Partition, Receive, State, millis};
 use crate::model::Id;
@@ -22,8 +22,8 @@ pub(crate) struct Claims<'a> {
 }
 
 impl Claims<'_> {
-    /// Finds the receive request that got a delivery. Also returns all of that request's deliveries, and this
-    /// delivery's position among them.
+    /// Finds the receive request that got a delivery. Also returns all of that request's
+    /// deliveries, and this delivery's position among them.
     pub fn receiver(&self, id: u64, number: u32) -> Option<(Receive, &[Receipt], usize)> {
         self.served.iter().find_map(|(by, rows)| {
             Some((*by, &rows[..], rows.iter().position(|it| *it == Receipt { id, number })?))
@@ -43,7 +43,8 @@ impl Claims<'_> {
 }
 
 impl Partition {
-    /// Checks and applies the reported transitions, stopping before the first one that only a request can cause.
+    /// Checks and applies the reported transitions, stopping before the first one that only a
+    /// request can cause.
     pub fn follow(&mut self, claims: &mut Claims<'_>) -> Result<(), String> {
         while let Some(&claim) = claims.rest.first().filter(|it| !is_asked_for(it.event)) {
             claims.rest = &claims.rest[1..];
@@ -129,8 +130,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Checks, after a log entry is applied, that the model explains every reported message transition and expects no
-    /// others.
+    /// Checks, after a log entry is applied, that the model explains every reported message
+    /// transition and expects no others.
     pub fn end_entry(&mut self, claims: &mut Claims<'_>) -> Result<(), String> {
         self.follow(claims)?;
         hold!(
@@ -161,7 +162,8 @@ impl Partition {
         }
     }
 
-    /// Counts a finished delivery towards the circuit breaker's failure rate. Returns true if the breaker is open.
+    /// Counts a finished delivery towards the circuit breaker's failure rate. Returns true if the
+    /// breaker is open.
     pub fn count_for_breaker(&mut self, has_failed: bool) -> bool {
         let (it, policy) = (&mut self.breaker, &self.policy);
         if policy.breaker_percent > 0 && !it.is_open {

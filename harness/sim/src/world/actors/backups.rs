@@ -1,11 +1,12 @@
 //! Takes backups under load and faults, and restores each into a new cluster.
 //!
-//! The actor usually asks a node that believes that it leads, which may be a deposed leader. Sometimes it asks a random
-//! node. It checks that:
+//! The actor usually asks a node that believes that it leads, which may be a deposed leader.
+//! Sometimes it asks a random node. It checks that:
 //!
-//! - A backup is complete, and includes every write that was acknowledged before the backup was requested.
-//! - The restored cluster never reuses a fencing token, id or version that the original cluster issued, even after the
-//!   backup.
+//! - A backup is complete, and includes every write that was acknowledged before the backup was
+//!   requested.
+//! - The restored cluster never reuses a fencing token, id or version that the original cluster
+//!   issued, even after the backup.
 
 use crate::layout::{CLUSTER, EngineId};
 use crate::world::World;
@@ -60,8 +61,8 @@ impl Backups {
         seed % BACKUPS_ONE_IN == BACKUPS_ONE_IN - 1
     }
 
-    /// Returns the generation of the backup connection, or `None` unless it is connected to the given engine and
-    /// incarnation.
+    /// Returns the generation of the backup connection, or `None` unless it is connected to the
+    /// given engine and incarnation.
     pub(in crate::world) fn connected(&self, at: EngineId, incarnation: u64) -> Option<u32> {
         let asked =
             self.asked.as_ref().filter(|asked| (asked.at, asked.incarnation) == (at, incarnation));
@@ -130,8 +131,8 @@ impl World {
             let frame = wire::split(bytes, FRAME_BYTES_MAX).map_err(|e| e.to_string())?;
             let frame = frame.ok_or("half a frame came")?;
             bytes = &bytes[frame.used..];
-            // Ignore replies to an earlier backup's connection. They can still arrive from a node that has since
-            // crashed.
+            // Ignore replies to an earlier backup's connection. They can still arrive from a node
+            // that has since crashed.
             let asked = self.backups.asked.as_mut();
             let Some(asked) = asked.filter(|a| a.conn.generation == generation) else { break };
             match frame.header.kind {
@@ -218,9 +219,9 @@ impl World {
         let origin = Restoration::state(bytes).filter(|_| group != GroupId::META);
         let origin = origin.map(|it| Machine::restore(self.restore_plan(CLUSTER).machine(), it));
         let origin = origin.transpose().map_err(named)?;
-        // If shards have split, the initial shard count may be too small to restore this backup. Double it until the
-        // new cluster has a shard with this number, and at least `modulus` shards. The backed-up shard owns the names
-        // whose hash modulo `modulus` is its number.
+        // If shards have split, the initial shard count may be too small to restore this backup.
+        // Double it until the new cluster has a shard with this number, and at least `modulus`
+        // shards. The backed-up shard owns the names whose hash modulo `modulus` is its number.
         let modulus = origin.as_ref().and_then(Machine::range).map_or(0, |it| it.modulus);
         while restore_plan.shards < modulus.max(group.0) {
             restore_plan.shards *= 2;
@@ -260,8 +261,9 @@ impl World {
     }
 }
 
-/// Checks that a restore makes all in-flight messages ready, and dead-letters none. The check is skipped if the
-/// backed-up state has timers that are already due, because those may still dead-letter messages.
+/// Checks that a restore makes all in-flight messages ready, and dead-letters none. The check is
+/// skipped if the backed-up state has timers that are already due, because those may still
+/// dead-letter messages.
 fn check_messages(origin: &Machine, restored: &Machine) -> Result<(), String> {
     let (before, after) = (origin.status(), restored.status());
     let is_unfinished = origin.next_deadline().is_some_and(|due| due <= origin.clock());

@@ -1,4 +1,5 @@
-//! Lost and damaged disks. These faults occur only in runs with membership changes, which replace the lost replicas.
+//! Lost and damaged disks. These faults occur only in runs with membership changes, which replace
+//! the lost replicas.
 
 use super::reverts::Image;
 use crate::Failure;
@@ -38,19 +39,21 @@ impl Damage {
 }
 
 impl World {
-    /// Destroys or corrupts the disk of node `id`, but only if every Raft group would keep a majority, whichever way
-    /// its pending membership changes end. A node that lost its disk returns as a new node, not as an initial member.
+    /// Destroys or corrupts the disk of node `id`, but only if every Raft group would keep a
+    /// majority, whichever way its pending membership changes end. A node that lost its disk
+    /// returns as a new node, not as an initial member.
     pub(in crate::world) fn lose_disk(&mut self, id: u32) {
         let is_change = |incoming: &Incoming| matches!(incoming, Incoming::Change(..));
         let mut slots = self.nodes.iter().flat_map(|node| &node.slots);
         let asked = slots.any(|slot| slot.inbox.iter().any(is_change));
         let down = self.all().any(|node| !self.is_up(node));
-        // Destroy no further disk if the child of a pending split has already lost a replica. The `SPLIT` entry may
-        // still make the lost replica a member of the child, and a second loss would then leave the child without a
-        // majority.
+        // Destroy no further disk if the child of a pending split has already lost a replica. The
+        // `SPLIT` entry may still make the lost replica a member of the child, and a second loss
+        // would then leave the child without a majority.
         let child = GroupId::of_shard(self.invariants.splits.layout.count());
         let is_child_hurt = self.damage.dead.iter().any(|(group, _)| *group == child);
-        // Concurrent drains can leave two nodes. Every group then shrinks to two voters, and needs both.
+        // Concurrent drains can leave two nodes. Every group then shrinks to two voters, and needs
+        // both.
         let is_needed =
             self.staying_nodes() <= 2 && self.voting_nodes().any(|it| it == NodeId(id + 1));
         if asked
@@ -75,8 +78,8 @@ impl World {
         let incarnations = self.incarnations_of(id);
         let engine = self.layout.draw_engine(id, &mut self.membership);
         let at = EngineId { node: id, engine };
-        // Either corrupt one engine's disk slightly, or replace all of the node's disks. If the corruption affects
-        // durable data, the engine must detect it at startup.
+        // Either corrupt one engine's disk slightly, or replace all of the node's disks. If the
+        // corruption affects durable data, the engine must detect it at startup.
         let corrupts = self.membership.bool();
         if corrupts && self.damage.rng.bool() {
             self.close_wals(id);
@@ -135,12 +138,12 @@ impl World {
         }
     }
 
-    /// True if a group tolerates the loss of node `id`'s replica. Including that replica, at most one voter may be
-    /// lost, and a majority must remain. This is checked in the committed configuration and in each replica's newest
-    /// one.
+    /// True if a group tolerates the loss of node `id`'s replica. Including that replica, at most
+    /// one voter may be lost, and a majority must remain. This is checked in the committed
+    /// configuration and in each replica's newest one.
     ///
-    /// The limit is one voter even in a large group, because a leader may remove a healthy voter before it learns of
-    /// the loss.
+    /// The limit is one voter even in a large group, because a leader may remove a healthy voter
+    /// before it learns of the loss.
     fn tolerates_loss(&self, group: GroupId, id: u32) -> bool {
         let Some(committed) = self.invariants.members(group) else { return false };
         let appended = self.replicas(group).map(|(_, shard)| shard.raft().configuration());
@@ -168,12 +171,13 @@ impl World {
         self.slot_mut(at).disk = Disk::new(seed, segment_bytes);
     }
 
-    /// Handles the result of opening a disk that a fault has corrupted. If the engine detected the damage, it gets an
-    /// empty disk, as in the server. If it opened successfully, this checks that each replica has all durable entries or is known
-    /// to be damaged, and then undoes the corruption.
+    /// Handles the result of opening a disk that a fault has corrupted. If the engine detected the
+    /// damage, it gets an empty disk, as in the server. If it opened successfully, this checks that
+    /// each replica has all durable entries or is known to be damaged, and then undoes the
+    /// corruption.
     ///
-    /// Returns true in both cases, because the disk has changed and must be opened again. Returns false if the disk was
-    /// not corrupted.
+    /// Returns true in both cases, because the disk has changed and must be opened again. Returns
+    /// false if the disk was not corrupted.
     pub(in crate::world) fn on_corrupted(
         &mut self,
         at: EngineId,
@@ -193,7 +197,8 @@ impl World {
             self.damaged += 1;
             self.replace_disk(at);
             match self.layout.engines_of(at.node) {
-                // The node lost its only disk, so it rejoins with a new incarnation, not as an initial member.
+                // The node lost its only disk, so it rejoins with a new incarnation, not as an
+                // initial member.
                 1 => self.nodes[at.node as usize].is_initial = false,
                 _ => self.slot_mut(at).renewed = true,
             }

@@ -1,8 +1,8 @@
 //! Overloads a shard, by writing to its leader in every loop iteration until the leader refuses.
 //!
-//! The writes use an unknown session, so they enter the log but change no state. Usually they use up the log space that
-//! is allowed for client entries, or fill the WAL. This tests that the leader can still append its own entries, such as
-//! those that expire sessions.
+//! The writes use an unknown session, so they enter the log but change no state. Usually they use
+//! up the log space that is allowed for client entries, or fill the WAL. This tests that the leader
+//! can still append its own entries, such as those that expire sessions.
 
 use crate::workload::calls::{Action, Stamp};
 use crate::world::World;
@@ -20,21 +20,22 @@ use wire::limits::FRAME_BYTES_MAX;
 const FLOODER: u32 = 902;
 /// One in this many seeds floods a shard with writes.
 const FLOODS_ONE_IN: u64 = 4;
-/// The value sizes of the large and the small writes, in bytes. A few large writes nearly reach the limit of the
-/// smallest simulated WAL, and small ones then use up the remaining space.
+/// The value sizes of the large and the small writes, in bytes. A few large writes nearly reach the
+/// limit of the smallest simulated WAL, and small ones then use up the remaining space.
 const VALUE_BYTES: [usize; 2] = [4 << 10, 0];
 /// The maximum number of writes of each size in a loop iteration.
 const WRITES_PER_TURN_MAX: u32 = 60;
 /// The number of write floods in a run.
 const FLOODS: u32 = 2;
 
-/// A write flood in progress: an actor sends writes to a shard's leader until its log stops growing.
+/// A write flood in progress: an actor sends writes to a shard's leader until its log stops
+/// growing.
 pub(in crate::world) struct Flood {
     group: GroupId,
     /// The encoded writes, which are sent repeatedly.
     frames: [Vec<u8>; 2],
-    /// The flood's ordinal within the run. It forms the upper 16 bits of `ConnId::generation`, so that two floods never
-    /// use the same connection id.
+    /// The flood's ordinal within the run. It forms the upper 16 bits of `ConnId::generation`, so
+    /// that two floods never use the same connection id.
     number: u32,
     /// The id and incarnation of each node that the flooding actor is connected to.
     connected: Vec<(u32, u64)>,
@@ -83,7 +84,8 @@ impl Flood {
 impl World {
     /// Schedules the write floods, if this simulation seed has any.
     pub(in crate::world) fn schedule_floods(&mut self) {
-        // The flood writes to a key of the native clients, which only a small cluster has in each shard.
+        // The flood writes to a key of the native clients, which only a small cluster has in each
+        // shard.
         let is_small = self.options.shape == Shape::Drawn && self.layout.is_small();
         let is_possible =
             is_small && self.options.has(Feature::Clients) && !self.options.has(Feature::Splits);

@@ -1,8 +1,10 @@
-//! A request fuzzer. It has no client core, and sends valid and invalid requests generated from their declarations.
+//! A request fuzzer. It has no client core, and sends valid and invalid requests generated from
+//! their declarations.
 //!
-//! Each request must be answered exactly once. An invalid one is refused with the code that its validation gives. A valid one gets
-//! the reply that its kind declares, or an error of its family. The fuzzer uses its own names and sessions, so its requests reach
-//! the log without affecting other clients.
+//! Each request must be answered exactly once. An invalid one is refused with the code that its
+//! validation gives. A valid one gets the reply that its kind declares, or an error of its family.
+//! The fuzzer uses its own names and sessions, so its requests reach the log without affecting
+//! other clients.
 
 use crate::layout::EngineId;
 use crate::layout::Layout;
@@ -48,13 +50,14 @@ const NOWHERE: u64 = 50;
 const MILLIS_MAX: u64 = 600;
 
 const NAMES: [&[u8]; 4] = [b"stray/a", b"stray/b", b"stray/{c}/d", b"stray/e"];
-/// The names for topic requests. They are separate from `NAMES`, so that the fuzzer never turns one of its plain queues
-/// into a topic. The reference model treats every queue in `NAMES` as a plain queue.
+/// The names for topic requests. They are separate from `NAMES`, so that the fuzzer never turns one
+/// of its plain queues into a topic. The reference model treats every queue in `NAMES` as a plain
+/// queue.
 const TOPIC_NAMES: [&[u8]; 2] = [b"stray/t", b"stray/{c}/u"];
 const NAME_TOO_LONG: &[u8] = &[b'n'; NAME_BYTES_MAX + 1];
 
-/// Four encoded operation lists: one for a single key, one that may span shards, one that is too long, and one that is
-/// truncated.
+/// Four encoded operation lists: one for a single key, one that may span shards, one that is too
+/// long, and one that is truncated.
 static LISTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
     let list = |keys: &[&[u8]]| {
         let ops = [Op::Add(1), Op::Put(&b"7"[..], Ttl::Ms(MILLIS_MAX), When::Absent), Op::Ttl];
@@ -74,8 +77,8 @@ static LISTS: LazyLock<[Vec<u8>; 4]> = LazyLock::new(|| {
 enum Expected {
     /// The request must be refused with exactly this error code.
     Refusal(Code),
-    /// The reply type declared for the request's kind, or an error that the request's family (such as locks or queues)
-    /// can return.
+    /// The reply type declared for the request's kind, or an error that the request's family (such
+    /// as locks or queues) can return.
     Answer,
 }
 
@@ -83,14 +86,15 @@ enum Expected {
 struct Asked {
     facts: Option<&'static Facts>,
     expected: Expected,
-    /// True if the request is well formed and names the right shard. The engine may still refuse requests of its kind.
+    /// True if the request is well formed and names the right shard. The engine may still refuse
+    /// requests of its kind.
     is_valid: bool,
     /// True if the call was sent again, so this attempt may get no reply.
     is_replaced: bool,
     /// True if the request has a deadline.
     has_deadline: bool,
-    /// True if the body was truncated. `BadMessage` is then an acceptable reply, even if the fuzzer itself can still
-    /// decode the shortened body.
+    /// True if the body was truncated. `BadMessage` is then an acceptable reply, even if the fuzzer
+    /// itself can still decode the shortened body.
     is_cut: bool,
     /// True for a confirmed subscription. Notifications arrive under its request id.
     subscribes: bool,
@@ -102,10 +106,12 @@ pub(in crate::world) struct Fuzzer {
     rng: Random,
     /// True in a run with a rolling upgrade.
     has_older_builds: bool,
-    /// The fuzzer's current connection: the engine, the incarnation of that engine's node, and the connection id.
+    /// The fuzzer's current connection: the engine, the incarnation of that engine's node, and the
+    /// connection id.
     at: Option<(EngineId, u64, ConnId)>,
     generation: u32,
-    /// The id of the last request sent. `before` is the id of the last request sent on the previous connection.
+    /// The id of the last request sent. `before` is the id of the last request sent on the previous
+    /// connection.
     request: u64,
     before: u64,
     sequence: u64,
@@ -137,8 +143,8 @@ impl Fuzzer {
         }
     }
 
-    /// True if a run includes the fuzzer. The model predicts its replies only while no Redis database is converted, and while
-    /// no shard has a number that it uses for an impossible one.
+    /// True if a run includes the fuzzer. The model predicts its replies only while no Redis
+    /// database is converted, and while no shard has a number that it uses for an impossible one.
     pub(in crate::world) fn runs_in(options: &Options, layout: Layout) -> bool {
         let is_predictable = !options.has(Feature::Redis) && u64::from(layout.target) < NOWHERE;
         options.seed.is_multiple_of(FUZZED_ONE_IN)
@@ -247,7 +253,8 @@ impl Fuzzer {
                     let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
                     Some(Code::from_number(error.code).ok_or("an unknown error code")?)
                 }
-                // Some protocol versions report an error as a `DetailedError`, so read the code from that too.
+                // Some protocol versions report an error as a `DetailedError`, so read the code
+                // from that too.
                 DetailedError::KIND => {
                     let error = DetailedError::decode(frame.body).map_err(|e| e.to_string())?;
                     Some(Code::from_number(error.code).ok_or("an unknown error code")?)
@@ -283,7 +290,8 @@ impl Asked {
     fn takes(&self, kind: Kind, code: Option<Code>, has_older_builds: bool) -> bool {
         let Some(facts) = self.facts else { return code == Some(Code::UnknownKind) };
         match (self.expected, code) {
-            // The simulated older build knows neither `CacheDelete` nor the kinds of later feature levels.
+            // The simulated older build knows neither `CacheDelete` nor the kinds of later feature
+            // levels.
             (_, Some(Code::UnknownKind))
                 if has_older_builds
                     && (facts.level > Level::OLDEST.0 || facts.kind() == CacheDelete::KIND) =>
@@ -307,8 +315,9 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
     let of_calls = facts.is_call && matches!(code, SessionUnknown | SequenceStale | StateFull);
     let led = matches!(code, NotLeader | Unavailable | Busy | LevelTooLow);
     match facts.family {
-        // Requests that gateways use may also fail with `OwnerUnknown`, because the fuzzer never names an existing
-        // owner. They may fail with `BadMessage` or `UnknownKind`, because it never encloses a valid request.
+        // Requests that gateways use may also fail with `OwnerUnknown`, because the fuzzer never
+        // names an existing owner. They may fail with `BadMessage` or `UnknownKind`, because it
+        // never encloses a valid request.
         _ if gateways::KINDS.contains(&facts.kind()) => {
             led || of_calls || matches!(code, OwnerUnknown | BadMessage | UnknownKind)
         }
@@ -320,8 +329,9 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
         Family::Lock => {
             let own = matches!(code, LockHeld | LockTimeout | NotHolder | StaleFence | WaitersFull);
             let again = matches!(code, HeldShared | HeldAgain | HeldCounted | Deadlock);
-            // Some kinds have further errors. The fields of a `LockAcquireFor` may be invalid in combination. A
-            // `LockGuarded` encloses random bytes, so any error is accepted. A `LockWatch` may name an unknown session.
+            // Some kinds have further errors. The fields of a `LockAcquireFor` may be invalid in
+            // combination. A `LockGuarded` encloses random bytes, so any error is accepted. A
+            // `LockWatch` may name an unknown session.
             let mixed = match facts.kind() {
                 LockAcquireFor::KIND => code == BadMessage,
                 LockGuarded::KIND => true,
@@ -335,7 +345,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
                 || matches!(code, WeightTooLarge | Taken | NotWaiting)
         }
         Family::Queue if topics::is_topic_request(facts) => {
-            // Randomly generated bytes may be invalid as rows or schedules, so these errors are expected.
+            // Randomly generated bytes may be invalid as rows or schedules, so these errors are
+            // expected.
             let loose = matches!(
                 code,
                 BadMessage | PolicyUnfit | BadSchedule | ScheduleUnknown | SubscriptionUnfit
@@ -349,8 +360,8 @@ fn may_refuse(facts: &Facts, code: Code) -> bool {
         }
         Family::Cache => {
             let of_cache = matches!(code, KeyUnknown | VersionMismatch | OverBudget | NotANumber);
-            // Accept `BadMessage` for these kinds, because the fuzzer's random bytes may be invalid as writes, key
-            // lists or namespaces.
+            // Accept `BadMessage` for these kinds, because the fuzzer's random bytes may be invalid
+            // as writes, key lists or namespaces.
             let loose = [CacheBatch::KIND, CacheRead::KIND, CacheConfigure::KIND];
             let sets_policy = facts.kind() == wire::message::CacheSetPolicy::KIND;
             let mixed = (loose.contains(&facts.kind()) || sets_policy) && code == BadMessage;
@@ -397,8 +408,9 @@ impl<'a> Draw<'a> for Fields<'_> {
             // Admin requests get impossible values, so that they do not change the cluster.
             "node" | "shards" => self.rng.u64(NOWHERE..NOWHERE + 10),
             "engines" => u64::from(engine::limits::ENGINES_MAX) + self.rng.u64(1..11),
-            // Always use 0 as the fencing token. Another value might happen to be the token of one of the fuzzer's
-            // grants. The reference model never learns those tokens, so it could not predict the outcome.
+            // Always use 0 as the fencing token. Another value might happen to be the token of one
+            // of the fuzzer's grants. The reference model never learns those tokens, so it could
+            // not predict the outcome.
             "fence" if [LockTake::KIND, LockHandOver::KIND].contains(&self.kind) => 0,
             "after" if self.kind == wire::message::CacheExecute::KIND => {
                 [min, max][self.rng.usize(..2)]
@@ -419,7 +431,8 @@ impl<'a> Draw<'a> for Fields<'_> {
             "session" if self.rng.u32(..16) > 0 => self.call.session,
             "session" => [0; 16],
             "owner" => [self.rng.u8(..FIRST_SESSION); 16],
-            // Avoid the ids of the clients' near caches. Real ids are random, so no stranger could close one.
+            // Avoid the ids of the clients' near caches. Real ids are random, so no stranger could
+            // close one.
             _ => match self.rng.u8(..) {
                 byte @ 0xa0..=0xaf => [byte + 0x10; 16],
                 byte => [byte; 16],

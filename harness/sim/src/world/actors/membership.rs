@@ -1,11 +1,12 @@
 //! Membership changes, made by an operator and by an adversary.
 //!
-//! The operator adds, drains and forgets nodes, as `tercet cluster` does. The cluster then moves the shards' replicas
-//! by itself.
+//! The operator adds, drains and forgets nodes, as `tercet cluster` does. The cluster then moves
+//! the shards' replicas by itself.
 //!
-//! The adversary asks Raft leaders directly to add, promote or remove members, whatever nodes the meta shard has
-//! assigned to their groups. The groups must then return to their assigned nodes. The adversary gives each new replica
-//! a unique incarnation, because the engine assumes that incarnations are unique.
+//! The adversary asks Raft leaders directly to add, promote or remove members, whatever nodes the
+//! meta shard has assigned to their groups. The groups must then return to their assigned nodes.
+//! The adversary gives each new replica a unique incarnation, because the engine assumes that
+//! incarnations are unique.
 
 use crate::Feature;
 use crate::layout::INITIAL_MEMBERS;
@@ -23,7 +24,8 @@ use wire::message::{NodeAdd, NodeDrain, NodeForget};
 const OPERATOR: u32 = 900;
 /// The leader is partitioned during a learner's promotion with a probability of 1 in this number.
 const PROMOTIONS_CUT_ONE_IN: u32 = 4;
-/// The duration of a targeted network partition of the leader. It is long enough to elect another leader.
+/// The duration of a targeted network partition of the leader. It is long enough to elect another
+/// leader.
 const CUT_OFF: Duration = Duration::from_millis(500);
 
 impl World {
@@ -38,7 +40,8 @@ impl World {
             let id = self.membership.u32(..self.nodes.len() as u32);
             self.operate(id);
         }
-        // Changes are rarer in a run with splits, because a shard cannot split while its members change.
+        // Changes are rarer in a run with splits, because a shard cannot split while its members
+        // change.
         let slowness = if self.options.has(Feature::Splits) { 5 } else { 1 };
         let next = Duration::from_millis(slowness * self.membership.u64(10..120));
         self.schedule(next, Event::ChangeMembers);
@@ -70,7 +73,8 @@ impl World {
                 send(&mut frame, NodeAdd::KIND, |b| add(1).encode(b));
             }
             Some(known) if known.standing == Place::In => {
-                // Two nodes need each other, so a second drain must not leave one whose disk was lost.
+                // Two nodes need each other, so a second drain must not leave one whose disk was
+                // lost.
                 let may_leave_two = self.staying_nodes() <= INITIAL_MEMBERS as usize;
                 if node_count <= INITIAL_MEMBERS as usize || may_leave_two && self.has_lost_member()
                 {
@@ -87,7 +91,8 @@ impl World {
         self.send_as_operator(to, frame);
     }
 
-    /// The number of voting nodes that are left if every drain takes effect that is in some log of the meta shard.
+    /// The number of voting nodes that are left if every drain takes effect that is in some log of
+    /// the meta shard.
     pub(super) fn staying_nodes(&self) -> usize {
         let mut staying = BTreeSet::from_iter(self.voting_nodes());
         for (_, replica) in self.replicas(GroupId::META) {
@@ -137,8 +142,8 @@ impl World {
         let any = members.members()[any];
         let node_count = self.voting_nodes().count();
         let enough = self.voters_of(group, node_count.max(INITIAL_MEMBERS as usize));
-        // `well` is false if a member's data is permanently lost. Remove no voter then: `any` might be a healthy one,
-        // and removing it could leave the group without a working majority.
+        // `well` is false if a member's data is permanently lost. Remove no voter then: `any` might
+        // be a healthy one, and removing it could leave the group without a working majority.
         let well =
             !members.members().iter().any(|m| self.damage.dead.contains(&(group, m.incarnation)));
         let change = match learner {
@@ -158,7 +163,8 @@ impl World {
         self.deliver(self.layout.engine_for(leader, group), Incoming::Change(group, change));
     }
 
-    /// Creates an empty replica on a node outside the group, and asks the leader to add it as a learner.
+    /// Creates an empty replica on a node outside the group, and asks the leader to add it as a
+    /// learner.
     fn join(&mut self, group: GroupId, leader: u32, members: &Configuration) {
         let id = self.membership.u32(..self.nodes.len() as u32);
         let known = members.member(NodeId(id + 1)).is_some();
@@ -185,15 +191,15 @@ impl World {
         self.schedule(CUT_OFF, Event::Cut { blocked: Vec::new(), buffers: false });
     }
 
-    /// Injects a fault during a learner's promotion. It applies if a member is still a learner in the log of the newly
-    /// `elected` leader, but already a voter in another replica's log:
+    /// Injects a fault during a learner's promotion. It applies if a member is still a learner in
+    /// the log of the newly `elected` leader, but already a voter in another replica's log:
     ///
-    /// 1. The leader is cut off from every node except the learner's, so only the learner gets the leader's first
-    ///    entry.
+    /// 1. The leader is cut off from every node except the learner's, so only the learner gets the
+    ///    leader's first entry.
     /// 2. The leader loses its disk.
     ///
-    /// The learner then has the newest log, and refuses to vote for the replicas that need its vote. This tests that
-    /// the group still elects a leader.
+    /// The learner then has the newest log, and refuses to vote for the replicas that need its
+    /// vote. This tests that the group still elects a leader.
     pub(in crate::world) fn aim_at_promotion(&mut self, group: GroupId, elected: u32) {
         let configurations =
             || self.replicas(group).map(|(id, it)| (id, it.raft().configuration()));

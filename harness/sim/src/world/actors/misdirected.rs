@@ -1,6 +1,7 @@
 //! Sends requests to the wrong engine of a node, which real clients never do.
 //!
-//! The reply must name the right engine, and the node to contact if that is known. The request must have no effect.
+//! The reply must name the right engine, and the node to contact if that is known. The request must
+//! have no effect.
 
 use crate::layout::{EngineId, Layout};
 use crate::world::World;
@@ -47,8 +48,8 @@ impl Misdirected {
         let right = layout.engine_for(at.node, group).engine;
         while let Ok(Some(frame)) = wire::split(bytes, FRAME_BYTES_MAX) {
             bytes = &bytes[frame.used..];
-            // Skip the `Welcome`, and late replies to earlier requests. Each request uses its connection's generation
-            // as its id.
+            // Skip the `Welcome`, and late replies to earlier requests. Each request uses its
+            // connection's generation as its id.
             if frame.header.kind == Welcome::KIND
                 || frame.header.request != u64::from(conn.generation)
             {
@@ -65,8 +66,8 @@ impl Misdirected {
             }
             let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
             let code = if error.node > 0 { Code::NotLeader } else { Code::Unavailable };
-            // If engine counts have changed, accept any engine in a redirect to another node. The answering node may
-            // not know that node's latest engine count.
+            // If engine counts have changed, accept any engine in a redirect to another node. The
+            // answering node may not know that node's latest engine count.
             let is_right = error.engine == right
                 || error.node > 0 && error.node != node && layout.has_regrouped();
             if error.code != code.number() || !is_right {

@@ -1,5 +1,5 @@
-//! Simulated actors other than the ordinary clients. Each is enabled only for some seeds, and has its own random number
-//! stream.
+//! Simulated actors other than the ordinary clients. Each is enabled only for some seeds, and has
+//! its own random number stream.
 
 pub(super) mod backups;
 pub(super) mod damage;

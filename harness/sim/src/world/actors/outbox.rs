@@ -12,8 +12,8 @@ use wire::random::Random;
 
 /// In one of this many seeds, cross-shard messages are generated.
 const WRITTEN_ONE_IN: u64 = 2;
-/// The possible limits on a message's padding, in bytes. With the largest limit, one loop iteration can overfill an
-/// outbox.
+/// The possible limits on a message's padding, in bytes. With the largest limit, one loop iteration
+/// can overfill an outbox.
 const BYTES_MAX: [usize; 3] = [0, 64, 12 << 10];
 /// The maximum number of messages that are sent at once.
 const AT_ONCE_MAX: u32 = 12;
@@ -40,8 +40,9 @@ impl World {
         for _ in 0..count {
             self.outbox_count += 1;
             let mut bytes = Vec::new();
-            // Start with tag 0, which no service uses. If the bytes are sent as a probe (an unlogged message between
-            // leaders), the receiving leader then keeps them as unrecognized, and the checker can read them.
+            // Start with tag 0, which no service uses. If the bytes are sent as a probe (an
+            // unlogged message between leaders), the receiving leader then keeps them as
+            // unrecognized, and the checker can read them.
             bytes.put_u8(0);
             bytes.put_u64(self.outbox_count);
             bytes.resize(bytes.len() + self.outbox_rng.usize(..most + 1), 7);

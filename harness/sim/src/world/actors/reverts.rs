@@ -1,8 +1,10 @@
-//! Reverts one node to an image of its disks, as an operator does with a snapshot of a virtual machine.
+//! Reverts one node to an image of its disks, as an operator does with a snapshot of a virtual
+//! machine.
 //!
-//! Raft cannot tolerate a forgotten vote, or an entry that only one node still has. So a node is reverted only within the
-//! terms and memberships of its image, and only if a majority of the others has all of its entries. Its leaders must then
-//! notice the loss and repair it, and must never suspect another node.
+//! Raft cannot tolerate a forgotten vote, or an entry that only one node still has. So a node is
+//! reverted only within the terms and memberships of its image, and only if a majority of the
+//! others has all of its entries. Its leaders must then notice the loss and repair it, and must
+//! never suspect another node.
 
 use crate::layout::EngineId;
 use crate::world::World;
@@ -44,7 +46,8 @@ impl World {
         self.schedule(after, Event::LoseDisk { node: id });
     }
 
-    /// Reverts a node as soon as that is safe. Returns false if the node has no image that it can be reverted to.
+    /// Reverts a node as soon as that is safe. Returns false if the node has no image that it can
+    /// be reverted to.
     pub(super) fn revert(&mut self, id: u32) -> bool {
         let Some(image) = self.damage.image.take_if(|it| it.node == id) else { return false };
         let has_restarted = image.incarnation != self.nodes[id as usize].incarnation;
@@ -78,7 +81,8 @@ impl World {
         engines.flat_map(|(_, engine)| engine.shards()).map(|shard| shard.raft())
     }
 
-    /// Returns `None` unless each replica's term and membership are durable, and the term has a leader.
+    /// Returns `None` unless each replica's term and membership are durable, and the term has a
+    /// leader.
     fn standings(&self, id: u32) -> Option<Vec<Standing>> {
         let standing = |raft: &Raft| {
             let members = raft.configuration();

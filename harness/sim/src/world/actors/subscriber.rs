@@ -1,15 +1,18 @@
-//! Tests how engines serve topology subscriptions, with a slow subscriber that moves from engine to engine.
+//! Tests how engines serve topology subscriptions, with a slow subscriber that moves from engine to
+//! engine.
 //!
-//! The subscriber is a client core that makes no calls: it subscribes, returns credit, and reconnects when its
-//! connection breaks. Credit is the number of notifications that may be unread at once. These rules are checked:
+//! The subscriber is a client core that makes no calls: it subscribes, returns credit, and
+//! reconnects when its connection breaks. Credit is the number of notifications that may be unread
+//! at once. These rules are checked:
 //!
-//! - After a notification, the subscriber's view of the topology equals the engine's view at the time of sending.
+//! - After a notification, the subscriber's view of the topology equals the engine's view at the
+//!   time of sending.
 //! - The engine notifies promptly while the subscriber has credit, and never exceeds that credit.
-//! - A subscriber that reconnects with its cursor, to any node, receives the changes that it missed. On the same
-//!   engine, the subscription resumes from that cursor.
-//! - If the subscriber reads nothing for `NOTIFICATION_READ_MS_MAX` while notifications are pending, the engine must
-//!   end the subscription. It must not do so earlier. The subscriber then gets nothing more until it has read its
-//!   backlog.
+//! - A subscriber that reconnects with its cursor, to any node, receives the changes that it
+//!   missed. On the same engine, the subscription resumes from that cursor.
+//! - If the subscriber reads nothing for `NOTIFICATION_READ_MS_MAX` while notifications are
+//!   pending, the engine must end the subscription. It must not do so earlier. The subscriber then
+//!   gets nothing more until it has read its backlog.
 
 use crate::Failure;
 use crate::clients::driver::moment;
@@ -36,14 +39,15 @@ use wire::topology::{read_placement, write_placement};
 pub(in crate::world) const SUBSCRIBER: u32 = 903;
 /// The subscriber runs in one of this many seeds.
 const WATCHED_ONE_IN: u64 = 8;
-/// The time by which a loop iteration may run later than the wake-up time that the engine requested.
+/// The time by which a loop iteration may run later than the wake-up time that the engine
+/// requested.
 const TURN_LATE_MAX: Duration = Duration::from_millis(1);
 /// One in this many new subscribers does not read from its connection at first.
 const STOPS_ONE_IN: u32 = 3;
 /// How long before the end of fault injection the subscriber may stop reading.
 const STOPS_BEFORE_END: Duration = Duration::from_millis(600);
-/// In one of this many seeds, the subscriber stops reading when the faults end. That is half of the seeds that have a
-/// subscriber.
+/// In one of this many seeds, the subscriber stops reading when the faults end. That is half of the
+/// seeds that have a subscriber.
 const STOPS_AT_END_ONE_IN: u64 = 2 * WATCHED_ONE_IN;
 
 /// A view of the topology: the encoded nodes, and each shard's placement.
@@ -75,7 +79,8 @@ impl View {
     }
 }
 
-/// The checker's model of a subscription, built from the frames that the serving engine receives and sends.
+/// The checker's model of a subscription, built from the frames that the serving engine receives
+/// and sends.
 struct Subscription {
     at: EngineId,
     incarnation: u64,
@@ -91,15 +96,18 @@ struct Subscription {
     unread: VecDeque<u64>,
     /// The time at which the pending notification became due, by the node's clock.
     behind_since: Option<Time>,
-    /// The time at which the subscription stalled, by the node's clock: a notification was due, but the subscriber
-    /// already had the maximum number of unread ones. It is reset when the subscriber reads one. The engine must not
-    /// end the subscription sooner than `NOTIFICATION_READ_MS_MAX` after this time.
+    /// The time at which the subscription stalled, by the node's clock: a notification was due, but
+    /// the subscriber already had the maximum number of unread ones. It is reset when the
+    /// subscriber reads one. The engine must not end the subscription sooner than
+    /// `NOTIFICATION_READ_MS_MAX` after this time.
     ///
-    /// `stuck_still_since` is the same, but is also reset when the topology changes back to the subscriber's view. It
-    /// is used to check that the engine does not end the subscription too late.
+    /// `stuck_still_since` is the same, but is also reset when the topology changes back to the
+    /// subscriber's view. It is used to check that the engine does not end the subscription too
+    /// late.
     stuck_since: Option<Time>,
     stuck_still_since: Option<Time>,
-    /// The time of the first loop iteration by which the engine must have noticed that the subscriber stopped reading.
+    /// The time of the first loop iteration by which the engine must have noticed that the
+    /// subscriber stopped reading.
     stuck_seen_by: Option<Time>,
 }
 
@@ -109,8 +117,8 @@ struct Connection {
     incarnation: u64,
     conn: ConnId,
     link: LinkId,
-    /// The arrival time of the bytes most recently sent on this connection. Bytes sent later must not arrive before
-    /// this time.
+    /// The arrival time of the bytes most recently sent on this connection. Bytes sent later must
+    /// not arrive before this time.
     arrives: Time,
 }
 
@@ -118,8 +126,8 @@ struct Connection {
 struct Watcher {
     core: Core<ClientRequest>,
     connections: Vec<Connection>,
-    /// True if the client reads its notifications. If false, the client ignores them until the engine ends the stalled
-    /// subscription, and then starts reading.
+    /// True if the client reads its notifications. If false, the client ignores them until the
+    /// engine ends the stalled subscription, and then starts reading.
     reads: bool,
     /// The unread notification: its subscription and cursor.
     left: Option<(SubscriptionId, u64)>,
@@ -131,12 +139,13 @@ pub(in crate::world) struct Subscriber {
     watcher: Option<Watcher>,
     subscription: Option<Subscription>,
     generation: u32,
-    /// For each cursor, the topology view that it stands for, and the engine and node incarnation that sent that view.
+    /// For each cursor, the topology view that it stands for, and the engine and node incarnation
+    /// that sent that view.
     known: BTreeMap<u64, (EngineId, u64, View)>,
     /// The cursor of the last notification received.
     cursor: u64,
-    /// The serving engine's view of the topology when it produced its latest output. It is captured at the end of each
-    /// loop iteration, before the engine's background work.
+    /// The serving engine's view of the topology when it produced its latest output. It is captured
+    /// at the end of each loop iteration, before the engine's background work.
     engine_view: View,
     /// The number of notifications sent.
     pub(in crate::world) notifications: u64,
@@ -203,7 +212,8 @@ impl Subscriber {
         }
     }
 
-    /// Checks an engine's output to the subscriber. Returns the connection's generation and the earliest arrival time.
+    /// Checks an engine's output to the subscriber. Returns the connection's generation and the
+    /// earliest arrival time.
     ///
     /// # Errors
     /// The output breaks one of the rules in this module's header.
@@ -309,8 +319,8 @@ impl Subscriber {
 
 /// Drops the bytes before the last `Welcome` frame, because they belong to an earlier connection.
 ///
-/// A paused engine may see the subscriber's old connection close and its new one open in one iteration. A real node
-/// keeps the output of the two separate, but here they share a buffer.
+/// A paused engine may see the subscriber's old connection close and its new one open in one
+/// iteration. A real node keeps the output of the two separate, but here they share a buffer.
 pub(in crate::world) fn drop_stale_output(bytes: &mut Vec<u8>) {
     let (mut at, mut last) = (0, 0);
     while let Ok(Some(frame)) = wire::split(&bytes[at..], FRAME_BYTES_MAX) {
@@ -351,7 +361,8 @@ impl Subscription {
         self.asked.credit as usize
     }
 
-    /// Checks that the engine ended the subscription with the right error, and not before the timeout.
+    /// Checks that the engine ended the subscription with the right error, and not before the
+    /// timeout.
     fn is_cut_off(&mut self, now: Time, frame: &Frame<'_>) -> Result<(), String> {
         let error = Error::decode(frame.body).map_err(|e| e.to_string())?;
         if Code::from_number(error.code) != Some(Code::PushesUnread) {
@@ -365,12 +376,14 @@ impl Subscription {
         Ok(())
     }
 
-    /// True if the engine should by now have ended the subscription, because the subscriber has stopped reading.
-    /// `is_fine` means that nothing is stalled: the subscriber is up to date, or has credit for another notification.
+    /// True if the engine should by now have ended the subscription, because the subscriber has
+    /// stopped reading. `is_fine` means that nothing is stalled: the subscriber is up to date, or
+    /// has credit for another notification.
     ///
-    /// The engine polls the topology every `POLL_EVERY`, so it sees a change late, or misses one that is soon undone.
-    /// The timeout is therefore counted from the first loop iteration that runs at least `POLL_EVERY` after the
-    /// subscription stalled. If the node is paused, that iteration may come much later.
+    /// The engine polls the topology every `POLL_EVERY`, so it sees a change late, or misses one
+    /// that is soon undone. The timeout is therefore counted from the first loop iteration that
+    /// runs at least `POLL_EVERY` after the subscription stalled. If the node is paused, that
+    /// iteration may come much later.
     fn is_stuck_too_long(&mut self, now: Time, is_fine: bool) -> bool {
         if !self.is_active {
             return false;
@@ -393,7 +406,8 @@ impl Subscription {
 }
 
 impl World {
-    /// Runs one step of the subscriber. Sometimes its connections break, or a new client continues from its cursor.
+    /// Runs one step of the subscriber. Sometimes its connections break, or a new client continues
+    /// from its cursor.
     pub(in crate::world) fn subscribe(&mut self) {
         let again = Duration::from_millis(self.subscriber.rng.u64(50..400));
         self.schedule(again, Event::Subscribe);
@@ -423,7 +437,8 @@ impl World {
         self.drain_subscriber();
     }
 
-    /// Starts a new subscribing client that resumes from the last cursor, at either the same engine or another one.
+    /// Starts a new subscribing client that resumes from the last cursor, at either the same engine
+    /// or another one.
     fn begin_to_watch(&mut self, stops: bool) {
         self.break_subscriber_links(|_, _| true);
         let now = moment(self.now);
@@ -447,25 +462,25 @@ impl World {
             seed: subscriber.rng.id(),
         };
         let mut core = Core::new(now, settings);
-        // The subscription keeps its engine index when it moves to another node. If engine counts change in this run,
-        // use engine 0, which every node has.
+        // The subscription keeps its engine index when it moves to another node. If engine counts
+        // change in this run, use engine 0, which every node has.
         let feed = Feed::Topology { engine: if self.regroups.is_some() { 0 } else { at.engine } };
         core.subscribe(now, feed, subscriber.cursor, credit);
         subscriber.watcher =
             Some(Watcher { core, connections: Vec::new(), reads: !stops, left: None });
     }
 
-    /// True if the subscriber should stop reading notifications now. In some seeds it stops shortly before fault
-    /// injection ends, so that the engine's timeout for unread notifications expires when faults no longer break the
-    /// connection.
+    /// True if the subscriber should stop reading notifications now. In some seeds it stops shortly
+    /// before fault injection ends, so that the engine's timeout for unread notifications expires
+    /// when faults no longer break the connection.
     fn subscriber_stops_at_end(&self) -> bool {
         let soon = self.now + STOPS_BEFORE_END >= Time(0) + self.options.faulty();
         let stops = self.options.seed % STOPS_AT_END_ONE_IN < WATCHED_ONE_IN;
         soon && stops && self.is_faulty()
     }
 
-    /// True while the subscriber waits for the engine to end its stalled subscription, or for the subscription to
-    /// resume.
+    /// True while the subscriber waits for the engine to end its stalled subscription, or for the
+    /// subscription to resume.
     pub(in crate::world) fn subscriber_waits(&self) -> bool {
         let subscription = self.subscriber.subscription.as_ref();
         let current =
@@ -620,8 +635,8 @@ mod tests {
 
     const REQUEST: u64 = 5;
 
-    /// Builds a subscription with one unread notification and no credit. Its view of the topology has been outdated
-    /// since the time `since`.
+    /// Builds a subscription with one unread notification and no credit. Its view of the topology
+    /// has been outdated since the time `since`.
     fn stuck(since: Time) -> Subscription {
         let conn = ConnId { index: SUBSCRIBER, generation: 1 };
         let asked = Watch { cursor: 0, credit: 1 };

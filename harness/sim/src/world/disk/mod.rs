@@ -3,8 +3,8 @@
 //! A crash can tear only two kinds of write:
 //!
 //! - A WAL write keeps a random subset of its 4 KiB pages.
-//! - A write to a copy of the *high-water mark* keeps a random prefix. The mark records, outside the WAL's segments,
-//!   how far the WAL has reached, so that recovery can detect a lost segment.
+//! - A write to a copy of the *high-water mark* keeps a random prefix. The mark records, outside
+//!   the WAL's segments, how far the WAL has reached, so that recovery can detect a lost segment.
 
 mod rot;
 
@@ -30,13 +30,14 @@ const PAGE: usize = 4096;
 const SNAPSHOT_PIECE: usize = 16 << 10;
 /// The number of WAL segments in a fresh data directory.
 const SEGMENTS_FIRST: u32 = 2;
-/// One in this many disks starts with zero-filled segments, like a data directory created by an older release.
+/// One in this many disks starts with zero-filled segments, like a data directory created by an
+/// older release.
 const FILLED_ONE_IN: u64 = 4;
-/// Before one in this many writes, the disk saves a copy of the segment, so that a fault can later roll the segment
-/// back.
+/// Before one in this many writes, the disk saves a copy of the segment, so that a fault can later
+/// roll the segment back.
 const COPIED_ONE_IN: u32 = 40;
-/// If the last WAL batch is a single page, one in this many injected corruptions writes that page to the wrong
-/// location.
+/// If the last WAL batch is a single page, one in this many injected corruptions writes that page
+/// to the wrong location.
 const LAST_MISDIRECTED_ONE_IN: u32 = 4;
 
 /// A corrupted range, with its original bytes.
@@ -95,18 +96,20 @@ pub struct Disk {
     saving: BTreeMap<(GroupId, Index), Vec<u8>>,
     /// The last write that was synced.
     last: Option<Write>,
-    /// True from an orderly stop until the next start. Damage to the end of the WAL must then be detected too.
+    /// True from an orderly stop until the next start. Damage to the end of the WAL must then be
+    /// detected too.
     is_closed: bool,
     /// The corrupted ranges, oldest first.
     corruptions: Vec<Corruption>,
     /// The slots of the WAL segments whose files a fault has deleted.
     gone: BTreeSet<u32>,
-    /// The slot and earlier contents of one WAL segment, kept so that a fault can roll the segment back.
+    /// The slot and earlier contents of one WAL segment, kept so that a fault can roll the segment
+    /// back.
     older: Option<(u32, Vec<u8>)>,
     /// An earlier version of the high-water mark.
     older_high_water: Option<Vec<u8>>,
-    /// Snapshots whose file was replaced by an older one. The engine detects this from the file's header, and treats
-    /// the snapshot as missing.
+    /// Snapshots whose file was replaced by an older one. The engine detects this from the file's
+    /// header, and treats the snapshot as missing.
     replaced: Vec<(GroupId, Index)>,
     rot: Option<Rot>,
     /// True if a bit has flipped since the engine started.
@@ -144,7 +147,8 @@ impl Disk {
         }
     }
 
-    /// Opens an engine on the durable contents, erases torn writes, and saves the high-water mark, as the server does.
+    /// Opens an engine on the durable contents, erases torn writes, and saves the high-water mark,
+    /// as the server does.
     pub fn open(
         &mut self,
         config: EngineConfig,
@@ -157,8 +161,8 @@ impl Disk {
         for (slot, bytes) in &self.segments {
             match self.gone.contains(slot) {
                 false => segments.push((*slot, bytes)),
-                // If fewer than `SEGMENTS_FIRST` files remain, the server recreates them, so present the deleted one as
-                // blank.
+                // If fewer than `SEGMENTS_FIRST` files remain, the server recreates them, so
+                // present the deleted one as blank.
                 true if few => segments.push((*slot, &blank)),
                 true => {}
             }
@@ -214,8 +218,8 @@ impl Disk {
         self.is_closed = true;
     }
 
-    /// Redistributes the WALs, snapshots and page files of `old` over `engines` new disks, as the server does when a
-    /// node's engine count changes.
+    /// Redistributes the WALs, snapshots and page files of `old` over `engines` new disks, as the
+    /// server does when a node's engine count changes.
     pub(super) fn regroup(
         record: &NodeRecord,
         old: &[&Disk],
@@ -317,7 +321,8 @@ impl Disk {
     pub fn remove_unreferenced(&mut self, engine: &Engine) {
         let loaded = || engine.shards().iter().map(|it| (it.group(), it.snapshot_index()));
         self.snapshots.retain(|name, _| loaded().any(|it| it == *name));
-        // An empty file with a wrong checksum takes the place of a damaged snapshot, until the engine drops it.
+        // An empty file with a wrong checksum takes the place of a damaged snapshot, until the
+        // engine drops it.
         for replica in engine.damaged() {
             self.snapshots.insert((replica.group, replica.snapshot), Vec::new());
             self.sums.insert((replica.group, replica.snapshot), 1);
@@ -337,7 +342,8 @@ impl Disk {
         self.writing = Some(write);
     }
 
-    /// Completes the pending disk operation: either a WAL write, or the write of one copy of the high-water mark.
+    /// Completes the pending disk operation: either a WAL write, or the write of one copy of the
+    /// high-water mark.
     pub fn finish_write(&mut self, bytes: &[u8]) -> Progress {
         if let Some(high_water_write) = &mut self.high_water_write {
             let copy = &mut self.high_water_copies[high_water_write.copies];
@@ -365,7 +371,8 @@ impl Disk {
         Progress::HighWater
     }
 
-    /// Starts to zero-fill a segment. As on a real node, the slot has no file until the zero-filling ends.
+    /// Starts to zero-fill a segment. As on a real node, the slot has no file until the
+    /// zero-filling ends.
     pub fn begin_segment(&mut self, slot: u32) {
         self.segments.remove(&slot);
         self.refresh(File::Segment(slot), 0..usize::MAX);
@@ -401,14 +408,17 @@ impl Disk {
         assert!(dropped.is_some(), "a snapshot is dropped once, and after it was begun");
     }
 
-    /// Injects one of the following corruptions at random. Returns false if the disk has no data yet.
+    /// Injects one of the following corruptions at random. Returns false if the disk has no data
+    /// yet.
     ///
-    /// - A bit flips or a page is zeroed. The last WAL batch is spared, because damage there looks like a torn write.
-    /// - A page is written to the wrong place. This may hit the last batch, because recovery can find the misplaced
-    ///   page.
+    /// - A bit flips or a page is zeroed. The last WAL batch is spared, because damage there looks
+    ///   like a torn write.
+    /// - A page is written to the wrong place. This may hit the last batch, because recovery can
+    ///   find the misplaced page.
     /// - An older snapshot replaces a newer one.
     /// - A whole file is deleted, zeroed or rolled back.
-    /// - After an orderly stop, the last batch is not spared, and the last few batches may be zeroed.
+    /// - After an orderly stop, the last batch is not spared, and the last few batches may be
+    ///   zeroed.
     pub fn corrupt(&mut self) -> bool {
         let places = self.places();
         if places.is_empty() {
@@ -452,7 +462,8 @@ impl Disk {
         self.overwrite(File::Segment(last.slot), start, vec![0; end - start]);
     }
 
-    /// Zeroes the last batch for good. Returns false if recovery would notice that, because the batch opened a segment.
+    /// Zeroes the last batch for good. Returns false if recovery would notice that, because the
+    /// batch opened a segment.
     pub fn lose_last_batch(&mut self) -> bool {
         let Some(last) = self.last.take().filter(|it| it.offset > 0) else { return false };
         self.bytes(File::Segment(last.slot))[last.offset as usize..][..last.length].fill(0);
@@ -464,8 +475,9 @@ impl Disk {
         self.replaced.extend(self.snapshots.keys().filter(|(of, _)| *of == group));
     }
 
-    /// Deletes, zeroes or rolls back one file: a WAL segment, or a copy of the WAL's high-water mark. Half of the
-    /// segments that are deleted or zeroed are the newest one, and the rest are chosen at random.
+    /// Deletes, zeroes or rolls back one file: a WAL segment, or a copy of the WAL's high-water
+    /// mark. Half of the segments that are deleted or zeroed are the newest one, and the rest are
+    /// chosen at random.
     fn lose_file(&mut self) {
         let newest = self.last.as_ref().map(|last| last.slot);
         let slots: Vec<u32> = self.segments.keys().copied().collect();
@@ -476,10 +488,11 @@ impl Disk {
             2..=3 => self.overwrite(File::Segment(slot), 0, vec![0; self.segment_bytes]),
             4 => {
                 let seed = |bytes: &[u8]| batch::claim(bytes, 0).map(|batch| batch.seed);
-                // Roll a segment file back to the copy in `older`, but only if recovery can detect that. After a
-                // crash, it cannot detect that the newest segment has lost its last batches, because no later batch proves
-                // that they existed. So roll that file back only if the copy holds a previous segment, from before the file
-                // was reused. Such a copy has a different `seed` in its batch headers.
+                // Roll a segment file back to the copy in `older`, but only if recovery can detect
+                // that. After a crash, it cannot detect that the newest segment has lost its last
+                // batches, because no later batch proves that they existed. So roll that file back
+                // only if the copy holds a previous segment, from before the file was reused. Such
+                // a copy has a different `seed` in its batch headers.
                 let noticed = |(slot, bytes): &(u32, Vec<u8>)| {
                     self.is_closed
                         || Some(*slot) != newest
@@ -500,7 +513,8 @@ impl Disk {
         }
     }
 
-    /// Undoes a corruption, except that the snapshots of the engine's damaged replicas stay unreadable.
+    /// Undoes a corruption, except that the snapshots of the engine's damaged replicas stay
+    /// unreadable.
     pub fn undo_corruption(&mut self, engine: &Engine) {
         for replica in engine.damaged() {
             self.sums.remove(&(replica.group, replica.snapshot));
@@ -512,7 +526,8 @@ impl Disk {
         }
     }
 
-    /// Returns the byte ranges that a fault may corrupt: the snapshots, and all WAL batches but the last one before a crash.
+    /// Returns the byte ranges that a fault may corrupt: the snapshots, and all WAL batches but the
+    /// last one before a crash.
     fn places(&self) -> Vec<Extent> {
         let mut places = Vec::new();
         for (slot, segment) in &self.segments {
@@ -540,8 +555,8 @@ impl Disk {
         last.is_none_or(|last| !self.is_closed && last.slot == slot && offset as u64 >= last.offset)
     }
 
-    /// Simulates a misdirected write. The page overwrites another page, and its intended location gets stale contents.
-    /// Half of the time the offset is right, and only the file is random.
+    /// Simulates a misdirected write. The page overwrites another page, and its intended location
+    /// gets stale contents. Half of the time the offset is right, and only the file is random.
     fn misdirect(&mut self, slot: u32, page: usize) {
         let file = File::Segment(slot);
         let written = self.bytes(file)[page..page + PAGE].to_vec();
@@ -553,8 +568,8 @@ impl Disk {
         };
         let (victim, before) = (elsewhere(), elsewhere());
         if self.is_last(victim.0, victim.1) && !self.is_last(slot, page) {
-            // The misdirected page would land in or after the last batch, where recovery cannot tell damage from a torn
-            // write. Only zero the page's intended location instead.
+            // The misdirected page would land in or after the last batch, where recovery cannot
+            // tell damage from a torn write. Only zero the page's intended location instead.
             return self.overwrite(file, page, vec![0; PAGE]);
         }
         let before = self.segments[&before.0][before.1..before.1 + PAGE].to_vec();

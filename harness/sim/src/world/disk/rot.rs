@@ -1,6 +1,7 @@
 //! Bit rot under a running engine, which scrubbing must find and repair.
 //!
-//! Only scrubbing and its checker see the flipped bit. A restart forgets it, because other faults cover damage at startup.
+//! Only scrubbing and its checker see the flipped bit. A restart forgets it, because other faults
+//! cover damage at startup.
 
 use super::{Disk, Extent, File, PAGE};
 use engine::cluster::regroup::WalShape;

@@ -46,7 +46,8 @@ impl Member {
         }
     }
 
-    /// Starts the engine from its disk, and connects the client. No write is torn, because none spans a step.
+    /// Starts the engine from its disk, and connects the client. No write is torn, because none
+    /// spans a step.
     pub(super) fn open(&mut self, now: Time) -> Result<(), String> {
         self.config.seed += 1 << 8;
         (self.start_at, self.effects) = (Time::MAX, Effects::default());

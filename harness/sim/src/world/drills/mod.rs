@@ -1,5 +1,5 @@
-//! Drills: faults that lose data or fork a history, which the checkers of the main run cannot follow. Each runs on a
-//! separate small cluster, after the main run of some seeds.
+//! Drills: faults that lose data or fork a history, which the checkers of the main run cannot
+//! follow. Each runs on a separate small cluster, after the main run of some seeds.
 
 mod member;
 mod pages;

@@ -1,11 +1,12 @@
 //! Drills with permanent damage to page files, which store the bodies of queued messages.
 //!
-//! - *Bit rot*: a page is damaged on every node, or the only node with an intact copy is down. Consumers must get all
-//!   messages of the other pages. A message may be lost only if no intact copy remains, and the loss must be logged and
-//!   counted.
-//! - *Recovery*: the cluster dies while its nodes' logs differ in length and contents. It is rebuilt from the data of
-//!   two nodes, the *survivors*, whose pages are damaged. No recovered body may be wrong, every body that either
-//!   survivor has intact must be kept, and lost bodies must be reported.
+//! - *Bit rot*: a page is damaged on every node, or the only node with an intact copy is down.
+//!   Consumers must get all messages of the other pages. A message may be lost only if no intact
+//!   copy remains, and the loss must be logged and counted.
+//! - *Recovery*: the cluster dies while its nodes' logs differ in length and contents. It is
+//!   rebuilt from the data of two nodes, the *survivors*, whose pages are damaged. No recovered
+//!   body may be wrong, every body that either survivor has intact must be kept, and lost bodies
+//!   must be reported.
 
 use super::rig::{GROUP, Rig};
 use crate::workload::coverage::Coverage;
@@ -25,8 +26,9 @@ const PLACES_MAX: usize = 64;
 /// Payloads, by page and position within the page.
 type Payloads = BTreeMap<(u64, usize), Vec<u8>>;
 
-/// Builds a push with a unique payload. All payloads have the same size. If two nodes' logs diverge, their page files
-/// then have different bodies at the same offsets, which recovery must not mix up.
+/// Builds a push with a unique payload. All payloads have the same size. If two nodes' logs
+/// diverge, their page files then have different bodies at the same offsets, which recovery must
+/// not mix up.
 fn push_of<'a>(rig: &mut Rig, payload: &'a mut Vec<u8>) -> QueuePush<'a> {
     *payload = format!("{:040}", rig.rng.u64(..)).into_bytes();
     QueuePush { call: Call::NONE, priority: 0, name: QUEUES[rig.rng.usize(..2)], payload }
@@ -44,8 +46,8 @@ fn fill(rig: &mut Rig, count: u32) -> Result<BTreeMap<u64, Vec<u8>>, String> {
     Ok(pushed)
 }
 
-/// Pops and acks a message, and returns its id and payload. `None` if the queue was empty, or if the delivery ended
-/// while its page was being loaded.
+/// Pops and acks a message, and returns its id and payload. `None` if the queue was empty, or if
+/// the delivery ended while its page was being loaded.
 fn consume(rig: &mut Rig, name: &[u8]) -> Result<Option<(u64, Vec<u8>)>, String> {
     let body =
         match rig.call(QueuePop { call: Call::NONE, wait_ms: 0, visibility_ms: 1_500, name })? {
@@ -87,9 +89,9 @@ pub(super) fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
             rig.files(at).insert(name, file);
         }
     }
-    // If one node (`spared`) has an intact copy, keep it down for longer than the timeout for declaring a page lost.
-    // The cluster must wait for that node instead of dropping the page's messages. If no node was spared, restart a
-    // random one.
+    // If one node (`spared`) has an intact copy, keep it down for longer than the timeout for
+    // declaring a page lost. The cluster must wait for that node instead of dropping the page's
+    // messages. If no node was spared, restart a random one.
     let (away, after, lasts) = match spared {
         Some(spared) => (spared, 0, 8_000),
         None => (rig.rng.usize(..nodes), rig.rng.u64(..6_000), rig.rng.u64(20..1_500)),
@@ -129,16 +131,18 @@ pub(super) fn rot(mut rig: Rig, cells: &mut Coverage) -> Result<(), String> {
     Ok(())
 }
 
-/// The data salvaged from a surviving node: its state with all entries applied, and its page files by number.
+/// The data salvaged from a surviving node: its state with all entries applied, and its page files
+/// by number.
 struct Survivor {
     state: Salvaged,
     files: BTreeMap<u64, Vec<u8>>,
 }
 
-/// Runs a workload, and returns the salvaged states of two of the three nodes, as if the cluster had then died.
+/// Runs a workload, and returns the salvaged states of two of the three nodes, as if the cluster
+/// had then died.
 ///
-/// The first of the two is partitioned midway, so its log is outdated. If it was the leader, its log also has pushes
-/// that no other node got.
+/// The first of the two is partitioned midway, so its log is outdated. If it was the leader, its
+/// log also has pushes that no other node got.
 fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
     let count = rig.rng.u32(10..40);
     fill(&mut rig, count)?;
@@ -149,9 +153,9 @@ fn survivors(mut rig: Rig) -> Result<Vec<Survivor>, String> {
         let push = push_of(&mut rig, &mut payload);
         rig.post(behind, push);
     }
-    // Consume no, few or many messages, which the partitioned node `behind` does not see. Consuming many empties the
-    // page that is still being filled, so the pushes below reuse it. The two returned nodes then have different bodies
-    // under the same page number.
+    // Consume no, few or many messages, which the partitioned node `behind` does not see. Consuming
+    // many empties the page that is still being filled, so the pushes below reuse it. The two
+    // returned nodes then have different bodies under the same page number.
     for _ in 0..[0, 4, 40][rig.rng.usize(..3)] {
         QUEUES.iter().try_for_each(|queue| consume(&mut rig, queue).map(drop))?;
     }

@@ -1,8 +1,10 @@
 //! Drills in which replicas lose or change what they stored.
 //!
-//! - *A reverted majority*: the intact node must keep its committed entries. No fence may repeat unless it reports them.
+//! - *A reverted majority*: the intact node must keep its committed entries. No fence may repeat
+//!   unless it reports them.
 //! - *A sole voter* loses the last batch of its WAL. No fence may repeat.
-//! - *A diverged replica* must stop leading and serving, and be rebuilt only while the others form a majority.
+//! - *A diverged replica* must stop leading and serving, and be rebuilt only while the others form
+//!   a majority.
 
 use super::rig::{GROUP, Rig};
 use crate::workload::coverage::Coverage;
@@ -57,9 +59,11 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
     rig.pass(SETTLES)?;
     let (commit, entry) = last_committed(&rig, intact);
 
-    // Histories with equal terms differ only in the one entry that a leader repeats, so that must not be lost.
+    // Histories with equal terms differ only in the one entry that a leader repeats, so that must
+    // not be lost.
     rig.is_lossy = false;
-    // The intact node either takes part in the next election, or returns when the others have written on.
+    // The intact node either takes part in the next election, or returns when the others have
+    // written on.
     let is_away = rig.rng.bool();
     rig.members[intact].is_cut_off = is_away;
     for (at, image) in reverted.into_iter().zip(images) {
@@ -76,7 +80,8 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
     after.extend(acquire(&mut rig, 5)?);
     rig.pass(SETTLES)?;
 
-    // In a repeated term, a leader's append can continue the intact log exactly. Then only the state check notices.
+    // In a repeated term, a leader's append can continue the intact log exactly. Then only the
+    // state check notices.
     if is_away && are_equally_long && rig.members[intact].set_aside > 0 {
         return Ok(());
     }
@@ -86,7 +91,8 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
     let leader = rig.leader().ok_or("the shard has no leader")?;
     if entry_at(&rig, leader, commit) == entry {
         cells.add("a reverted majority", "is refilled");
-        // The intact node may have won an election after the others had written. Then one of those has the lost writes.
+        // The intact node may have won an election after the others had written. Then one of those
+        // has the lost writes.
         let is_reported = reverted.iter().any(|at| rig.shard(*at).raft().conflict().is_some());
         hold!(
             is_reported || after.iter().min() > before.iter().max(),
@@ -98,7 +104,8 @@ pub(super) fn revert_majority(mut rig: Rig, cells: &mut Coverage) -> Result<(), 
     check_conflict_lasts(&mut rig, intact)
 }
 
-/// Checks that the intact node reports a conflict, and keeps its state although the others can only send it a snapshot.
+/// Checks that the intact node reports a conflict, and keeps its state although the others can only
+/// send it a snapshot.
 fn check_conflict_lasts(rig: &mut Rig, intact: usize) -> Result<(), String> {
     let is_reported = |rig: &Rig| rig.shard(intact).status(rig.now).conflict.is_some();
     hold!(is_reported(rig), "acknowledged writes are lost, and the intact node is silent");

@@ -1,4 +1,5 @@
-//! The cluster for the drills: one shard, real engines, instantaneous disks, a lossy network and one client.
+//! The cluster for the drills: one shard, real engines, instantaneous disks, a lossy network and
+//! one client.
 
 use super::member::Member;
 use engine::effects::Note;
@@ -91,7 +92,8 @@ impl Rig {
         self.answers.remove(&self.requests).is_some_and(|(kind, _)| kind != Error::KIND)
     }
 
-    /// Returns the index of the shard's leader, ignoring nodes that are stopped or cut off from the network.
+    /// Returns the index of the shard's leader, ignoring nodes that are stopped or cut off from the
+    /// network.
     pub(super) fn leader(&self) -> Option<usize> {
         let is_there = |at: &usize| self.replica(*at).is_some() && !self.members[*at].is_cut_off;
         let leaders = (0..self.members.len()).filter(is_there);
@@ -110,7 +112,8 @@ impl Rig {
         self.send(to, &request);
     }
 
-    /// Sends a call to the leader, retrying until the call has an outcome. Returns the reply's body, or the refusal.
+    /// Sends a call to the leader, retrying until the call has an outcome. Returns the reply's
+    /// body, or the refusal.
     pub(super) fn call<'a>(
         &mut self,
         request: impl Into<Request<'a>>,
@@ -189,7 +192,8 @@ impl Rig {
         Ok(())
     }
 
-    /// Ends the isolation of node `at`. Its links are new, because a connection never loses frames without breaking.
+    /// Ends the isolation of node `at`. Its links are new, because a connection never loses frames
+    /// without breaking.
     pub(super) fn reconnect(&mut self, at: usize) {
         self.frames.retain(|(from, to, _)| *from != at && *to != at);
         self.members[at].is_cut_off = false;

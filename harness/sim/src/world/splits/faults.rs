@@ -17,8 +17,9 @@ enum Fault {
     Partition,
     /// One engine is paused on the node that advanced the split.
     Stall,
-    /// A node crashes, other than the one that has just performed a step of the split. It stays down long enough for
-    /// the leaders to discard the log entries that it lacks, so that it must catch up from a snapshot.
+    /// A node crashes, other than the one that has just performed a step of the split. It stays
+    /// down long enough for the leaders to discard the log entries that it lacks, so that it must
+    /// catch up from a snapshot.
     Absence,
     /// Some node loses its disk.
     DiskLoss,
@@ -26,7 +27,8 @@ enum Fault {
     Move,
 }
 
-/// All faults that can target a split. The last two need spare nodes, which exist only in runs with membership changes.
+/// All faults that can target a split. The last two need spare nodes, which exist only in runs with
+/// membership changes.
 const FAULTS: [Fault; 7] = {
     use Fault::*;
     [Crash, Outage, Partition, Stall, Absence, DiskLoss, Move]
@@ -65,7 +67,8 @@ impl World {
         }
     }
 
-    /// Injects a fault at a step of a split. Returns false if it was skipped because the cluster would not survive it.
+    /// Injects a fault at a step of a split. Returns false if it was skipped because the cluster
+    /// would not survive it.
     fn inject(&mut self, fault: Fault, Progress { node, group, .. }: Progress) -> bool {
         let (nodes, rng) = (self.nodes.len() as u32, &mut self.growth.rng);
         let other = (node + rng.u32(1..nodes)) % nodes;

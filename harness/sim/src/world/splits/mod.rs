@@ -1,8 +1,8 @@
-//! The simulated operator of a run with splits. It doubles the shard count once or twice. In some seeds it also changes
-//! cluster settings.
+//! The simulated operator of a run with splits. It doubles the shard count once or twice. In some
+//! seeds it also changes cluster settings.
 //!
-//! The operator ignores replies, so it resends its requests. It sends a split request until the meta shard has recorded
-//! the target shard count, and a settings change `ATTEMPTS` times.
+//! The operator ignores replies, so it resends its requests. It sends a split request until the
+//! meta shard has recorded the target shard count, and a settings change `ATTEMPTS` times.
 
 mod faults;
 
@@ -30,8 +30,8 @@ const SETTINGS_ONE_IN: u32 = 3;
 const OBSERVER_ONE_IN: u64 = 4;
 /// The zones of the nodes.
 const ZONES: [&str; 5] = ["a", "b", "c", "a", "b"];
-/// The number of times that a settings change is sent. Retries are needed because the meta shard's leader answers
-/// `busy` while it reviews a change.
+/// The number of times that a settings change is sent. Retries are needed because the meta shard's
+/// leader answers `busy` while it reviews a change.
 const ATTEMPTS: u32 = 4;
 
 pub(super) struct Growth {
@@ -40,16 +40,19 @@ pub(super) struct Growth {
     faults_one_in: u32,
     /// The earliest time at which the operator next asks to double the shard count.
     split_at: Time,
-    /// True if the operator asks for the final shard count at once, instead of one doubling at a time.
+    /// True if the operator asks for the final shard count at once, instead of one doubling at a
+    /// time.
     is_one_request: bool,
     pub(super) changes_settings: bool,
     has_zones: bool,
     has_observer: bool,
-    /// True if each shard grows to five replicas before the split, provided that there are spare nodes.
+    /// True if each shard grows to five replicas before the split, provided that there are spare
+    /// nodes.
     wants_five_replicas: bool,
     /// The change that is being sent, and its remaining attempts.
     change: Option<(Change, u32)>,
-    /// The time at which the last announcement of a split reaches a client, by connection index and generation.
+    /// The time at which the last announcement of a split reaches a client, by connection index and
+    /// generation.
     announced_at: BTreeMap<(u32, u32), Time>,
 }
 
@@ -101,8 +104,9 @@ fn announces_split(mut bytes: &[u8]) -> bool {
 }
 
 impl World {
-    /// Draws the delay of replies on a client's connection. Replies may overtake each other, but not the announcement
-    /// of a split: the protocol relies on TCP to deliver that before the replies that depend on it.
+    /// Draws the delay of replies on a client's connection. Replies may overtake each other, but
+    /// not the announcement of a split: the protocol relies on TCP to deliver that before the
+    /// replies that depend on it.
     pub(super) fn reply_delay(
         &mut self,
         ConnId { index, generation }: ConnId,
@@ -140,7 +144,8 @@ impl World {
         }
     }
 
-    /// Adds the spare nodes, and then requests five replicas per shard. Returns false if there is nothing to do.
+    /// Adds the spare nodes, and then requests five replicas per shard. Returns false if there is
+    /// nothing to do.
     fn raise_replicas(&mut self) -> bool {
         let has_five = self.newest_nodes().is_some_and(|it| it.settings().replicas == NODES_MAX);
         self.growth.wants_five_replicas &= self.conditions.members_change && !has_five;
@@ -167,10 +172,12 @@ impl World {
         self.growth.change = (attempts > 1).then(|| (change, attempts - 1));
     }
 
-    /// Draws a random change of settings. Any limit that it sets is too high for the workload to reach.
+    /// Draws a random change of settings. Any limit that it sets is too high for the workload to
+    /// reach.
     fn draw_change(&mut self) -> Change {
-        // The replica count changes between 3 and `other_replicas`, which is normally 1. Use 5 instead if this run can
-        // lose disks or has a wrong wall clock, because a shard with one replica tolerates neither fault.
+        // The replica count changes between 3 and `other_replicas`, which is normally 1. Use 5
+        // instead if this run can lose disks or has a wrong wall clock, because a shard with one
+        // replica tolerates neither fault.
         let needs_majority = self.conditions.members_change || self.has_wall_clock_jumps();
         let (other_replicas, rng) = (if needs_majority { 5 } else { 1 }, &mut self.growth.rng);
         match rng.u32(..8) {
@@ -209,8 +216,8 @@ impl World {
         Some(format!("group {group} lacks version {version} of the settings"))
     }
 
-    /// At the end of a run with splits, verifies each replica's state and each shard's spread over zones. Adds the
-    /// cases that the splits covered to `cells`.
+    /// At the end of a run with splits, verifies each replica's state and each shard's spread over
+    /// zones. Adds the cases that the splits covered to `cells`.
     pub(super) fn check_splits(&self, cells: &mut Coverage) -> Result<(), Failure> {
         let Some(meta) = self.newest_nodes().filter(|_| self.options.has(Feature::Splits)) else {
             return Ok(());

@@ -19,7 +19,8 @@ use std::rc::Rc;
 
 /// The longest time between two steps, and so between two checks for overdue waits.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// The cap on the grace period that the lock checker adds to deadlines to allow for slow disks and late messages.
+/// The cap on the grace period that the lock checker adds to deadlines to allow for slow disks and
+/// late messages.
 const GRACE_MAX: Duration = Duration::from_secs(1);
 
 pub(super) struct Http {
@@ -34,7 +35,8 @@ impl Http {
         let slow = if conditions.slow_node.is_some() { 20 } else { 1 };
         let step =
             Duration::from_micros(conditions.sync_micros_max * slow + conditions.late_micros_max);
-        // The network loses 1 % of frames, and each loss can delay a commit until the next heartbeat. Allow for two.
+        // The network loses 1 % of frames, and each loss can delay a commit until the next
+        // heartbeat. Allow for two.
         let resend = HEARTBEAT * 2;
         let grace = (CHECK_EVERY + step * 8 + resend).min(GRACE_MAX);
 

@@ -1,8 +1,8 @@
 //! The workloads, which plug each feature's clients and its checker into the world.
 //!
-//! To add a feature, implement [`Workload`] for its clients, and plug it in at [`World::plug_workloads`]. If the reference model
-//! does not predict their replies, also give them namespaces in [`crate::workload::names`], and a
-//! [`Checker`](crate::checkers::Checker).
+//! To add a feature, implement [`Workload`] for its clients, and plug it in at
+//! [`World::plug_workloads`]. If the reference model does not predict their replies, also give them
+//! namespaces in [`crate::workload::names`], and a [`Checker`](crate::checkers::Checker).
 
 mod gateways;
 mod native;
@@ -42,7 +42,8 @@ pub(super) trait Workload {
     /// Runs the clients that are due.
     fn step(&mut self, world: &mut World) -> Result<(), String>;
 
-    /// Takes what an engine has just sent. By default it crosses the network, and then reaches `on_reply`.
+    /// Takes what an engine has just sent. By default it crosses the network, and then reaches
+    /// `on_reply`.
     fn on_output(
         &mut self,
         world: &mut World,
@@ -69,7 +70,8 @@ pub(super) trait Workload {
 
     fn on_signal(&mut self, _: &mut World, _: Signal) {}
 
-    /// Runs the checks that depend on the passing of time. The world calls it every few milliseconds.
+    /// Runs the checks that depend on the passing of time. The world calls it every few
+    /// milliseconds.
     fn poll(&mut self, _: &mut World) -> Result<(), String> {
         Ok(())
     }
@@ -77,7 +79,8 @@ pub(super) trait Workload {
     /// Describes the work that keeps the run from ending, if there is any.
     fn unfinished(&self, world: &World) -> Option<String>;
 
-    /// Runs the checks that need the whole history, and adds the clients' counts and coverage to `report`.
+    /// Runs the checks that need the whole history, and adds the clients' counts and coverage to
+    /// `report`.
     fn finish(&mut self, world: &mut World, report: &mut Report) -> Result<(), String>;
 }
 
@@ -89,7 +92,8 @@ pub(super) enum Signal {
     },
     /// A shard has elected a leader, and the old one has not noticed.
     TwoLeaders(TwoLeaders),
-    /// A split has committed. Clients with a lock that has moved must be cut off from the child until this time.
+    /// A split has committed. Clients with a lock that has moved must be cut off from the child
+    /// until this time.
     CutOffFromChild {
         until: Time,
     },
@@ -98,7 +102,8 @@ pub(super) enum Signal {
         shard: u32,
     },
     FaultsEnded,
-    /// The cluster has converged for the first time. A workload may now run a test that needs the cluster to itself.
+    /// The cluster has converged for the first time. A workload may now run a test that needs the
+    /// cluster to itself.
     Converged,
 }
 
@@ -143,8 +148,8 @@ impl World {
         }
     }
 
-    /// Draws the features whose clients connect as tenants. There are none in an upgrade, because principals need the newest
-    /// build, and the clients must work beside the older one too.
+    /// Draws the features whose clients connect as tenants. There are none in an upgrade, because
+    /// principals need the newest build, and the clients must work beside the older one too.
     fn draw_tenants(&self) -> Features {
         if !self.options.has(Feature::Auth) || self.options.has(Feature::Upgrades) {
             return Features::NONE;
@@ -174,7 +179,8 @@ impl World {
         Some(Sender { feature: plugged.feature, is_tenant })
     }
 
-    /// The time of the next step of any workload, and that workload's position. The lowest position wins a tie.
+    /// The time of the next step of any workload, and that workload's position. The lowest position
+    /// wins a tie.
     pub(super) fn next_step(&self) -> (Time, usize) {
         let steps = self.workloads.iter().map(|plugged| plugged.wake_at).zip(0..);
         steps.min().expect("a run has clients")

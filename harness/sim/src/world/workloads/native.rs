@@ -1,4 +1,5 @@
-//! The native clients of locks, plain queues and the cache. The reference model checks each of their replies.
+//! The native clients of locks, plain queues and the cache. The reference model checks each of
+//! their replies.
 
 use super::{FIRST_STEP, Signal, Workload};
 use crate::Report;
@@ -43,20 +44,21 @@ impl Native {
         *planned = due.min(*planned);
     }
 
-    /// The engine that a client must not reach while a fault cuts it off from a split's child shard. This is the engine
-    /// that leads the child.
+    /// The engine that a client must not reach while a fault cuts it off from a split's child
+    /// shard. This is the engine that leads the child.
     ///
-    /// Returns `None` if the client is not cut off, the child has no leader, the same engine also leads the parent, or
-    /// the fault phase is over.
+    /// Returns `None` if the client is not cut off, the child has no leader, the same engine also
+    /// leads the parent, or the fault phase is over.
     fn out_of_reach(&self, world: &World, client: u32) -> Option<EngineId> {
         let shards = self.clients.cut_off(client, world.now)?;
         let [parent, child] = shards.map(|shard| world.leading_engine(GroupId::of_shard(shard)));
         child.filter(|_| child != parent && world.is_faulty())
     }
 
-    /// Shortens the intervals in `history.holds` for locks that were force-released, or resumed by another client. Each
-    /// such interval must end when the lock was taken, even if its client noticed only later. Otherwise it would
-    /// overlap with the next holder's interval, and fail the check of mutual exclusion.
+    /// Shortens the intervals in `history.holds` for locks that were force-released, or resumed by
+    /// another client. Each such interval must end when the lock was taken, even if its client
+    /// noticed only later. Otherwise it would overlap with the next holder's interval, and fail the
+    /// check of mutual exclusion.
     fn end_taken_holds(&mut self, models: &[Model]) {
         for hold in &mut self.clients.history.holds {
             let name = lock_name(hold.lock);

@@ -1,4 +1,5 @@
-//! Checks that no node of a tight run outgrows its memory or its disk, and recognizes the known faults that let one do so.
+//! Checks that no node of a tight run outgrows its memory or its disk, and recognizes the known
+//! faults that let one do so.
 
 use crate::KnownFault;
 use crate::world::World;
@@ -24,9 +25,11 @@ pub(super) struct NodeLimits {
     measured: BTreeMap<u32, u64>,
     /// The size of each node's sessions when its state was last within its limit.
     sessions: BTreeMap<u32, u64>,
-    /// For each replica of a shard that has stopped growing: the bytes of log that it had yet to apply at that moment.
+    /// For each replica of a shard that has stopped growing: the bytes of log that it had yet to
+    /// apply at that moment.
     backlogs: BTreeMap<(u32, GroupId), u64>,
-    /// The replicas that have arrived whole, by a split or as a snapshot. One is forgotten once its shard may grow after that.
+    /// The replicas that have arrived whole, by a split or as a snapshot. One is forgotten once its
+    /// shard may grow after that.
     arrivals: BTreeMap<(u32, GroupId), Arrival>,
 }
 
@@ -53,7 +56,8 @@ impl NodeLimits {
         for replica in replicas_on(world, node) {
             let group = replica.group();
             if !has_stopped_growing(world, group) {
-                // A shard grows again while its leader cannot reach this node, but the node still has what it took.
+                // A shard grows again while its leader cannot reach this node, but the node still
+                // has what it took.
                 if self.backlogs.contains_key(&(node, group)) && !world.lacks_disk(node) {
                     self.backlogs.remove(&(node, group));
                 }
@@ -85,7 +89,8 @@ impl NodeLimits {
         });
     }
 
-    /// The fault of a replica that has just arrived on a node, if the node would have no `excess` without it.
+    /// The fault of a replica that has just arrived on a node, if the node would have no `excess`
+    /// without it.
     fn fault_of_arrival(
         &self,
         world: &World,
@@ -122,7 +127,8 @@ impl NodeLimits {
             return Ok(());
         }
 
-        // Each shard's replica may be outdated by a different time, so a node that lags can exceed any sum that existed.
+        // Each shard's replica may be outdated by a different time, so a node that lags can exceed
+        // any sum that existed.
         let is_current = |replica: &Shard| {
             world.replicas(replica.group()).all(|(_, other)| other.applied() <= replica.applied())
         };

@@ -1,4 +1,5 @@
-//! The Redis ports and their callers, which check their own replies, and an operator who changes the layout of the databases.
+//! The Redis ports and their callers, which check their own replies, and an operator who changes
+//! the layout of the databases.
 //!
 //! Once the faults have ended, the conversion must finish, and all callers must be served.
 
@@ -46,7 +47,8 @@ impl Redis {
         Redis { ports, first_layout, operate_at: Time::ZERO, settled_at: None, wake_at: Time::ZERO }
     }
 
-    /// Returns the layout that the operator now asks for, if any. `meta` is the newest state of the meta shard.
+    /// Returns the layout that the operator now asks for, if any. `meta` is the newest state of the
+    /// meta shard.
     fn operate(&mut self, now: Time, meta: &Meta) -> Option<KeyLayout> {
         self.first_layout.take_if(|layout| meta.resp_layout().wanted == *layout);
         if now < self.operate_at {

@@ -1,5 +1,5 @@
-//! The administrator and the tenants of the access workload, with the [`AuthChecker`]. That checker also covers the other
-//! features' clients that connect as tenants.
+//! The administrator and the tenants of the access workload, with the [`AuthChecker`]. That checker
+//! also covers the other features' clients that connect as tenants.
 
 use super::Workload;
 use crate::checkers::auth::AuthChecker;
@@ -67,7 +67,8 @@ impl Workload for Access {
         Ok(())
     }
 
-    /// The tenants get an engine's output at once, so that an error reaches them before their connection is closed.
+    /// The tenants get an engine's output at once, so that an error reaches them before their
+    /// connection is closed.
     fn on_output(
         &mut self,
         world: &mut World,
@@ -93,7 +94,8 @@ impl Workload for Access {
         self.tenants.shared.links.on_closed(at, conn);
     }
 
-    /// Checks that each new access policy propagates to every engine that is connected to the meta shard's leader.
+    /// Checks that each new access policy propagates to every engine that is connected to the meta
+    /// shard's leader.
     fn poll(&mut self, world: &mut World) -> Result<(), String> {
         let leader =
             world.leading_engine(GroupId::META).filter(|_| world.is_available(GroupId::META));

@@ -1,13 +1,16 @@
-//! The workload of a run with little memory and disk space, in which shards must lend their budgets and stop growing.
+//! The workload of a run with little memory and disk space, in which shards must lend their budgets
+//! and stop growing.
 //!
-//! Each [`Worker`] fills one name until it is refused, and empties it again, so demand keeps moving between shards. The
-//! [`BudgetChecker`] follows the loans, and after every step no node may have outgrown its memory or its disk.
+//! Each [`Worker`] fills one name until it is refused, and empties it again, so demand keeps moving
+//! between shards. The [`BudgetChecker`] follows the loans, and after every step no node may have
+//! outgrown its memory or its disk.
 //!
 //! Once the cluster has converged, the workers have it to themselves for two tests:
 //!
-//! 1. Something else fills one node's disk. No data may be added then, and all data must be readable and removable.
-//! 2. With room on all nodes, one queue and one namespace must each reach most of the cluster's budget before their
-//!    first refusal, although another name has just borrowed it.
+//! 1. Something else fills one node's disk. No data may be added then, and all data must be
+//!    readable and removable.
+//! 2. With room on all nodes, one queue and one namespace must each reach most of the cluster's
+//!    budget before their first refusal, although another name has just borrowed it.
 
 use super::node_limits::{NodeLimits, SPREADS_WITHIN};
 use super::{Signal, Workload};
@@ -37,7 +40,8 @@ const WORKERS: u32 = 20;
 const ADMINISTRATOR: u32 = 21;
 const STEP_EVERY: Duration = Duration::from_millis(5);
 
-/// A worker's items are large enough that this many bytes of the budget per item let it reach any limit.
+/// A worker's items are large enough that this many bytes of the budget per item let it reach any
+/// limit.
 const BYTES_PER_ITEM: u64 = 3_200;
 /// The number of items that each worker stores before a disk is filled.
 const ITEMS_BEFORE_FULL_DISK: usize = 8;
@@ -60,7 +64,8 @@ enum Stage {
     Stocking,
     EmptyingOnFullDisk,
     AddingOnFullDisk,
-    /// The queue and the namespace of the pair of workers that begins at this position take all that they can.
+    /// The queue and the namespace of the pair of workers that begins at this position take all
+    /// that they can.
     Borrowing(usize),
     Returning(usize),
     Finished,
@@ -114,7 +119,8 @@ impl Tight {
         }
     }
 
-    /// During the faults, sometimes raises a node's resident memory, and pauses or resumes splits. Afterwards, it resumes them.
+    /// During the faults, sometimes raises a node's resident memory, and pauses or resumes splits.
+    /// Afterwards, it resumes them.
     fn operate(&mut self, world: &mut World) {
         if world.now < self.operate_at {
             return;
@@ -222,7 +228,8 @@ fn budget(world: &World) -> u64 {
     world.paging.memory.disk_bytes
 }
 
-/// The part of the cache that a shard does not lend: what it holds, and the room for that to grow if it cannot be evicted.
+/// The part of the cache that a shard does not lend: what it holds, and the room for that to grow
+/// if it cannot be evicted.
 fn kept_cache_bytes(model: &Model) -> u64 {
     model.cache_claims().max(model.shadow().demands([0; 3])[CACHE].need)
 }

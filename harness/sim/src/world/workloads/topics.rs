@@ -1,4 +1,5 @@
-//! The producers, consumers and operator of topics. Each shard's [`TopicModel`](crate::model::topics::TopicModel) checks them.
+//! The producers, consumers and operator of topics. Each shard's
+//! [`TopicModel`](crate::model::topics::TopicModel) checks them.
 
 use super::{FIRST_STEP, Workload};
 use crate::clients::topics::driver::TopicClient;
@@ -66,9 +67,9 @@ impl Workload for Topics {
         }
 
         if works {
-            // `work` sets quotas only in as many shards as it is given, so pass 0 to disable quotas in a run with
-            // splits. For a while after a split, the parent and the child each still store the other's messages,
-            // and the model cannot tell how much quota those use.
+            // `work` sets quotas only in as many shards as it is given, so pass 0 to disable quotas
+            // in a run with splits. For a while after a split, the parent and the child each still
+            // store the other's messages, and the model cannot tell how much quota those use.
             let has_quotas = !world.options.has(Feature::Splits);
             client.work(if has_quotas { world.layout.shards } else { 0 });
         } else {

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 const SEGMENTS_MAX: u32 = 8;
 const GROUPS: u32 = 5;
 
-/// Creates the data directory of a member with 3 engines. Each group has a snapshot and a page file.
+/// Creates the data directory of a member with 3 engines. Each group has a snapshot and a page
+/// file.
 fn directory(temp: &TempDir) -> (DataDir, Manifest) {
     let dir = DataDir::take(temp.path(), CODEC).unwrap();
     let manifest = Manifest {
@@ -82,8 +83,9 @@ fn a_crash_before_the_commit_leaves_the_old_engines() {
 
 #[test]
 fn a_crash_after_the_commit_leads_to_the_new_engines_whatever_was_moved() {
-    // Each of the two staged engines needs two renames: its directory and its high-water mark. Any subset of the four
-    // may survive a power failure, so try them all. `moved` has a bit set for each rename that survived.
+    // Each of the two staged engines needs two renames: its directory and its high-water mark. Any
+    // subset of the four may survive a power failure, so try them all. `moved` has a bit set for
+    // each rename that survived.
     for moved in 0..1 << 4 {
         let temp = TempDir::new();
         let (dir, manifest) = directory(&temp);

@@ -1,14 +1,15 @@
-//! Fills a new subscription with the messages that its topic still has: the retained ones, and those that the default
-//! subscription has yet to acknowledge.
+//! Fills a new subscription with the messages that its topic still has: the retained ones, and
+//! those that the default subscription has yet to acknowledge.
 //!
 //! # How it works
 //!
-//! 1. The creation reserves an id for each of those messages, so that their copies precede all later sends.
-//! 2. The partition's timer copies the handles, first of the live messages and then of the retained ones. A live message that
-//!    is acknowledged before its turn is copied at that moment.
-//! 3. Headers and group names are in the bodies, which applying an entry never reads. So the leader reads them, and proposes
-//!    [`BACKFILL`](crate::entry::kind::BACKFILL) entries. These remove the copies that the filter rejects, and put the others
-//!    into their groups.
+//! 1. The creation reserves an id for each of those messages, so that their copies precede all
+//!    later sends.
+//! 2. The partition's timer copies the handles, first of the live messages and then of the retained
+//!    ones. A live message that is acknowledged before its turn is copied at that moment.
+//! 3. Headers and group names are in the bodies, which applying an entry never reads. So the leader
+//!    reads them, and proposes [`BACKFILL`](crate::entry::kind::BACKFILL) entries. These remove the
+//!    copies that the filter rejects, and put the others into their groups.
 //!
 //! The partition delivers nothing until then.
 //!
@@ -36,7 +37,8 @@ use wire::queues::{Body, Draft, Event, Row, SubQueue};
 
 /// The maximum number of copies that one `BACKFILL` entry lists.
 const SORTED_MAX: usize = 256;
-/// The delay before copying continues, when the shard has no memory for more copies, in milliseconds.
+/// The delay before copying continues, when the shard has no memory for more copies, in
+/// milliseconds.
 const NO_ROOM_RETRY_MS: u32 = 1_000;
 
 /// The progress of a backfill.
@@ -48,7 +50,8 @@ pub(super) struct Backfill {
     pub(super) from: u64,
     /// The id for the next copy.
     pub(super) next: u64,
-    /// The reserved ids are those above `mark` and up to `last`. The messages to copy have ids up to `mark`.
+    /// The reserved ids are those above `mark` and up to `last`. The messages to copy have ids up
+    /// to `mark`.
     pub(super) mark: u64,
     pub(super) last: u64,
 }
@@ -62,7 +65,8 @@ impl BackfillTurn {
     pub const FIRST: BackfillTurn = BackfillTurn((0, 0));
 }
 
-/// A copy that a backfill has made. The trace of transitions shows a copy only once its filter has selected it.
+/// A copy that a backfill has made. The trace of transitions shows a copy only once its filter has
+/// selected it.
 #[cfg(any(test, feature = "simulator"))]
 pub struct BackfillCopy {
     /// The name of the subscription's partition.
@@ -124,8 +128,8 @@ impl Queues {
         }
     }
 
-    /// Copies an acknowledged message for each backfill that has yet to reach it. It is about to be retained under a new id,
-    /// which they would take for a later message's.
+    /// Copies an acknowledged message for each backfill that has yet to reach it. It is about to be
+    /// retained under a new id, which they would take for a later message's.
     #[cold]
     pub(in crate::machine::queues) fn copy_before_retention(
         &mut self,
@@ -141,7 +145,8 @@ impl Queues {
         lacking.into_iter().for_each(|queue| self.copy(registry, message, queue));
     }
 
-    /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and any delay of its send.
+    /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and
+    /// any delay of its send.
     fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: u32) {
         let it = self.backfill_mut(queue);
         let id = it.next;
@@ -260,7 +265,8 @@ impl Queues {
         self.advance(registry, queue, context);
     }
 
-    /// Returns the slot of the entry's partition and the id at which it continues afterwards, if the entry is the next one.
+    /// Returns the slot of the entry's partition and the id at which it continues afterwards, if
+    /// the entry is the next one.
     fn read_backfill_head(&self, from: &mut Reader<'_>) -> Option<(u32, u64)> {
         let queue = self.queues.find(<&[u8]>::read(from).ok()?)?;
         let it = self.queues[queue].subscription()?.backfill.filter(|it| !it.is_copying())?;
@@ -281,7 +287,8 @@ impl Queues {
             return self.discard(&message);
         }
         if (1..=LABEL_BYTES_MAX).contains(&name.len()) {
-            // Like a redriven message, the copy does not bring back a group that has moved to another partition.
+            // Like a redriven message, the copy does not bring back a group that has moved to
+            // another partition.
             let topic = self.topic_of(message.queue);
             let joins = !self.is_unmigrated_key(topic, name) || self.must_keep_group(topic, name);
             let group = self.group(registry, message.queue, name);

@@ -1,7 +1,8 @@
-//! Sends to a topic that has subscriptions: the capacity checks, the copies, and dropping the oldest messages.
+//! Sends to a topic that has subscriptions: the capacity checks, the copies, and dropping the
+//! oldest messages.
 //!
-//! One log entry appends a message to every subscription that selects it. Each copy has an id of its own, and all share one
-//! body. [`FAN_OUT_MAX`] bounds that work.
+//! One log entry appends a message to every subscription that selects it. Each copy has an id of
+//! its own, and all share one body. [`FAN_OUT_MAX`] bounds that work.
 
 use super::MESSAGES_PER_STEP;
 use crate::budget::node::Shortage;
@@ -32,21 +33,24 @@ impl Queue {
         self.subscription().is_some_and(|it| it.drops_oldest)
     }
 
-    /// True if this partition of a topic or of a subscription delivers a new message with these headers.
+    /// True if this partition of a topic or of a subscription delivers a new message with these
+    /// headers.
     #[inline]
     fn selects(&self, headers: &Headers<'_>) -> bool {
         self.subscription().map_or_else(|| self.has_default(), |it| headers.satisfy(&it.filter))
     }
 
-    /// True for the partition of a topic without a default subscription that retains its messages as they are sent.
+    /// True for the partition of a topic without a default subscription that retains its messages
+    /// as they are sent.
     fn retains_sends(&self) -> bool {
         !self.has_default() && self.policy().retain_ms > 0
     }
 }
 
 impl Queues {
-    /// Checks that every subscription has room for those of `drafts` that it selects. `before` totals the messages of a batch's
-    /// earlier writes, which count for all subscriptions. `pushed` includes `drafts` too.
+    /// Checks that every subscription has room for those of `drafts` that it selects. `before`
+    /// totals the messages of a batch's earlier writes, which count for all subscriptions. `pushed`
+    /// includes `drafts` too.
     #[inline(never)]
     pub(in crate::machine::queues) fn validate_fan_out(
         &self,
@@ -82,8 +86,8 @@ impl Queues {
         self.validate_share(topic, pushed.bytes)
     }
 
-    /// Checks the namespace's quota and each subscription's policy. `load` returns the messages for the nth of
-    /// [`Queues::with_subscriptions`].
+    /// Checks the namespace's quota and each subscription's policy. `load` returns the messages for
+    /// the nth of [`Queues::with_subscriptions`].
     #[inline]
     fn validate_loads(&self, topic: u32, load: impl Fn(usize) -> Pushed) -> Result<(), Refusal> {
         if let Some(at) = self.queues[topic].quota {
@@ -118,8 +122,9 @@ impl Queues {
 
     /// The most messages and bytes that a subscription's partition may have.
     ///
-    /// Any consumer may create a temporary subscription, so it must not use up the producers' quota. It does not count towards
-    /// its namespace's quota, and is limited to that amount by itself.
+    /// Any consumer may create a temporary subscription, so it must not use up the producers'
+    /// quota. It does not count towards its namespace's quota, and is limited to that amount by
+    /// itself.
     #[inline]
     fn capacity(&self, queue: u32) -> (u64, u64) {
         let row = &self.queues[queue];
@@ -130,8 +135,8 @@ impl Queues {
         }
     }
 
-    /// Checks that the topic, with all its subscriptions, is within one queue's share of the shard's disk and memory. A refusal
-    /// names the subscription that uses the most.
+    /// Checks that the topic, with all its subscriptions, is within one queue's share of the
+    /// shard's disk and memory. A refusal names the subscription that uses the most.
     fn validate_share(&self, topic: u32, bytes: u64) -> Result<(), Refusal> {
         let sizes = |size: fn(&Queue) -> u64| {
             self.with_subscriptions(topic).map(move |it| (self.sum_sub_queues(Some(it), size), it))
@@ -179,8 +184,8 @@ impl Queues {
         Ok(registry.refused_for(code, Detail::Subscription(name.to_vec().into())))
     }
 
-    /// Counts a refused send against the subscription that is full, and returns the error code. If that subscription drops
-    /// its oldest messages, it makes room instead, and the code is `Busy`.
+    /// Counts a refused send against the subscription that is full, and returns the error code. If
+    /// that subscription drops its oldest messages, it makes room instead, and the code is `Busy`.
     #[cold]
     pub(in crate::machine::queues) fn note_refusal(
         &mut self,
@@ -202,8 +207,9 @@ impl Queues {
         refusal.code
     }
 
-    /// If a unique message conflicts with an undelivered one in every subscription that selects it, returns the first of those.
-    /// Otherwise the message is queued, and each subscription resolves its own conflict.
+    /// If a unique message conflicts with an undelivered one in every subscription that selects it,
+    /// returns the first of those. Otherwise the message is queued, and each subscription resolves
+    /// its own conflict.
     pub(in crate::machine::queues) fn conflict_in_all(
         &self,
         topic: u32,
@@ -217,7 +223,8 @@ impl Queues {
         (draft.unique != Unique::Replace && conflicts.all(|it| it.is_some())).then_some(first)
     }
 
-    /// Appends a message to each subscription that selects it. `id` is its id in the default subscription.
+    /// Appends a message to each subscription that selects it. `id` is its id in the default
+    /// subscription.
     #[inline(never)]
     pub(in crate::machine::queues) fn fan_out(
         &mut self,
@@ -265,7 +272,8 @@ impl Queues {
         }
     }
 
-    /// Serves the waiters of a queue, and of a topic's subscriptions, after `count` messages were sent.
+    /// Serves the waiters of a queue, and of a topic's subscriptions, after `count` messages were
+    /// sent.
     #[inline(always)]
     pub(in crate::machine::queues) fn advance_after_send(
         &mut self,
@@ -294,7 +302,8 @@ impl Queues {
                 self.advance(registry, queue, context);
             }
             if self.has_excess(queue) {
-                // A later write of a batch may acknowledge a message that would be dropped, so a batch leaves it to the timer.
+                // A later write of a batch may acknowledge a message that would be dropped, so a
+                // batch leaves it to the timer.
                 let most = if self.is_batch { 0 } else { count + MESSAGES_PER_STEP };
                 self.drop_oldest(registry, queue, most, Queues::has_excess);
                 self.plan_work(registry, queue);
@@ -313,8 +322,8 @@ impl Queues {
         }
     }
 
-    /// Drops up to `most` of a subscription's oldest messages, as long as `must` holds. To bound the work, only the first
-    /// `MESSAGES_SCANNED_MAX` messages in flight are spared.
+    /// Drops up to `most` of a subscription's oldest messages, as long as `must` holds. To bound
+    /// the work, only the first `MESSAGES_SCANNED_MAX` messages in flight are spared.
     pub(super) fn drop_oldest(
         &mut self,
         registry: &mut SessionRegistry,

@@ -1,4 +1,5 @@
-//! Clients' requests to create, change and delete subscriptions. Partition 0 of the topic decides them.
+//! Clients' requests to create, change and delete subscriptions. Partition 0 of the topic decides
+//! them.
 
 use super::Definition;
 use crate::budget::node::Shortage;
@@ -40,7 +41,8 @@ impl Queues {
         }
         let found = self.queues.find(request.name).filter(|it| self.topic_of(*it) == topic);
         let owner = settings.is_temporary.then(|| registry.session_id(session).0);
-        // A deletion without the session flag needed the permission to manage, so it may end another session's subscription.
+        // A deletion without the session flag needed the permission to manage, so it may end
+        // another session's subscription.
         if found.is_some_and(|it| self.subscriber(it).owner != owner)
             && !(deletes && owner.is_none())
         {
@@ -67,7 +69,8 @@ impl Queues {
         Ok(version)
     }
 
-    /// Checks that a topic can have one more subscription, whose partition 0 is `name`. Returns a free position.
+    /// Checks that a topic can have one more subscription, whose partition 0 is `name`. Returns a
+    /// free position.
     fn validate_creation(
         &self,
         topic: u32,
@@ -90,8 +93,8 @@ impl Queues {
         Ok(taken.count() as u32)
     }
 
-    /// Checks that the shard has room for `count` more partitions of subscriptions. The other shards cannot refuse theirs,
-    /// so the coordinator counts them all.
+    /// Checks that the shard has room for `count` more partitions of subscriptions. The other
+    /// shards cannot refuse theirs, so the coordinator counts them all.
     pub(in crate::machine::queues) fn validate_subscription_partitions(
         &self,
         count: usize,
@@ -101,8 +104,8 @@ impl Queues {
         if count == 0 || fits { Ok(()) } else { Err(Code::StateFull) }
     }
 
-    /// Creates or deletes the default subscription. It has the topic's policy, and no other settings. The messages that it
-    /// already has stay.
+    /// Creates or deletes the default subscription. It has the topic's policy, and no other
+    /// settings. The messages that it already has stay.
     fn set_default(
         &mut self,
         registry: &mut SessionRegistry,
@@ -120,7 +123,8 @@ impl Queues {
         Ok(self.note_change(registry, topic))
     }
 
-    /// Gives a change of the coordinator's subscriptions a version, and announces it to the other partitions.
+    /// Gives a change of the coordinator's subscriptions a version, and announces it to the other
+    /// partitions.
     fn note_change(&mut self, registry: &mut SessionRegistry, topic: u32) -> u64 {
         let (version, it) = (registry.issue(), self.subscribers_mut(topic));
         (it.version, it.cursor, it.announced) = (version, version, version);
@@ -128,8 +132,9 @@ impl Queues {
         version
     }
 
-    /// Fails with `Busy` until the topic's partition has applied the change with this version. A partition that does not exist
-    /// needs no wait, because it will fetch the subscriptions before it accepts a message.
+    /// Fails with `Busy` until the topic's partition has applied the change with this version. A
+    /// partition that does not exist needs no wait, because it will fetch the subscriptions before
+    /// it accepts a message.
     fn await_change(&self, address: Address<'_>, version: u64) -> Result<u64, Code> {
         let topic = self.queues.find(&partition::name(address.topic, address.partition));
         let is_behind = topic.map(|it| &self.queues[it]).is_some_and(|row| match &row.partition {
@@ -153,8 +158,9 @@ impl Queues {
         }
     }
 
-    /// Prepares a topic's partition after a restore. The coordinator gives every subscription a new version, so that the other
-    /// partitions fetch all of them, whenever their backups were taken. Those partitions first wait for its announcement.
+    /// Prepares a topic's partition after a restore. The coordinator gives every subscription a new
+    /// version, so that the other partitions fetch all of them, whenever their backups were taken.
+    /// Those partitions first wait for its announcement.
     pub(in crate::machine::queues) fn reconcile_subscriptions(
         &mut self,
         registry: &mut SessionRegistry,

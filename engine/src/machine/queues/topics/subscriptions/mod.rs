@@ -3,18 +3,22 @@
 //! # How it works
 //!
 //! - A subscription has one partition for each partition of its topic, in the same shard
-//!   ([`wire::queues::subscription`]). It is an ordinary [`Partition`] with a [`Subscriber`], so deliveries, groups, retries and
-//!   dead letters need no code of their own. The topic's own partition is its *default* subscription.
+//!   ([`wire::queues::subscription`]). It is an ordinary [`Partition`] with a [`Subscriber`], so
+//!   deliveries, groups, retries and dead letters need no code of their own. The topic's own
+//!   partition is its *default* subscription.
 //! - A send appends a message to each subscription that selects it (`fan_out.rs`).
-//! - Clients change subscriptions in partition 0 (`manage.rs`). The other partitions fetch the changes (`sync.rs`).
-//! - A subscription that starts from the retained messages copies them in the background (`backfill.rs`).
-//! - A deleted subscription *ends* at once: it gets and delivers nothing more. Its timer then removes its messages, and finally
-//!   the partition.
+//! - Clients change subscriptions in partition 0 (`manage.rs`). The other partitions fetch the
+//!   changes (`sync.rs`).
+//! - A subscription that starts from the retained messages copies them in the background
+//!   (`backfill.rs`).
+//! - A deleted subscription *ends* at once: it gets and delivers nothing more. Its timer then
+//!   removes its messages, and finally the partition.
 //!
 //! # Invariants
 //!
 //! - A topic's partition lists exactly the subscriptions that refer to it, ordered by position.
-//! - A partition that has learned of subscriptions accepts no message until it has fetched all of them once.
+//! - A partition that has learned of subscriptions accepts no message until it has fetched all of
+//!   them once.
 //! - Ending a subscription removes no queue, so slots that a caller holds stay valid.
 
 mod backfill;
@@ -73,7 +77,8 @@ impl Subscribers {
 pub(in crate::machine::queues) struct Subscriber {
     /// The slot of the topic's partition, or [`NIL`] once the subscription has ended.
     topic: u32,
-    /// The subscription's number in its topic, below [`wire::limits::SUBSCRIPTIONS_MAX`]. It is reused after a deletion.
+    /// The subscription's number in its topic, below [`wire::limits::SUBSCRIPTIONS_MAX`]. It is
+    /// reused after a deletion.
     position: u32,
     from_retained: bool,
     drops_oldest: bool,
@@ -93,7 +98,8 @@ pub(in crate::machine::queues) struct Subscriber {
 #[derive(Clone, Copy)]
 struct Definition<'a> {
     position: u32,
-    /// The version at which the subscription was created, which distinguishes it from others of the same name or position.
+    /// The version at which the subscription was created, which distinguishes it from others of the
+    /// same name or position.
     incarnation: u64,
     version: u64,
     name: &'a [u8],
@@ -163,7 +169,8 @@ impl Queues {
         [queue].into_iter().chain(self.queues[queue].subscriptions().iter().copied())
     }
 
-    /// The slot of the topic's partition that a subscription's partition belongs to. For any other queue, its own slot.
+    /// The slot of the topic's partition that a subscription's partition belongs to. For any other
+    /// queue, its own slot.
     pub(in crate::machine::queues) fn topic_of(&self, queue: u32) -> u32 {
         self.queues[queue].subscription().filter(|it| !it.has_ended()).map_or(queue, |it| it.topic)
     }
@@ -190,7 +197,8 @@ impl Queues {
         self.queues.row_mut(topic).subscribers.get_or_insert_with(|| Box::new(Subscribers::NONE))
     }
 
-    /// The index of the subscription with this position in a topic's list, or the index at which it would be inserted.
+    /// The index of the subscription with this position in a topic's list, or the index at which it
+    /// would be inserted.
     fn find_position(&self, topic: u32, position: u32) -> Result<usize, usize> {
         let all = self.queues[topic].subscriptions();
         all.binary_search_by_key(&position, |queue| self.subscriber(*queue).position)
@@ -213,7 +221,8 @@ impl Queues {
         Address { topic, subscription, partition }.name()
     }
 
-    /// Creates a subscription's partition beside the topic's. Its name and its position must be free.
+    /// Creates a subscription's partition beside the topic's. Its name and its position must be
+    /// free.
     fn create_subscription(
         &mut self,
         registry: &mut SessionRegistry,
@@ -289,7 +298,8 @@ impl Queues {
         self.refresh_partition(registry, queue);
     }
 
-    /// Ends all named subscriptions of a topic's partition, which then has only its default subscription.
+    /// Ends all named subscriptions of a topic's partition, which then has only its default
+    /// subscription.
     pub(in crate::machine::queues) fn end_subscribers(
         &mut self,
         registry: &mut SessionRegistry,
@@ -304,7 +314,8 @@ impl Queues {
         }
     }
 
-    /// Makes the partition's timer due if it has messages to copy or to remove. The caller must then refresh the partition.
+    /// Makes the partition's timer due if it has messages to copy or to remove. The caller must
+    /// then refresh the partition.
     fn plan_work(&mut self, registry: &SessionRegistry, queue: u32) {
         let it = self.subscriber(queue);
         let has_work = it.has_ended()

@@ -31,8 +31,8 @@ impl Queues {
         owned.map(|(_, queue)| self.name_of(*queue))
     }
 
-    /// Returns whether a request that sets a subscription would let it select more messages than it does. Returns `None` if
-    /// the request names another version than the present one.
+    /// Returns whether a request that sets a subscription would let it select more messages than it
+    /// does. Returns `None` if the request names another version than the present one.
     pub(in crate::machine) fn widens_filter(&self, request: &QueueSubscribe<'_>) -> Option<bool> {
         let is_live = |it: &u32| self.queues[*it].subscription().is_some_and(|it| !it.has_ended());
         let queue = self.queues.find(request.name).filter(is_live)?;
@@ -44,7 +44,8 @@ impl Queues {
         Some(!new.is_ok_and(|it| it.is_valid() && subscription::is_as_narrow(it.filter, old)))
     }
 
-    /// Encodes the state of the subscription's partition with this name. Returns no bytes if there is none.
+    /// Encodes the state of the subscription's partition with this name. Returns no bytes if there
+    /// is none.
     pub(in crate::machine::queues) fn show_subscription(
         &self,
         registry: &SessionRegistry,
@@ -84,7 +85,8 @@ impl Queues {
         (page.cursor, page.rows)
     }
 
-    /// The state of a subscription's partition, or of the default subscription in a topic's partition.
+    /// The state of a subscription's partition, or of the default subscription in a topic's
+    /// partition.
     fn subscription_state(
         &self,
         registry: &SessionRegistry,

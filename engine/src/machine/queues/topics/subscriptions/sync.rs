@@ -1,8 +1,9 @@
 //! Copies the coordinator's subscriptions to the topic's other partitions.
 //!
-//! The coordinator announces only the version of its last change. A partition that is behind fetches the definitions that have
-//! changed since its own version, one page at a time, and repeats a fetch that gets no answer. The same steps serve a single
-//! change, a new partition and a restore.
+//! The coordinator announces only the version of its last change. A partition that is behind
+//! fetches the definitions that have changed since its own version, one page at a time, and repeats
+//! a fetch that gets no answer. The same steps serve a single change, a new partition and a
+//! restore.
 //!
 //! ```text
 //! page:        after u64 | upto u64 | last u8 | default u8 | positions | definition...
@@ -10,7 +11,8 @@
 //! definition:  position u32 | incarnation u64 | version u64 | name | `Subscription`
 //! ```
 //!
-//! A page has the definitions with versions above `after` and up to `upto`, in order. Deletions show in `positions`.
+//! A page has the definitions with versions above `after` and up to `upto`, in order. Deletions
+//! show in `positions`.
 
 use super::Definition;
 use crate::limits::TOPIC_INQUIRY_MS;
@@ -24,9 +26,11 @@ use wire::bytes::Reader;
 use wire::limits::SUBSCRIPTIONS_MAX;
 use wire::queues::Row;
 
-/// A page ends once its definitions have this size. The outbox then has room for a page to each partition of a topic.
+/// A page ends once its definitions have this size. The outbox then has room for a page to each
+/// partition of a topic.
 const DEFINITIONS_BYTES: usize = 1 << 10;
-/// The delay before a partition tries again to create a subscription whose name was taken, in milliseconds.
+/// The delay before a partition tries again to create a subscription whose name was taken, in
+/// milliseconds.
 const NAME_TAKEN_RETRY_MS: u32 = 50;
 
 struct Page<'a> {
@@ -83,14 +87,16 @@ impl Page<'_> {
 }
 
 impl Queue {
-    /// The version after which a topic's partition must fetch changes, if it is behind its coordinator.
+    /// The version after which a topic's partition must fetch changes, if it is behind its
+    /// coordinator.
     pub(in crate::machine::queues) fn changes_missing_after(&self) -> Option<u64> {
         self.subscribers.as_ref().filter(|it| it.version < it.announced).map(|it| it.cursor)
     }
 }
 
 impl Queues {
-    /// Handles the coordinator's announcement that its subscriptions have this version; 0 = it never had any.
+    /// Handles the coordinator's announcement that its subscriptions have this version; 0 = it
+    /// never had any.
     pub(in crate::machine::queues) fn expect_subscriptions(
         &mut self,
         registry: &mut SessionRegistry,
@@ -107,7 +113,8 @@ impl Queues {
         }
     }
 
-    /// Encodes the coordinator's page of changes after a version. Returns `None` if the topic never had subscriptions.
+    /// Encodes the coordinator's page of changes after a version. Returns `None` if the topic never
+    /// had subscriptions.
     pub(in crate::machine::queues) fn write_changes(
         &self,
         topic: u32,
@@ -144,7 +151,8 @@ impl Queues {
         Some(())
     }
 
-    /// Applies a page of changes to a topic's partition. Returns the version after which to fetch the next page, if any.
+    /// Applies a page of changes to a topic's partition. Returns the version after which to fetch
+    /// the next page, if any.
     pub(in crate::machine::queues) fn apply_changes(
         &mut self,
         registry: &mut SessionRegistry,
@@ -181,8 +189,8 @@ impl Queues {
         next
     }
 
-    /// Creates or updates a subscription's partition. Returns false if another queue has its name. That is usually a deleted
-    /// subscription whose messages are still being removed.
+    /// Creates or updates a subscription's partition. Returns false if another queue has its name.
+    /// That is usually a deleted subscription whose messages are still being removed.
     fn adopt_definition(
         &mut self,
         registry: &mut SessionRegistry,

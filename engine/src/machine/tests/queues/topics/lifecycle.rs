@@ -1,4 +1,5 @@
-//! Tests of creating, growing and deleting topics, with all partitions in one shard that sends control messages to itself.
+//! Tests of creating, growing and deleting topics, with all partitions in one shard that sends
+//! control messages to itself.
 
 use super::*;
 use crate::ids::GroupId;
@@ -191,9 +192,9 @@ fn a_group_stays_with_its_dead_letters_and_is_redriven_in_order() {
         kit.raise(Level::NEWEST);
         kit.deliver_control_messages();
         kit.restored();
-        // A dead letter keeps its group in this partition only if it was dead-lettered at feature level 14 or later.
-        // Otherwise group "a" moves when the topic grows: "a1" and "a2" are still redriven here in order, but the new
-        // message "a3" is reported as moved.
+        // A dead letter keeps its group in this partition only if it was dead-lettered at feature
+        // level 14 or later. Otherwise group "a" moves when the topic grows: "a1" and "a2" are
+        // still redriven here in order, but the new message "a3" is reported as moved.
         let stays = level == Level::NEWEST;
         assert_eq!(kit.standing().has_strays, stays);
         kit.asks(1, QueueChange { action: Action::Redrive, side: SubQueue::Dead, ..PURGE });
@@ -251,8 +252,9 @@ fn receipts_of_deliveries_that_ended_are_not_remembered_without_bound() {
         rows(kit.apply(kind, &ask))
     };
     for sequence in first..first + 300 {
-        // This test checks that old receipts are freed. Receipts with consecutive ids take no allocation, and are never
-        // freed. So give the second message the more urgent priority, which puts the ids out of order.
+        // This test checks that old receipts are freed. Receipts with consecutive ids take no
+        // allocation, and are never freed. So give the second message the more urgent priority,
+        // which puts the ids out of order.
         rows(kit.send(NAME, &[draft("-"), Draft { priority: 0, ..draft("-") }]));
         let taken = receive(&mut kit, sequence);
         if sequence > first {

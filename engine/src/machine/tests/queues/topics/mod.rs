@@ -50,7 +50,8 @@ const PEEK: QueuePeek<'static> = QueuePeek {
     name: NAME,
 };
 
-/// Builds a message whose first character names its group: `a1` is in group `a`, and `-1` has no group.
+/// Builds a message whose first character names its group: `a1` is in group `a`, and `-1` has no
+/// group.
 fn draft(text: &str) -> Draft<'_> {
     Draft { group: text[..1].trim_matches('-').as_bytes(), ..Draft::of(text.as_bytes()) }
 }

@@ -1,4 +1,5 @@
-//! Random calls on topics, including bursts of expiring messages that exceed one log entry's step budget.
+//! Random calls on topics, including bursts of expiring messages that exceed one log entry's step
+//! budget.
 
 use super::*;
 use crate::machine::{Slice, SliceProgress};

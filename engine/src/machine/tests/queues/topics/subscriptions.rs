@@ -26,8 +26,8 @@ fn holding(messages_max: u64, drops_oldest: bool) -> Subscription<'static> {
 }
 
 impl Kit {
-    /// Creates a topic with so many messages that a backfill takes several log entries. The first 20 are acknowledged and
-    /// retained. Also returns the texts of all.
+    /// Creates a topic with so many messages that a backfill takes several log entries. The first
+    /// 20 are acknowledged and retained. Also returns the texts of all.
     fn with_backlog() -> (Kit, Vec<String>) {
         let texts: Vec<String> = (0..8_000).map(|it| format!("g{it}")).collect();
         let mut kit = Kit::topic(RETAINING, "");
@@ -87,7 +87,8 @@ impl Kit {
         Some(step.expect("the bodies are in the open page"))
     }
 
-    /// Does the timers' and the leader's part of all backfills. Each entry is applied twice, as after a change of leader.
+    /// Does the timers' and the leader's part of all backfills. Each entry is applied twice, as
+    /// after a change of leader.
     fn finish_backfills(&mut self) {
         self.tick(0);
         loop {
@@ -304,7 +305,8 @@ fn a_backfill_has_each_retained_or_waiting_message_once_before_later_ones() {
     kit.sent(Draft { priority: 0, ..draft("-urgent") });
     let urgent = kit.takes(2, 1);
     kit.subscribe("a", FROM_RETAINED);
-    // The last message is acknowledged before its turn to be copied, and the first ones after theirs.
+    // The last message is acknowledged before its turn to be copied, and the first ones after
+    // theirs.
     assert_eq!(kit.ack_or_nack(2, Settlement::Ack, 0, &urgent), None);
     kit.sent(draft("glater"));
     for _ in 0..4 {

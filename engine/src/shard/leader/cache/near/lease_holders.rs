@@ -1,21 +1,24 @@
-//! The lease holders: the near caches (caches in clients' memory) that may be serving entries under a lease. The leader
-//! records their list in the Raft log.
+//! The lease holders: the near caches (caches in clients' memory) that may be serving entries under
+//! a lease. The leader records their list in the Raft log.
 //!
-//! A new leader does not know which keys they have, so it delays cache writes during a *roll call*. Each near cache
-//! learns of the new leader, drops all of its entries of the shard, and announces that it has done so. Writes resume
-//! after the last announcement, so only a near cache that has failed delays writes for a whole lease.
+//! A new leader does not know which keys they have, so it delays cache writes during a *roll call*.
+//! Each near cache learns of the new leader, drops all of its entries of the shard, and announces
+//! that it has done so. Writes resume after the last announcement, so only a near cache that has
+//! failed delays writes for a whole lease.
 //!
-//! An empty list means that any client may hold a lease: there are too many to list, or the feature level is too low.
-//! The new leader then waits until all leases have expired. The list that names only [`NOBODY`] means that no client
-//! holds a lease, so the new leader does not wait. A leader of an older release mistakes `NOBODY` for a near cache that
-//! has failed, and waits for its lease to expire, which is safe.
+//! An empty list means that any client may hold a lease: there are too many to list, or the feature
+//! level is too low. The new leader then waits until all leases have expired. The list that names
+//! only [`NOBODY`] means that no client holds a lease, so the new leader does not wait. A leader of
+//! an older release mistakes `NOBODY` for a near cache that has failed, and waits for its lease to
+//! expire, which is safe.
 //!
 //! # Invariants
 //!
-//! - A near cache with a lease is both on the last list that was applied and on the last list that was proposed. So the
-//!   next leader finds it on the newest list in its log, whether or not the proposed list was committed.
-//! - A near cache that has not answered the roll call yet stays on the list, because the leader may change again before
-//!   its lease expires.
+//! - A near cache with a lease is both on the last list that was applied and on the last list that
+//!   was proposed. So the next leader finds it on the newest list in its log, whether or not the
+//!   proposed list was committed.
+//! - A near cache that has not answered the roll call yet stays on the list, because the leader may
+//!   change again before its lease expires.
 
 use super::Directory;
 use crate::ids::{Index, SessionId};
@@ -28,8 +31,9 @@ use wire::cache::EPOCH_CLOSED;
 /// A near cache's id, as it appears in a log entry.
 type NearCacheId = [u8; 16];
 
-/// A placeholder id that is the only entry in the list of lease holders when there are none. An empty list cannot say
-/// that, because it means that any client may hold a lease. A near cache with this id gets no lease.
+/// A placeholder id that is the only entry in the list of lease holders when there are none. An
+/// empty list cannot say that, because it means that any client may hold a lease. A near cache with
+/// this id gets no lease.
 pub(super) const NOBODY: NearCacheId = *b"no lease holders";
 
 /// The leader's copy of the list of lease holders, and its [`RollCall`] if one is in progress.
@@ -43,14 +47,15 @@ pub(super) struct LeaseHolders {
     call: Option<RollCall>,
 }
 
-/// The state of a new leader while it waits for the near caches that hold leases from earlier leaders.
+/// The state of a new leader while it waits for the near caches that hold leases from earlier
+/// leaders.
 #[cfg_attr(test, derive(Clone, Hash))]
 struct RollCall {
     began: Time,
     /// The last index of the leader's log at its election.
     inherited: Index,
-    /// The lease holders that have not yet announced that they dropped their cached entries. `None` if the lease
-    /// holders are unknown.
+    /// The lease holders that have not yet announced that they dropped their cached entries. `None`
+    /// if the lease holders are unknown.
     missed: Option<BTreeSet<NearCacheId>>,
     /// The lease holders that have not been told of the new leader yet.
     unnotified: BTreeSet<NearCacheId>,
@@ -80,8 +85,9 @@ impl LeaseHolders {
         self.newest = near_caches;
     }
 
-    /// True if this near cache is on both lists of lease holders: the applied list (`applied`) and the newest proposed
-    /// list. Every later leader will then wait for this near cache. An empty list stands for all near caches.
+    /// True if this near cache is on both lists of lease holders: the applied list (`applied`) and
+    /// the newest proposed list. Every later leader will then wait for this near cache. An empty
+    /// list stands for all near caches.
     pub fn lists(&self, applied: &[NearCacheId], near_cache: SessionId) -> bool {
         let names = |lease_holders: &[NearCacheId]| {
             lease_holders.is_empty() || lease_holders.binary_search(&near_cache.0).is_ok()
@@ -89,19 +95,20 @@ impl LeaseHolders {
         near_cache.0 != NOBODY && names(applied) && names(&self.newest)
     }
 
-    /// True if this near cache held an earlier leader's lease, and must still be told of the leader change so that it
-    /// drops its entries. Marks the near cache as told.
+    /// True if this near cache held an earlier leader's lease, and must still be told of the leader
+    /// change so that it drops its entries. Marks the near cache as told.
     pub fn must_notify(&mut self, near_cache: SessionId) -> bool {
         self.call.as_mut().is_some_and(|call| call.unnotified.remove(&near_cache.0))
     }
 
-    /// The last log index that an earlier leader may have written. `None` unless this leader is still waiting for near
-    /// caches to drop the entries that earlier leaders granted.
+    /// The last log index that an earlier leader may have written. `None` unless this leader is
+    /// still waiting for near caches to drop the entries that earlier leaders granted.
     pub fn inherited(&self) -> Option<Index> {
         Some(self.call.as_ref()?.inherited)
     }
 
-    /// Ends the wait for the near caches that hold leases from earlier leaders, and returns how long the wait took.
+    /// Ends the wait for the near caches that hold leases from earlier leaders, and returns how
+    /// long the wait took.
     pub fn end_call(&mut self, now: Time) -> Duration {
         self.note_change();
         self.call.take().map_or(Duration::ZERO, |call| now.since(call.began))
@@ -109,7 +116,8 @@ impl LeaseHolders {
 }
 
 impl Directory {
-    /// Starts a new leader's wait for the lease holders that its log lists. `inherited` is the last index of that log.
+    /// Starts a new leader's wait for the lease holders that its log lists. `inherited` is the last
+    /// index of that log.
     pub(super) fn begin_roll_call(
         &mut self,
         began: Time,
@@ -126,7 +134,8 @@ impl Directory {
         self.lease_holders = LeaseHolders { newest: near_caches.to_vec(), is_changed: true, call };
     }
 
-    /// Records that a near cache has dropped all entries that it cached under leases from earlier leaders.
+    /// Records that a near cache has dropped all entries that it cached under leases from earlier
+    /// leaders.
     pub(super) fn on_announced(&mut self, now: Time, near_cache: SessionId) {
         let Some(RollCall { missed: Some(missed), .. }) = &mut self.lease_holders.call else {
             return;
@@ -151,18 +160,19 @@ impl Directory {
         !self.lease_holders.newest.is_empty() || self.holders().next().is_some()
     }
 
-    /// Returns the list of near-cache lease holders to append to the Raft log, or `None` if the log already has the
-    /// current list.
+    /// Returns the list of near-cache lease holders to append to the Raft log, or `None` if the log
+    /// already has the current list.
     pub(super) fn next_holder_list(&mut self) -> Option<Vec<NearCacheId>> {
         if !self.lease_holders.is_changed {
             return None;
         }
         let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
-        // Take at most one holder beyond the limit, which is enough to detect that the limit is exceeded.
+        // Take at most one holder beyond the limit, which is enough to detect that the limit is
+        // exceeded.
         near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
-        // Keep the earlier leaders' lease holders that have not yet reported dropping their entries, because their
-        // leases may still be valid. If those holders are unknown, log an empty list, which means that any client may
-        // hold a lease.
+        // Keep the earlier leaders' lease holders that have not yet reported dropping their
+        // entries, because their leases may still be valid. If those holders are unknown, log an
+        // empty list, which means that any client may hold a lease.
         let are_known = match &self.lease_holders.call {
             Some(RollCall { missed, .. }) => {
                 near_caches.extend(missed.iter().flatten());

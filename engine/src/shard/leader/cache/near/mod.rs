@@ -4,42 +4,46 @@
 //!
 //! # How it works
 //!
-//! - A near cache *follows* the shard with a long poll ([`CacheFollow`]), which the leader holds until there are
-//!   invalidations or a short timeout passes. The reply is one lease on all of its cached entries. The next poll
-//!   acknowledges the invalidations that the near cache has carried out.
-//! - A near cache gets an entry by [`CacheFill`]. The leader's [`Directory`] records which near caches have which key.
-//! - With [`CacheLookup`](wire::message::CacheLookup) it may also cache that a key is missing. The directory records that
-//!   like any other entry, so the write that creates the key invalidates it.
-//! - A write of a cached key waits in the [stage](crate::shard::leader::base::stage), and every holder is sent an
-//!   invalidation. The write is proposed once each holder has acknowledged, or its lease has expired. Until the write
-//!   is applied, the key can be read but not cached.
-//! - The directory exists only in the leader's memory. A new leader therefore writes no key until all entries cached
-//!   under earlier leaders have been dropped or their leases have expired. A near cache is recorded in the log before
-//!   it gets a lease ([`lease_holders`]).
-//! - A near cache that closes drops its entries and polls once more, with [`EPOCH_CLOSED`]. No write waits for it after
-//!   that, and it is removed from the log's list of lease holders.
-//! - A near cache may *own* a key, and then writes it in its own memory. Ownership is recorded in the state machine.
-//!   The directory only tells the owner that another client wants the key, or asks it for the key's state ([`questions`]).
-//! - The directory does not learn of entries that a near cache expires or evicts. So when the directory is almost full,
-//!   it invalidates an older entry for each new one, round-robin.
+//! - A near cache *follows* the shard with a long poll ([`CacheFollow`]), which the leader holds
+//!   until there are invalidations or a short timeout passes. The reply is one lease on all of its
+//!   cached entries. The next poll acknowledges the invalidations that the near cache has carried
+//!   out.
+//! - A near cache gets an entry by [`CacheFill`]. The leader's [`Directory`] records which near
+//!   caches have which key.
+//! - With [`CacheLookup`](wire::message::CacheLookup) it may also cache that a key is missing. The
+//!   directory records that like any other entry, so the write that creates the key invalidates it.
+//! - A write of a cached key waits in the [stage](crate::shard::leader::base::stage), and every
+//!   holder is sent an invalidation. The write is proposed once each holder has acknowledged, or
+//!   its lease has expired. Until the write is applied, the key can be read but not cached.
+//! - The directory exists only in the leader's memory. A new leader therefore writes no key until
+//!   all entries cached under earlier leaders have been dropped or their leases have expired. A
+//!   near cache is recorded in the log before it gets a lease ([`lease_holders`]).
+//! - A near cache that closes drops its entries and polls once more, with [`EPOCH_CLOSED`]. No
+//!   write waits for it after that, and it is removed from the log's list of lease holders.
+//! - A near cache may *own* a key, and then writes it in its own memory. Ownership is recorded in
+//!   the state machine. The directory only tells the owner that another client wants the key, or
+//!   asks it for the key's state ([`questions`]).
+//! - The directory does not learn of entries that a near cache expires or evicts. So when the
+//!   directory is almost full, it invalidates an older entry for each new one, round-robin.
 //! - A key that is written more often than it is read is not cached ([`write_hot`]).
 //!
 //! This file is the directory. [`serve`] connects it to the leader's request paths.
 //!
 //! # Invariants
 //!
-//! - Every cached entry that may be served is in the directory under its near cache's epoch, or was granted by an
-//!   earlier leader. The *epoch* is a number that a near cache raises whenever it drops all of its entries.
+//! - Every cached entry that may be served is in the directory under its near cache's epoch, or was
+//!   granted by an earlier leader. The *epoch* is a number that a near cache raises whenever it
+//!   drops all of its entries.
 //! - Only applied values are cached, and never those of a key with a write in progress.
-//! - A lease expires on the leader after it has expired in the client: the client counts from when it sent the poll,
-//!   and the leader from when the poll arrived.
-//! - No read reports a key as missing while a near cache may serve it. `hides_cached_key` checks that separately,
-//!   because eviction removes a key without a write.
+//! - A lease expires on the leader after it has expired in the client: the client counts from when
+//!   it sent the poll, and the leader from when the poll arrived.
+//! - No read reports a key as missing while a near cache may serve it. `hides_cached_key` checks
+//!   that separately, because eviction removes a key without a write.
 //!
 //! # Sources
 //!
-//! Gray, Cheriton: Leases, 1989. Yin, Alvisi, Dahlin, Lin: Volume leases for consistency in large-scale systems, 1999,
-//! for one short lease on all entries of a client.
+//! Gray, Cheriton: Leases, 1989. Yin, Alvisi, Dahlin, Lin: Volume leases for consistency in
+//! large-scale systems, 1999, for one short lease on all entries of a client.
 
 mod lease_holders;
 mod questions;
@@ -68,22 +72,22 @@ use wire::cache::EPOCH_CLOSED;
 use wire::cache::{near_cache_number, put_key};
 use wire::message::{CacheFill, CacheFollow};
 
-/// The size of the hash table `Directory::written`. Keys that collide in a slot are treated as one, so a write of one
-/// briefly prevents caching the others.
+/// The size of the hash table `Directory::written`. Keys that collide in a slot are treated as one,
+/// so a write of one briefly prevents caching the others.
 const WRITTEN_SLOTS: usize = 1024;
-/// The duration of a near cache's lease as the leader counts it, starting at the near cache's last poll. The 10 %
-/// margin allows for clock drift.
+/// The duration of a near cache's lease as the leader counts it, starting at the near cache's last
+/// poll. The 10 % margin allows for clock drift.
 const LEASE: Duration = Duration::from_millis(NEAR_CACHE_LEASE_MS as u64 * 11 / 10);
 
-/// Once less than 1/`RESERVE_PART` of a limit on cached entries is free, each new entry invalidates an older one. This
-/// must start before the limit is reached, because an invalidated entry counts towards the limit until its near cache
-/// acknowledges the invalidation.
+/// Once less than 1/`RESERVE_PART` of a limit on cached entries is free, each new entry invalidates
+/// an older one. This must start before the limit is reached, because an invalidated entry counts
+/// towards the limit until its near cache acknowledges the invalidation.
 const RESERVE_PART: usize = 8;
 
 type CacheKey = Arc<[u8]>;
 
-/// The leader's record of which near caches have which keys. When the leader's term ends, only the statistics counters
-/// are kept.
+/// The leader's record of which near caches have which keys. When the leader's term ends, only the
+/// statistics counters are kept.
 #[cfg_attr(test, derive(Clone))]
 pub struct Directory {
     near_caches: BTreeMap<SessionId, NearCacheState>,
@@ -91,8 +95,9 @@ pub struct Directory {
     keys: BTreeMap<CacheKey, CachedKey>,
     /// The number of cached entries in all near caches.
     count: usize,
-    /// The last key that was invalidated to keep the total number of cached entries within its limit. The next key to
-    /// invalidate for that reason is the one after it, so that all keys take turns.
+    /// The last key that was invalidated to keep the total number of cached entries within its
+    /// limit. The next key to invalidate for that reason is the one after it, so that all keys take
+    /// turns.
     cursor: Option<CacheKey>,
     /// Each near cache's timer, for the timeout of its poll or the expiry of its lease.
     timers: BTreeSet<(Time, SessionId)>,
@@ -104,44 +109,51 @@ pub struct Directory {
     orphaned_polls: Vec<Caller>,
     /// The last ticket issued. A ticket identifies the invalidation that staged writes wait for.
     ticket: u64,
-    /// The log index of the last proposed write, in a table indexed by key hash. A key may not be cached until the
-    /// index in its slot is applied. Empty until the first near cache polls.
+    /// The log index of the last proposed write, in a table indexed by key hash. A key may not be
+    /// cached until the index in its slot is applied. Empty until the first near cache polls.
     written: Vec<Index>,
-    /// No key may be cached until the log is applied up to this index, because entries up to it may affect keys that
-    /// `written` does not record. Set when the first near cache registers, and by `cut_all_off`.
+    /// No key may be cached until the log is applied up to this index, because entries up to it may
+    /// affect keys that `written` does not record. Set when the first near cache registers, and by
+    /// `cut_all_off`.
     unseen: Index,
-    /// The time until which near caches may serve entries that earlier leaders granted. `None` if there are no such
-    /// entries.
+    /// The time until which near caches may serve entries that earlier leaders granted. `None` if
+    /// there are no such entries.
     closed_until: Option<Time>,
-    /// The log index of the last proposed `NEAR_CACHE_LEASE` entry, which records until when leases may exist.
+    /// The log index of the last proposed `NEAR_CACHE_LEASE` entry, which records until when leases
+    /// may exist.
     leases_logged: Index,
-    /// No near cache may cache a new key before this time. The pause keeps a write of several keys from starving: while
-    /// the write waits for key A to be invalidated, key B could be cached again, and so on.
+    /// No near cache may cache a new key before this time. The pause keeps a write of several keys
+    /// from starving: while the write waits for key A to be invalidated, key B could be cached
+    /// again, and so on.
     paused_until: Time,
     lease_holders: LeaseHolders,
     /// The near cache statistics, including counts from earlier leader terms.
     counts: NearCacheStatus,
-    /// The seed of the hash function. It is secret so that clients cannot choose cache keys that collide.
+    /// The seed of the hash function. It is secret so that clients cannot choose cache keys that
+    /// collide.
     secret: Secret,
 }
 
 /// The leader's record of one near cache.
 #[cfg_attr(test, derive(Clone))]
 struct NearCacheState {
-    /// The principal that sent this near cache's first poll. No other principal may use the near cache's id.
+    /// The principal that sent this near cache's first poll. No other principal may use the near
+    /// cache's id.
     principal: PrincipalId,
     epoch: u64,
     /// The time at which the near cache's lease expires.
     until: Time,
     keys: BTreeSet<CacheKey>,
-    /// The last key invalidated to keep this near cache within its entry limit. Such keys are chosen round-robin.
+    /// The last key invalidated to keep this near cache within its entry limit. Such keys are
+    /// chosen round-robin.
     cursor: Option<CacheKey>,
     /// The unacknowledged invalidations, each with its sequence number, key and start time.
     invalidations: VecDeque<(u64, CacheKey, Time)>,
     /// The sequence number of the last invalidation.
     last: u64,
-    /// The keys that this near cache owns and is asked to release, because other clients want them. Unlike
-    /// invalidations, these recalls have no sequence numbers, because no write waits for their acknowledgement.
+    /// The keys that this near cache owns and is asked to release, because other clients want them.
+    /// Unlike invalidations, these recalls have no sequence numbers, because no write waits for
+    /// their acknowledgement.
     recalls: BTreeSet<CacheKey>,
     /// True if the leader refuses to renew the near cache's lease for the rest of this epoch.
     is_cut_off: bool,
@@ -163,7 +175,8 @@ struct PendingPoll {
 struct CachedKey {
     holders: BTreeSet<SessionId>,
     content: CachedContent,
-    /// The ticket that identifies the key's current invalidation, or 0 if there is none. Writes of the key wait for it.
+    /// The ticket that identifies the key's current invalidation, or 0 if there is none. Writes of
+    /// the key wait for it.
     awaited: u64,
     /// The time at which the key's invalidation began.
     since: Option<Time>,
@@ -231,7 +244,8 @@ impl Directory {
         self.keys.get(key).is_some_and(|record| record.content == CachedContent::Value)
     }
 
-    /// True if a write of the key is waiting for invalidations, or may have been proposed but not yet applied.
+    /// True if a write of the key is waiting for invalidations, or may have been proposed but not
+    /// yet applied.
     fn is_being_written(&self, key: &[u8], applied: Index) -> bool {
         self.written.get(self.slot(key)).is_some_and(|index| applied < *index)
             || self.keys.get(key).is_some_and(|record| record.awaited > 0)
@@ -250,8 +264,8 @@ impl Directory {
         self.closed_until.map_or(timer, |opens| timer.min(opens))
     }
 
-    /// Resets the directory for a new leader. Until `closed_until`, near caches may still serve entries that earlier
-    /// leaders granted, so writes must wait.
+    /// Resets the directory for a new leader. Until `closed_until`, near caches may still serve
+    /// entries that earlier leaders granted, so writes must wait.
     fn begin(&mut self, closed_until: Option<Time>) {
         assert!(self.orphaned_polls.is_empty(), "whoever asked was answered");
         *self = Directory { closed_until, counts: self.counts, ..Directory::new(self.secret) };
@@ -269,8 +283,8 @@ impl Directory {
         }
     }
 
-    /// Starts to invalidate a key, and returns the condition that its writes must wait for. `None` if they need not
-    /// wait.
+    /// Starts to invalidate a key, and returns the condition that its writes must wait for. `None`
+    /// if they need not wait.
     fn invalidate(&mut self, now: Time, key: &[u8]) -> Option<Awaited> {
         if self.closed_until.is_some() {
             return Some(Awaited::Invalidation(0));
@@ -299,8 +313,8 @@ impl Directory {
         self.invalidate(now, key);
     }
 
-    /// Invalidates an older key to make room for a new entry, if this near cache or the whole directory has almost
-    /// reached its entry limit.
+    /// Invalidates an older key to make room for a new entry, if this near cache or the whole
+    /// directory has almost reached its entry limit.
     fn make_room(&mut self, now: Time, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let is_near = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
@@ -324,8 +338,8 @@ impl Directory {
         }
     }
 
-    /// Asks the near cache that owns a key to release the key. If this recall is lost, it is repeated when the client
-    /// that wants the key retries.
+    /// Asks the near cache that owns a key to release the key. If this recall is lost, it is
+    /// repeated when the client that wants the key retries.
     fn recall(&mut self, owner: SessionId, key: &[u8]) {
         let Some(near_cache) = self.near_caches.get_mut(&owner) else { return };
         if near_cache.recalls.len() < OWNED_RECALLS_MAX && near_cache.recalls.insert(key.into()) {
@@ -335,9 +349,10 @@ impl Directory {
         assert!(near_cache.recalls.len() <= OWNED_RECALLS_MAX + 1, "recalls and one report");
     }
 
-    /// Handles a log entry, proposed at `index`, that forbids near caching in a namespace. Finding the affected keys
-    /// would need a full scan, so the leader stops renewing all current leases instead, which makes every near cache
-    /// drop its entries. No key may be cached until the log entry is applied.
+    /// Handles a log entry, proposed at `index`, that forbids near caching in a namespace. Finding
+    /// the affected keys would need a full scan, so the leader stops renewing all current leases
+    /// instead, which makes every near cache drop its entries. No key may be cached until the log
+    /// entry is applied.
     fn cut_all_off(&mut self, index: Index) {
         assert!(index > self.unseen, "it is the newest entry");
         self.unseen = index;
@@ -354,16 +369,17 @@ impl Directory {
         if !record.holders.is_empty() {
             return;
         }
-        // If writes wait for this key, leave it in `self.keys` until `next_released` lets them proceed. That prevents
-        // the key from being cached again before they are proposed.
+        // If writes wait for this key, leave it in `self.keys` until `next_released` lets them
+        // proceed. That prevents the key from being cached again before they are proposed.
         match record.awaited {
             0 => drop(self.keys.remove(key)),
             _ => self.released.push_back(Arc::clone(key)),
         }
     }
 
-    /// Returns the next invalidation that has completed, if any. The caller must immediately propose the writes that
-    /// waited for it, because near caches may cache the key again from now on.
+    /// Returns the next invalidation that has completed, if any. The caller must immediately
+    /// propose the writes that waited for it, because near caches may cache the key again from now
+    /// on.
     pub fn next_released(&mut self, now: Time) -> Option<Awaited> {
         if self.closed_until.is_some_and(|until| until <= now) {
             self.closed_until = None;
@@ -381,7 +397,8 @@ impl Directory {
         Some(Awaited::Invalidation(record.awaited))
     }
 
-    /// Removes the record of a near cache whose entries have all been dropped or are no longer valid.
+    /// Removes the record of a near cache whose entries have all been dropped or are no longer
+    /// valid.
     fn forget(&mut self, id: SessionId) {
         let Some(near_cache) = self.near_caches.remove(&id) else { return };
         self.timers.remove(&(near_cache.timer_at, id));
@@ -392,8 +409,9 @@ impl Directory {
 
     /// Returns the next near cache whose long poll has timed out, or `None` if no timer is due.
     ///
-    /// If that near cache's lease has expired, it is removed instead, and the result is also `None`. Removing its
-    /// entries may be slow, so any other due timers are left for the next loop iteration.
+    /// If that near cache's lease has expired, it is removed instead, and the result is also
+    /// `None`. Removing its entries may be slow, so any other due timers are left for the next loop
+    /// iteration.
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
         let (_, id) = *self.timers.first().filter(|(at, _)| *at <= now)?;
         if self.near_caches[&id].until <= now {
@@ -408,7 +426,8 @@ impl Directory {
         Some(id)
     }
 
-    /// Sets a near cache's timer to the timeout of its poll or the expiry of its lease, whichever is earlier.
+    /// Sets a near cache's timer to the timeout of its poll or the expiry of its lease, whichever
+    /// is earlier.
     fn reset_timer(&mut self, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
         let at = near_cache
@@ -420,9 +439,9 @@ impl Directory {
         assert!(self.timers.len() == self.near_caches.len(), "each near cache has a timer");
     }
 
-    /// Handles a near cache's poll. `last` is the last index of the log. Returns false if the poll is rejected, because
-    /// there are too many near caches or the poll's epoch is outdated. A near cache starts a new epoch whenever it
-    /// drops all of its entries.
+    /// Handles a near cache's poll. `last` is the last index of the log. Returns false if the poll
+    /// is rejected, because there are too many near caches or the poll's epoch is outdated. A near
+    /// cache starts a new epoch whenever it drops all of its entries.
     fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
         let (id, CacheFollow { epoch, dropped, .. }) = (SessionId(poll.agent), poll);
         let until = now + LEASE;
@@ -437,16 +456,17 @@ impl Directory {
                 for key in &gone {
                     near_cache.keys.remove(key);
                 }
-                // A near cache that does not acknowledge in time gets no renewal, so it delays writers only until its
-                // lease expires.
+                // A near cache that does not acknowledge in time gets no renewal, so it delays
+                // writers only until its lease expires.
                 if near_cache.may_renew(now) {
                     near_cache.until = until;
                 }
                 gone.iter().for_each(|key| self.remove_holder(id, key));
             }
             before => {
-                // The near cache is new, or has begun a new epoch by dropping all its entries. In the second case,
-                // count its pending invalidations as acknowledged. Then start a fresh record.
+                // The near cache is new, or has begun a new epoch by dropping all its entries. In
+                // the second case, count its pending invalidations as acknowledged. Then start a
+                // fresh record.
                 match before {
                     Some(near_cache) => {
                         self.counts.acknowledged += near_cache.invalidations.len() as u64
@@ -475,8 +495,8 @@ impl Directory {
                     invalidations,
                     last: 0,
                     recalls: BTreeSet::new(),
-                    // A closed near cache's record is kept for one lease period, so that its delayed polls have no
-                    // effect.
+                    // A closed near cache's record is kept for one lease period, so that its
+                    // delayed polls have no effect.
                     is_cut_off: is_closed,
                     pending_poll: None,
                     timer_at: until,
@@ -489,8 +509,9 @@ impl Directory {
         true
     }
 
-    /// Allows a near cache to cache a key's value (or its absence) from the applied state, and records it as a holder
-    /// of the key. Returns false if caching is unsafe or would exceed a limit.
+    /// Allows a near cache to cache a key's value (or its absence) from the applied state, and
+    /// records it as a holder of the key. Returns false if caching is unsafe or would exceed a
+    /// limit.
     fn grant(
         &mut self,
         now: Time,
@@ -528,14 +549,15 @@ impl Directory {
 }
 
 impl NearCacheState {
-    /// True if the lease may be renewed: the near cache is not cut off, and has acknowledged its invalidations in time.
+    /// True if the lease may be renewed: the near cache is not cut off, and has acknowledged its
+    /// invalidations in time.
     fn may_renew(&self, now: Time) -> bool {
         !self.is_cut_off
             && self.invalidations.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
     }
 
-    /// Builds the next poll reply. Returns the sequence number of the last invalidation that fits, and the encoded keys
-    /// to invalidate or recall.
+    /// Builds the next poll reply. Returns the sequence number of the last invalidation that fits,
+    /// and the encoded keys to invalidate or recall.
     fn next_invalidations(&mut self) -> (u64, Vec<u8>) {
         let mut keys = Vec::new();
         let before = self.invalidations.front().map_or(self.last, |(number, ..)| number - 1);

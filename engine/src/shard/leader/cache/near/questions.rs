@@ -1,7 +1,7 @@
 //! Asks a key's owner whether it has modified the key, without recalling it.
 //!
-//! The question travels in the reply to the owner's poll, and the owner answers with a [`CacheReport`]. An owner of an
-//! earlier release never answers, so each question has a timeout.
+//! The question travels in the reply to the owner's poll, and the owner answers with a
+//! [`CacheReport`]. An owner of an earlier release never answers, so each question has a timeout.
 
 use super::Directory;
 use crate::ids::SessionId;
@@ -13,7 +13,8 @@ use alloc::vec::Vec;
 use wire::cache::{OwnerAnswer, key_digest};
 use wire::message::CacheReport;
 
-/// The time for which a question waits for its answer. That covers a round trip at the greatest supported distance.
+/// The time for which a question waits for its answer. That covers a round trip at the greatest
+/// supported distance.
 const PATIENCE: Duration = Duration::from_millis(400);
 /// The maximum number of questions that wait at once.
 const QUESTIONS_MAX: usize = 256;

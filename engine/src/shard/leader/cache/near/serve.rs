@@ -1,5 +1,5 @@
-//! Connects the [`Directory`] to the leader's request handling. This module delays writes of cached keys, answers near
-//! caches' polls and reads, and reports which near caches have a key.
+//! Connects the [`Directory`] to the leader's request handling. This module delays writes of cached
+//! keys, answers near caches' polls and reads, and reports which near caches have a key.
 
 use super::questions::Questions;
 use super::write_hot::WriteHot;
@@ -32,10 +32,12 @@ use wire::message::{
 };
 use wire::{Code, Request};
 
-/// The maximum time for which a near cache's lookup is delayed until a pending write of its key is applied. That is
-/// long enough for an ordinary write. It is too short for a write that waits for a failed near cache's lease to expire.
+/// The maximum time for which a near cache's lookup is delayed until a pending write of its key is
+/// applied. That is long enough for an ordinary write. It is too short for a write that waits for a
+/// failed near cache's lease to expire.
 const PARKED_FOR_MAX: Duration = Duration::from_millis(5);
-/// The maximum number of lookups that wait for a write of their key. Each loop iteration checks all of them.
+/// The maximum number of lookups that wait for a write of their key. Each loop iteration checks all
+/// of them.
 const PARKED_MAX: usize = 256;
 
 /// The leader's state for keeping near caches coherent.
@@ -47,9 +49,9 @@ pub struct NearCaches {
     questions: Questions,
 }
 
-/// A lookup that is delayed until a write of its key is applied, so that its result can be cached. An immediate answer
-/// could not be cached, because the write is about to make it stale. The near cache would then repeat the lookup for
-/// every read.
+/// A lookup that is delayed until a write of its key is applied, so that its result can be cached.
+/// An immediate answer could not be cached, because the write is about to make it stale. The near
+/// cache would then repeat the lookup for every read.
 struct Parked {
     caller: Caller,
     deadline: Time,
@@ -59,8 +61,8 @@ struct Parked {
 }
 
 impl NearCaches {
-    /// Creates the state of a new leader. It finds the leases of earlier leaders in the applied state, and also in the
-    /// log entries that are not applied yet.
+    /// Creates the state of a new leader. It finds the leases of earlier leaders in the applied
+    /// state, and also in the log entries that are not applied yet.
     pub fn new(replica: &Replica, now: Time, counts: NearCacheStatus) -> NearCaches {
         let (raft, secret) = (&replica.raft, replica.machine.secret);
         let mut directory = Directory { counts, ..Directory::new(secret) };
@@ -74,7 +76,8 @@ impl NearCaches {
             for (later, named) in entries.filter_map(|entry| decode_lease_holders(entry.payload)) {
                 (until, near_caches) = (until.max(later), named);
             }
-            // Add one lease period as a margin, because the clocks of two leaders may differ a little.
+            // Add one lease period as a margin, because the clocks of two leaders may differ a
+            // little.
             let may_be_cached = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
             directory.begin(may_be_cached.then(|| now + LEASE));
             directory.begin_roll_call(now, last, near_caches);
@@ -87,7 +90,8 @@ impl NearCaches {
         }
     }
 
-    /// Answers all waiting requests when the replica loses leadership. Returns the near-cache counters.
+    /// Answers all waiting requests when the replica loses leadership. Returns the near-cache
+    /// counters.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> NearCacheStatus {
         let Directory { near_caches, orphaned_polls, counts, .. } = self.directory;
         let pending_poll =
@@ -102,8 +106,8 @@ impl NearCaches {
         counts
     }
 
-    /// Returns true if a write must wait for invalidations, or for a near cache that owns one of its keys. In that case
-    /// the write has been queued in the leader's `Stage` or refused.
+    /// Returns true if a write must wait for invalidations, or for a near cache that owns one of
+    /// its keys. In that case the write has been queued in the leader's `Stage` or refused.
     #[inline]
     pub fn awaits_invalidation(
         &mut self,
@@ -115,9 +119,10 @@ impl NearCaches {
         !self.directory.is_idle() && self.await_invalidation(cx, step, proposal, request)
     }
 
-    /// Like `awaits_invalidation`, for a write that has already waited for invalidations. If the write must wait again,
-    /// near caches may cache no new keys for one lease period, so that the write cannot starve. Otherwise each of its
-    /// keys could be cached again while it waits for another.
+    /// Like `awaits_invalidation`, for a write that has already waited for invalidations. If the
+    /// write must wait again, near caches may cache no new keys for one lease period, so that the
+    /// write cannot starve. Otherwise each of its keys could be cached again while it waits for
+    /// another.
     pub fn awaits_invalidation_again(
         &mut self,
         cx: &mut Context<'_>,
@@ -144,8 +149,8 @@ impl NearCaches {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
-        // Start invalidating all keys at once. A staged write can wait for only one invalidation, so its other keys are
-        // checked again when that one completes.
+        // Start invalidating all keys at once. A staged write can wait for only one invalidation,
+        // so its other keys are checked again when that one completes.
         let mut awaited = None;
         for key in keys_written(request) {
             if !self.is_uncacheable(cx.replica, step.now, key) {
@@ -157,8 +162,8 @@ impl NearCaches {
         true
     }
 
-    /// Asks near caches to give up ownership of the keys that a request writes. Returns true if the state machine would
-    /// refuse the request because one of those keys is owned.
+    /// Asks near caches to give up ownership of the keys that a request writes. Returns true if the
+    /// state machine would refuse the request because one of those keys is owned.
     fn recalls_owners(&mut self, replica: &Replica, request: &Request<'_>) -> bool {
         let machine = replica.state.machine();
         if !machine.has_owners() {
@@ -171,8 +176,8 @@ impl NearCaches {
                 }
                 return false;
             }
-            // Do not recall a key from the near cache that is claiming it. An owner may repeat a claim whose reply was
-            // lost.
+            // Do not recall a key from the near cache that is claiming it. An owner may repeat a
+            // claim whose reply was lost.
             Request::Cache(CacheRequest::CacheOwn(it)) => Some(SessionId(it.agent)),
             Request::Cache(CacheRequest::CacheUpdate(it)) if it.claims > 0 => {
                 Some(SessionId(it.agent))
@@ -189,12 +194,12 @@ impl NearCaches {
         is_owned
     }
 
-    /// True if a new leader cannot tell yet whether this write must wait for near caches (see `is_uncacheable`). One of
-    /// the write's keys is in a namespace that forbids near caching, but unapplied log entries of earlier leaders could
-    /// still change that setting.
+    /// True if a new leader cannot tell yet whether this write must wait for near caches (see
+    /// `is_uncacheable`). One of the write's keys is in a namespace that forbids near caching, but
+    /// unapplied log entries of earlier leaders could still change that setting.
     ///
-    /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take much longer, because
-    /// it would wait for the leases of any failed near caches to expire.
+    /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take
+    /// much longer, because it would wait for the leases of any failed near caches to expire.
     fn is_early(&self, replica: &Replica, request: &Request<'_>) -> bool {
         let seems_uncacheable =
             |key| replica.state.machine().sharing(key).0 == NearCacheMode::Uncopied;
@@ -202,9 +207,9 @@ impl NearCaches {
             && keys_written(request).any(seems_uncacheable)
     }
 
-    /// True if a write of this key need not wait for the lease holders of earlier leaders, because none of them can
-    /// have the key. That is certain once all log entries of earlier leaders are applied, and the key's namespace has
-    /// forbidden near caching for two lease periods.
+    /// True if a write of this key need not wait for the lease holders of earlier leaders, because
+    /// none of them can have the key. That is certain once all log entries of earlier leaders are
+    /// applied, and the key's namespace has forbidden near caching for two lease periods.
     ///
     /// Always false if the leader is not waiting for such lease holders.
     fn is_uncacheable(&self, replica: &Replica, now: Time, key: &[u8]) -> bool {
@@ -215,7 +220,8 @@ impl NearCaches {
         sharing == NearCacheMode::Uncopied && since + 2 * LEASE <= replica.raft.clock(now)
     }
 
-    /// Notes the keys of a write that was proposed at `index`, so that they are not cached before it is applied.
+    /// Notes the keys of a write that was proposed at `index`, so that they are not cached before
+    /// it is applied.
     #[inline]
     pub fn note_written(&mut self, request: &Request<'_>, index: Index) {
         if !self.directory.is_idle() {
@@ -240,8 +246,9 @@ impl NearCaches {
         }
     }
 
-    /// Handles a near cache's poll on arrival. The acknowledgements in the poll take effect at once, but the reply
-    /// renews a lease, so it waits until leadership is confirmed, as a read does.
+    /// Handles a near cache's poll on arrival. The acknowledgements in the poll take effect at
+    /// once, but the reply renews a lease, so it waits until leadership is confirmed, as a read
+    /// does.
     pub fn on_follow(
         &mut self,
         cx: &mut Context<'_>,
@@ -261,8 +268,8 @@ impl NearCaches {
         self.log_leases(cx, step);
     }
 
-    /// True if the polling near cache is already registered, or if registering it stays within its tenant's share of
-    /// `NEAR_CACHES_MAX`. An unregistered near cache caches nothing.
+    /// True if the polling near cache is already registered, or if registering it stays within its
+    /// tenant's share of `NEAR_CACHES_MAX`. An unregistered near cache caches nothing.
     fn is_within_share(&self, poll: &CacheFollow, tenant: PrincipalId) -> bool {
         let near_caches = &self.directory.near_caches;
         let own = || near_caches.values().filter(|it| it.principal == tenant).count() as u64;
@@ -277,10 +284,11 @@ impl NearCaches {
         owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
     }
 
-    /// Proposes a `NEAR_CACHE_LEASE` entry, which records the lease holders and the time until which leases may exist.
-    /// An entry is needed in two cases:
+    /// Proposes a `NEAR_CACHE_LEASE` entry, which records the lease holders and the time until
+    /// which leases may exist. An entry is needed in two cases:
     /// - The list of lease holders has changed.
-    /// - There are lease holders, and the recorded time is less than half of `NEAR_CACHE_HORIZON_MS` away.
+    /// - There are lease holders, and the recorded time is less than half of
+    ///   `NEAR_CACHE_HORIZON_MS` away.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let (horizon, clock) = (millis(NEAR_CACHE_HORIZON_MS), cx.replica.raft.clock(step.now));
         let is_known = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
@@ -297,8 +305,8 @@ impl NearCaches {
             return;
         }
         let near_caches = changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
-        // Without lease holders, there is no lease to extend, so log the current time. This cannot shorten an earlier
-        // lease, because the state machine keeps the latest time ever logged.
+        // Without lease holders, there is no lease to extend, so log the current time. This cannot
+        // shorten an earlier lease, because the state machine keeps the latest time ever logged.
         let until = if has_holders { clock + horizon } else { clock };
         let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
@@ -307,7 +315,8 @@ impl NearCaches {
         }
     }
 
-    /// Answers a read that needs the leader's directory of near caches, such as a poll for invalidations.
+    /// Answers a read that needs the leader's directory of near caches, such as a poll for
+    /// invalidations.
     #[inline(never)]
     pub fn serve_by_directory(
         &mut self,
@@ -318,7 +327,8 @@ impl NearCaches {
         ask: ReadAsk<'_>,
     ) {
         if step.now >= deadline {
-            // A timed-out read gets no result, because leadership may not have been confirmed for it.
+            // A timed-out read gets no result, because leadership may not have been confirmed for
+            // it.
             return step.responder().error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
         match Request::read(ask.kind, ask.body) {
@@ -365,8 +375,8 @@ impl NearCaches {
         shown
     }
 
-    /// Keeps a near cache's poll open until there are invalidations, or answers at once if the near cache cannot be
-    /// granted a lease.
+    /// Keeps a near cache's poll open until there are invalidations, or answers at once if the near
+    /// cache cannot be granted a lease.
     fn serve_follow(
         &mut self,
         replica: &Replica,
@@ -375,7 +385,8 @@ impl NearCaches {
         poll: &CacheFollow,
     ) {
         let id = SessionId(poll.agent);
-        // Grant a lease only after the log records it, so that every later leader waits for the lease to end.
+        // Grant a lease only after the log records it, so that every later leader waits for the
+        // lease to end.
         let is_backed = replica.state.machine().copies_until()
             >= replica.raft.clock(step.now) + LEASE
             && self.directory.lease_holders.lists(replica.state.machine().near_caches(), id);
@@ -388,8 +399,8 @@ impl NearCaches {
         };
         let pending_poll = PendingPoll { caller, answer_at: step.now + millis(poll.wait_ms) };
         let before = near_cache.pending_poll.replace(pending_poll);
-        // Answer the poll at once if there are invalidations or recalls to send, or if the near cache held an earlier
-        // leader's lease and must be told of the leader change.
+        // Answer the poll at once if there are invalidations or recalls to send, or if the near
+        // cache held an earlier leader's lease and must be told of the leader change.
         if !(near_cache.invalidations.is_empty() && near_cache.recalls.is_empty())
             || self.directory.lease_holders.must_notify(id)
         {
@@ -401,7 +412,8 @@ impl NearCaches {
         }
     }
 
-    /// Sends invalidations, answers the polls that have timed out, and drops the near caches whose leases have expired.
+    /// Sends invalidations, answers the polls that have timed out, and drops the near caches whose
+    /// leases have expired.
     #[inline]
     pub fn notify(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         if !self.parked.is_empty() {
@@ -413,8 +425,8 @@ impl NearCaches {
         if self.directory.wake_at() <= step.now {
             self.answer_due_polls(cx.replica, step);
         }
-        // Polls normally update the logged list of lease holders. Update it here too, because no poll arrives after the
-        // last near cache has left.
+        // Polls normally update the logged list of lease holders. Update it here too, because no
+        // poll arrives after the last near cache has left.
         if self.directory.lease_holders.is_outdated() {
             self.log_leases(cx, step);
         }
@@ -450,8 +462,8 @@ impl NearCaches {
         self.directory.wake_at().min(parked).min(self.questions.wake_at())
     }
 
-    /// Delays a lookup if its key is being written and could be cached after the write. Returns true if the lookup was
-    /// delayed.
+    /// Delays a lookup if its key is being written and could be cached after the write. Returns
+    /// true if the lookup was delayed.
     pub fn parks(
         &mut self,
         replica: &Replica,
@@ -475,8 +487,9 @@ impl NearCaches {
         parks
     }
 
-    /// Answers the delayed lookups whose key's write has been applied, or that have waited long enough. Leadership was
-    /// confirmed for them before they were delayed, and need not be confirmed again.
+    /// Answers the delayed lookups whose key's write has been applied, or that have waited long
+    /// enough. Leadership was confirmed for them before they were delayed, and need not be
+    /// confirmed again.
     #[cold]
     fn serve_parked(&mut self, replica: &Replica, step: &mut Step<'_>) {
         let mut parked = core::mem::take(&mut self.parked);
@@ -496,7 +509,8 @@ impl NearCaches {
         self.parked = parked;
     }
 
-    /// Answers a near cache's read, and allows it to cache the value if that is safe and worthwhile.
+    /// Answers a near cache's read, and allows it to cache the value if that is safe and
+    /// worthwhile.
     pub fn serve_fill(
         &mut self,
         replica: &Replica,
@@ -563,11 +577,12 @@ fn answer_follow(
     step.responder().reply(caller, CacheNews::KIND, |b| reply.encode(b));
 }
 
-/// True if a read would report a key as missing while a near cache may still serve its value, as can happen after an
-/// eviction. The read must then not be answered yet, and the key is invalidated in those near caches.
+/// True if a read would report a key as missing while a near cache may still serve its value, as
+/// can happen after an eviction. The read must then not be answered yet, and the key is invalidated
+/// in those near caches.
 ///
-/// If a near cache owns one of the keys, this also asks it to release the key, because the state machine does not
-/// return owned keys.
+/// If a near cache owns one of the keys, this also asks it to release the key, because the state
+/// machine does not return owned keys.
 pub fn hides_cached_key(
     now: Time,
     directory: &mut Directory,

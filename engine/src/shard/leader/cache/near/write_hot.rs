@@ -1,24 +1,27 @@
-//! Detects write-hot keys: those that are written more often than near caches request them. Caching such a key would
-//! cost its next writer a round trip to invalidate it, and save no read.
+//! Detects write-hot keys: those that are written more often than near caches request them. Caching
+//! such a key would cost its next writer a round trip to invalidate it, and save no read.
 //!
-//! The leader does not see the reads that near caches serve locally, so it may mistake a frequently read key for a
-//! write-hot one. The mistake corrects itself without a timer: once the key may not be cached, its reads reach the
-//! leader again, and after a few of them it is no longer write-hot.
+//! The leader does not see the reads that near caches serve locally, so it may mistake a frequently
+//! read key for a write-hot one. The mistake corrects itself without a timer: once the key may not
+//! be cached, its reads reach the leader again, and after a few of them it is no longer write-hot.
 
 use crate::secret::Secret;
 use alloc::vec::Vec;
 
-/// The number of slots in the table. A written key replaces any other key that hashes to the same slot.
+/// The number of slots in the table. A written key replaces any other key that hashes to the same
+/// slot.
 const SLOTS: usize = 4096;
 /// A key is write-hot once its writes outnumber its reads by near caches by this much.
 const EXCESS_MIN: u8 = 6;
 /// The value at which a key's count of writes minus reads saturates.
 const EXCESS_MAX: u8 = 10;
 
-/// A fixed-size table of recently written keys. For each key it counts the writes minus the reads by near caches.
+/// A fixed-size table of recently written keys. For each key it counts the writes minus the reads
+/// by near caches.
 pub struct WriteHot {
-    /// A table indexed by key hash. Each slot has 16 bits of the hash of the key that uses it, and that key's count of
-    /// writes minus reads. Empty until a key is written while near caches exist.
+    /// A table indexed by key hash. Each slot has 16 bits of the hash of the key that uses it, and
+    /// that key's count of writes minus reads. Empty until a key is written while near caches
+    /// exist.
     slots: Vec<(u16, u8)>,
     secret: Secret,
 }
@@ -29,7 +32,8 @@ impl WriteHot {
         WriteHot { slots: Vec::new(), secret }
     }
 
-    /// Returns true if a key is write-hot: it has recently been written more often than near caches have read it.
+    /// Returns true if a key is write-hot: it has recently been written more often than near caches
+    /// have read it.
     pub fn has(&self, key: &[u8]) -> bool {
         let (slot, part) = self.slot(key);
         self.slots.get(slot).is_some_and(|(of, excess)| *of == part && *excess >= EXCESS_MIN)
@@ -44,8 +48,8 @@ impl WriteHot {
         self.slots[slot] = (part, if of == part { EXCESS_MAX.min(excess + 1) } else { 1 });
     }
 
-    /// Counts a near cache's read of a key. Returns true if the key is still write-hot, meaning that its writes exceed
-    /// its reads by at least `EXCESS_MIN`.
+    /// Counts a near cache's read of a key. Returns true if the key is still write-hot, meaning
+    /// that its writes exceed its reads by at least `EXCESS_MIN`.
     pub fn on_asked(&mut self, key: &[u8]) -> bool {
         let (slot, part) = self.slot(key);
         let Some((_, excess)) = self.slots.get_mut(slot).filter(|(of, _)| *of == part) else {

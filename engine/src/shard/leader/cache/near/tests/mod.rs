@@ -1,5 +1,5 @@
-//! Unit tests of `Directory`, the leader's record of which near caches hold each key, and a model check of it together
-//! with the near caches.
+//! Unit tests of `Directory`, the leader's record of which near caches hold each key, and a model
+//! check of it together with the near caches.
 
 mod model;
 

@@ -14,8 +14,9 @@ use std::rc::Rc;
 /// The order in which states are visited. Both orders reach the same set of `Place`s.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// States with the earliest model time come first. Among those, states with more messages in flight are preferred,
-    /// because visiting one makes it unnecessary to visit the same `Place` with a subset of its messages.
+    /// States with the earliest model time come first. Among those, states with more messages in
+    /// flight are preferred, because visiting one makes it unnecessary to visit the same `Place`
+    /// with a subset of its messages.
     Fullest,
     /// Breadth first, so that the first violation has a shortest trace.
     Nearest,
@@ -25,16 +26,19 @@ pub enum Order {
 struct State {
     number: u32,
     place: Place,
-    /// The sent messages that can still have an effect, sorted. Each may arrive at any time, repeatedly, or never.
+    /// The sent messages that can still have an effect, sorted. Each may arrive at any time,
+    /// repeatedly, or never.
     net: Rc<[u16]>,
 }
 
-/// A system state without its in-flight messages. The reported state count is the number of distinct `Place` values.
+/// A system state without its in-flight messages. The reported state count is the number of
+/// distinct `Place` values.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Place {
     now: Tick,
-    /// The number of keys used so far. Keys are interchangeable, so the search avoids symmetric states by introducing
-    /// them in a fixed order. It does the same for near caches that have the same role.
+    /// The number of keys used so far. Keys are interchangeable, so the search avoids symmetric
+    /// states by introducing them in a fixed order. It does the same for near caches that have the
+    /// same role.
     keys: u8,
     leader: u32,
     near_caches: [u32; NEAR_CACHES_MAX],
@@ -50,8 +54,8 @@ pub enum Action {
     Act(ClientIndex, near_cache::Input),
 }
 
-/// Coverage counters: the number of states in which each condition held. If a count is zero, the run proves nothing
-/// about that condition.
+/// Coverage counters: the number of states in which each condition held. If a count is zero, the
+/// run proves nothing about that condition.
 #[derive(Default)]
 pub struct Seen {
     /// The number of states in which a near cache may serve an entry.
@@ -62,8 +66,8 @@ pub struct Seen {
     pub outlived: u64,
     /// The number of states in which a near cache may serve an entry after some key was written.
     pub newer: u64,
-    /// The number of states in which a near cache may use a key that it owns, while a different key may be served from
-    /// a cached entry without ownership.
+    /// The number of states in which a near cache may use a key that it owns, while a different key
+    /// may be served from a cached entry without ownership.
     pub mixed: u64,
     pub pairs: Pairs,
     pub owner_views: QuickSet<OwnerView>,
@@ -75,8 +79,8 @@ pub struct Explorer<'a> {
     order: Order,
     scope: Scope,
     pub space: Space,
-    /// For each visited `Place`, the sets of in-flight messages with which it was reached. No set is a subset of
-    /// another.
+    /// For each visited `Place`, the sets of in-flight messages with which it was reached. No set
+    /// is a subset of another.
     visited: QuickMap<Place, Vec<Rc<[u16]>>>,
     /// Each state's predecessor and the action that led from it, by state number.
     reached: Vec<(u32, Action)>,
@@ -125,9 +129,9 @@ impl<'a> Explorer<'a> {
                 first.remove();
                 continue;
             };
-            // Skip the state if its `Place` (the state without its messages) has since been reached with a superset of
-            // its messages. In that case `visited` has dropped its reference to `state.net`, so the reference count is
-            // 1.
+            // Skip the state if its `Place` (the state without its messages) has since been reached
+            // with a superset of its messages. In that case `visited` has dropped its reference to
+            // `state.net`, so the reference count is 1.
             if self.order == Order::Fullest && Rc::strong_count(&state.net) == 1 {
                 continue;
             }
@@ -241,8 +245,9 @@ impl<'a> Explorer<'a> {
         self.reach(place, (state.number, action))
     }
 
-    /// Queues a state for exploration, unless the same `Place` was already reached with a superset of the state's
-    /// messages. Any message may be lost, so that earlier state covers all behaviours of this one.
+    /// Queues a state for exploration, unless the same `Place` was already reached with a superset
+    /// of the state's messages. Any message may be lost, so that earlier state covers all
+    /// behaviours of this one.
     fn reach(&mut self, place: Place, by: (u32, Action)) -> Result<(), String> {
         let nets = self.visited.entry(place).or_insert_with(|| Vec::with_capacity(1));
         if nets.iter().any(|net| is_subset(&self.net, net)) {
@@ -287,8 +292,8 @@ impl<'a> Explorer<'a> {
         }
     }
 
-    /// Checks that no near cache can serve an old version of a key after a newer one has become visible, and that no
-    /// write waits forever.
+    /// Checks that no near cache can serve an old version of a key after a newer one has become
+    /// visible, and that no write waits forever.
     fn check(&mut self, place: &Place) -> Result<(), String> {
         let leader = *self.space.leader(place.leader);
         if leader.is_stuck {
@@ -332,8 +337,9 @@ impl<'a> Explorer<'a> {
         Ok(())
     }
 
-    /// Checks that at most one party serves a key: either the shard, or one near cache that owns the key. Also checks
-    /// that the served value is the last one written. Returns true if an owner serves the key.
+    /// Checks that at most one party serves a key: either the shard, or one near cache that owns
+    /// the key. Also checks that the served value is the last one written. Returns true if an owner
+    /// serves the key.
     fn check_owners(
         &mut self,
         place: &Place,

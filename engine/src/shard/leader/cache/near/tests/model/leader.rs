@@ -1,5 +1,6 @@
-//! The model of a shard's leader. It runs the production `Directory`, including its list of lease holders. The
-//! directory's callers, `NearCaches` and the write path, are reimplemented here without Raft or client connections.
+//! The model of a shard's leader. It runs the production `Directory`, including its list of lease
+//! holders. The directory's callers, `NearCaches` and the write path, are reimplemented here
+//! without Raft or client connections.
 
 use super::pair;
 use super::store::{CLIENT, FIRST, GONE, How, Stepped, Store, Stored, Write};
@@ -49,7 +50,8 @@ pub enum Input {
     Turn,
     /// The lease of a key's owner expires, so the leader proposes a tick entry.
     Lapse,
-    /// Another node becomes the leader. The field is the number of uncommitted entries that survive in its log.
+    /// Another node becomes the leader. The field is the number of uncommitted entries that survive
+    /// in its log.
     Succeed(u8),
     /// A key is evicted.
     Evict(u8),
@@ -84,8 +86,8 @@ pub struct View {
 #[derive(Clone)]
 pub struct Leader {
     directory: Directory,
-    /// The values of the two slots in `Directory::written` that the model's keys hash to. Only these two are stored
-    /// between steps, because the whole table would take 8 KiB per state.
+    /// The values of the two slots in `Directory::written` that the model's keys hash to. Only
+    /// these two are stored between steps, because the whole table would take 8 KiB per state.
     written: Option<[Index; KEY_COUNT]>,
     term: u8,
     applied: Index,
@@ -96,11 +98,11 @@ pub struct Leader {
     /// Each key's version, which rises when the key is written or seen to be missing.
     versions: [u8; KEY_COUNT],
     keys: [KeyState; KEY_COUNT],
-    /// The real state machine, if the model is configured to let near caches write. If `None`, `versions` and `keys`
-    /// model the state.
+    /// The real state machine, if the model is configured to let near caches write. If `None`,
+    /// `versions` and `keys` model the state.
     store: Option<Rc<Store>>,
-    /// The near caches that hold leases according to the applied log, as a bit mask. `None` until such a list is
-    /// applied.
+    /// The near caches that hold leases according to the applied log, as a bit mask. `None` until
+    /// such a list is applied.
     applied_holders: Option<u8>,
     staged: Vec<(Awaited, Write)>,
     /// The requests that wait for the read barrier, by message number.
@@ -240,7 +242,8 @@ impl Leader {
         }
     }
 
-    /// Models `Leader::propose`. If the model has no `store`, the entry's timestamp is unused and is set to zero.
+    /// Models `Leader::propose`. If the model has no `store`, the entry's timestamp is unused and
+    /// is set to zero.
     fn propose(&mut self, now: Time, write: Write) {
         let at = if self.store.is_some() { Elapsed(now.0) } else { Elapsed::ZERO };
         self.tail.push(Entry::Write(at, write));
@@ -249,8 +252,8 @@ impl Leader {
         }
     }
 
-    /// Proposes the staged writes that no longer wait for invalidations. Models the loop over `Services::next_released`
-    /// in the production `Leader::before_flush`.
+    /// Proposes the staged writes that no longer wait for invalidations. Models the loop over
+    /// `Services::next_released` in the production `Leader::before_flush`.
     fn write_freed(&mut self, now: Time) {
         while !self.directory.is_idle()
             && let Some(awaited) = self.directory.next_released(now)
@@ -263,9 +266,9 @@ impl Leader {
         }
     }
 
-    /// Models `hides_cached_key`, for a read of an evicted key. The read reports the key as missing only if no near
-    /// cache has to be invalidated first. That answer counts as a new version of the key, because no near cache may
-    /// serve the old value afterwards.
+    /// Models `hides_cached_key`, for a read of an evicted key. The read reports the key as missing
+    /// only if no near cache has to be invalidated first. That answer counts as a new version of
+    /// the key, because no near cache may serve the old value afterwards.
     fn read(&mut self, now: Time, key_index: u8) {
         let key = KEYS[usize::from(key_index)];
         let may_be_cached = self.directory.closed_until.is_some() || self.directory.has_value(key);
@@ -306,16 +309,18 @@ impl Leader {
         (self.store, effects.newest) = (Some(store), newest);
     }
 
-    /// Handles a request from a near cache. As in `NearCaches::on_follow`, a poll's acknowledgements take effect on
-    /// arrival, although the poll is served only once leadership is confirmed.
+    /// Handles a request from a near cache. As in `NearCaches::on_follow`, a poll's
+    /// acknowledgements take effect on arrival, although the poll is served only once leadership is
+    /// confirmed.
     ///
-    /// A request to cache a key, or an announcement that all entries were dropped, is ignored until the term's first
-    /// entry is applied. The network can deliver it again later, which is equivalent to making it wait.
+    /// A request to cache a key, or an announcement that all entries were dropped, is ignored until
+    /// the term's first entry is applied. The network can deliver it again later, which is
+    /// equivalent to making it wait.
     fn receive(&mut self, now: Time, number: u16, message: &Message) {
         match message {
             Message::Call(write) => {
-                // Ignore a duplicate of a call that is already staged, proposed or applied. `Store` separately checks
-                // that retrying an applied call changes nothing.
+                // Ignore a duplicate of a call that is already staged, proposed or applied. `Store`
+                // separately checks that retrying an applied call changes nothing.
                 let done = self.store.iter().flat_map(|store| &store.done).map(|(write, _)| write);
                 let staged = self.staged.iter().map(|(_, write)| write);
                 if !done.chain(staged).chain(self.proposed()).any(|it| it == write) {
@@ -376,8 +381,8 @@ impl Leader {
         }
     }
 
-    /// Models `NearCaches::serve_follow`. A reply that grants no lease is not sent, because it has the same effect as a
-    /// lost reply.
+    /// Models `NearCaches::serve_follow`. A reply that grants no lease is not sent, because it has
+    /// the same effect as a lost reply.
     fn serve_follow(&mut self, now: Time, message: &Message) {
         let Message::Follow { from, epoch, sent, waits, .. } = *message else { return };
         let id = SessionId(near_cache_id(from));
@@ -430,8 +435,8 @@ impl Leader {
         self.directory.reset_timer(id);
     }
 
-    /// Models a change of leader (`NearCaches::depose` and `NearCaches::new`). Only the first `kept` uncommitted
-    /// entries survive.
+    /// Models a change of leader (`NearCaches::depose` and `NearCaches::new`). Only the first
+    /// `kept` uncommitted entries survive.
     fn succeed(&mut self, now: Time, kept: usize) {
         self.term += 1;
         self.tail.truncate(kept);
@@ -448,8 +453,8 @@ impl Leader {
             });
         let closes = lease_holders.is_some();
         self.directory.begin(closes.then(|| now + LEASE));
-        // `Index::ZERO` is a dummy value for `inherited`. That argument matters only for namespaces that forbid near
-        // caching, and the model has none.
+        // `Index::ZERO` is a dummy value for `inherited`. That argument matters only for namespaces
+        // that forbid near caching, and the model has none.
         self.directory.begin_roll_call(now, Index::ZERO, &named(lease_holders.unwrap_or(0)));
     }
 
@@ -505,8 +510,9 @@ impl Leader {
         }
     }
 
-    /// A hash of all state that affects the leader's future behaviour. So that equivalent states have equal hashes, log
-    /// indexes are taken relative to the applied index, and the numbers of invalidation tickets are left out.
+    /// A hash of all state that affects the leader's future behaviour. So that equivalent states
+    /// have equal hashes, log indexes are taken relative to the applied index, and the numbers of
+    /// invalidation tickets are left out.
     pub fn key(&self) -> u64 {
         let Directory {
             near_caches,
@@ -563,8 +569,8 @@ impl Leader {
     }
 }
 
-/// The model stores a list of lease holders as a bit mask, with one low bit for each near cache. This mask stands for
-/// the list that contains only [`NOBODY`].
+/// The model stores a list of lease holders as a bit mask, with one low bit for each near cache.
+/// This mask stands for the list that contains only [`NOBODY`].
 const HOLDERS_NOBODY: u8 = 1 << 7;
 
 /// Decodes a list of lease holders.

@@ -1,44 +1,49 @@
-//! Model checking of near caches. It explores every state that a shard's leaders and their near caches can reach within
-//! small limits on keys, writes, terms and time (a `Scope`), and runs the production code of both sides.
+//! Model checking of near caches. It explores every state that a shard's leaders and their near
+//! caches can reach within small limits on keys, writes, terms and time (a `Scope`), and runs the
+//! production code of both sides.
 //!
 //! # Properties
 //!
-//! No near cache may serve an entry once any client may have seen a newer version of the key, or seen that the key is
-//! gone. No write waits forever.
+//! No near cache may serve an entry once any client may have seen a newer version of the key, or
+//! seen that the key is gone. No write waits forever.
 //!
-//! At most one near cache may use a key as its owner, which lets it write the key in its own memory. While one does, no
-//! cached entry of the key may be served, and the shard does not return the key. Every read of a key returns its last
-//! write, including a write that was made in an owner's memory. The exception is a key that the shard removed because
-//! its owner's lease expired.
+//! At most one near cache may use a key as its owner, which lets it write the key in its own
+//! memory. While one does, no cached entry of the key may be served, and the shard does not return
+//! the key. Every read of a key returns its last write, including a write that was made in an
+//! owner's memory. The exception is a key that the shard removed because its owner's lease expired.
 //!
 //! # How it works
 //!
-//! *A state* consists of a leader (its [`Directory`](crate::shard::leader::cache::near::Directory), the tail of its
-//! log, its waiting requests and its [`store`]), some near caches (each with its [`Copies`](client::core::Copies), and
-//! its state as an [`owner`] of keys), the messages between them, and the time. [`explore`] visits all states. After a
-//! violation it searches again, breadth first, for a shortest trace.
+//! *A state* consists of a leader (its [`Directory`](crate::shard::leader::cache::near::Directory),
+//! the tail of its log, its waiting requests and its [`store`]), some near caches (each with its
+//! [`Copies`](client::core::Copies), and its state as an [`owner`] of keys), the messages between
+//! them, and the time. [`explore`] visits all states. After a violation it searches again, breadth
+//! first, for a shortest trace.
 //!
-//! *The network* keeps every message, and may deliver it at any later time, any number of times, or never.
-//! That models loss, duplication and reordering at once.
+//! *The network* keeps every message, and may deliver it at any later time, any number of times, or
+//! never. That models loss, duplication and reordering at once.
 //!
-//! *Time* advances for all parties at once, in coarse ticks. The near caches' clocks are 5 % slow, which is the most
-//! that is allowed. A paused near cache is one that takes no step while time passes, and it may serve its entries
-//! whenever it resumes. A crashed one never resumes.
+//! *Time* advances for all parties at once, in coarse ticks. The near caches' clocks are 5 % slow,
+//! which is the most that is allowed. A paused near cache is one that takes no step while time
+//! passes, and it may serve its entries whenever it resumes. A crashed one never resumes.
 //!
-//! *A new leader* may begin at any time, with any prefix of the uncommitted entries. Raft is not run: an earlier leader
-//! never answers a request that arrives after the change. Its late replies are modelled as delayed messages.
+//! *A new leader* may begin at any time, with any prefix of the uncommitted entries. Raft is not
+//! run: an earlier leader never answers a request that arrives after the change. Its late replies
+//! are modelled as delayed messages.
 //!
-//! *State reduction.* Each state of a leader or a near cache is stored once, and each of its steps is computed once
-//! ([`space`]). A message is dropped once its near cache would ignore every reply to it. Near caches with the same role
-//! are symmetric, and so are keys, so the search introduces them in a fixed order. A state subsumes all states that
-//! differ from it only by having fewer messages. States of a leader or a near cache are distinguished by a 64-bit hash.
+//! *State reduction.* Each state of a leader or a near cache is stored once, and each of its steps
+//! is computed once ([`space`]). A message is dropped once its near cache would ignore every reply
+//! to it. Near caches with the same role are symmetric, and so are keys, so the search introduces
+//! them in a fixed order. A state subsumes all states that differ from it only by having fewer
+//! messages. States of a leader or a near cache are distinguished by a 64-bit hash.
 //!
 //! # Limitations
 //!
-//! The code around the directory (`NearCaches` and the write path) is not run. [`leader`] reimplements it, in a few
-//! lines for each function. The model has no leadership transfers, no keys that expire, no limits that are reached, and
-//! no lease record in the log that is older than 30 s. Namespace policies never change, no owned key is evicted, and
-//! the shard's clock loses no time when the leader changes. The simulator covers these.
+//! The code around the directory (`NearCaches` and the write path) is not run. [`leader`]
+//! reimplements it, in a few lines for each function. The model has no leadership transfers, no
+//! keys that expire, no limits that are reached, and no lease record in the log that is older than
+//! 30 s. Namespace policies never change, no owned key is evicted, and the shard's clock loses no
+//! time when the leader changes. The simulator covers these.
 
 mod near_cache;
 mod explore;
@@ -63,7 +68,8 @@ const KEYS: [&[u8]; KEY_COUNT] = [b"a", b"b"];
 type ClientIndex = u8;
 /// A point in model time, in units of `Scope::tick_ms`.
 type Tick = u8;
-/// For each key, the value that a step wrote, if any. The next read of the key must return that value.
+/// For each key, the value that a step wrote, if any. The next read of the key must return that
+/// value.
 type Newest = [Option<u8>; KEY_COUNT];
 
 fn near_cache_id(client_index: ClientIndex) -> [u8; 16] {
@@ -147,7 +153,8 @@ impl Message {
     }
 }
 
-/// Limits on how many polls, fills, writes and abandoned calls one near cache may make in the model.
+/// Limits on how many polls, fills, writes and abandoned calls one near cache may make in the
+/// model.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Role {
     follows: u8,
@@ -175,9 +182,9 @@ struct Scope {
 impl Scope {
     /// Parses a scope such as `2100 0020: 1 2 1 0 2 250`.
     ///
-    /// Each word before the colon is one near cache's `Role`, with one digit per field. The numbers after the colon are
-    /// `keys`, `terms`, `writes`, `evictions`, `ticks` and `tick_ms`. The suffix `through` selects write-through mode,
-    /// in which no key is owned.
+    /// Each word before the colon is one near cache's `Role`, with one digit per field. The numbers
+    /// after the colon are `keys`, `terms`, `writes`, `evictions`, `ticks` and `tick_ms`. The
+    /// suffix `through` selects write-through mode, in which no key is owned.
     fn parse(text: &str) -> Scope {
         let sharing = if text.ends_with("through") {
             NearCacheMode::WriteThrough
@@ -290,8 +297,8 @@ const LARGE: &[&str] = &[
     "1100 1000 0010: 2 2 0 0 1 2000",
 ];
 
-/// Explores the scopes, and panics on a violation. Prints the abstract states (see `pair.rs`) that were reached, so
-/// that `engine/models/check` can compare them with those of the Murphi models.
+/// Explores the scopes, and panics on a violation. Prints the abstract states (see `pair.rs`) that
+/// were reached, so that `engine/models/check` can compare them with those of the Murphi models.
 fn prove(scopes: &[&str], states_max: usize) -> Seen {
     let mut seen = Seen::default();
     for scope in scopes {
@@ -319,8 +326,8 @@ fn no_near_cache_of_a_small_scope_serves_a_stale_entry() {
     assert_enough(&prove(SMALL, 2_000_000));
 }
 
-/// Run by `make model WHAT=cache`. To choose the scopes, set `SCOPE` to a comma-separated list, such as `SCOPE="2100
-/// 0020: 1 2 1 0 2 250"`. `Scope::parse` describes the format.
+/// Run by `make model WHAT=cache`. To choose the scopes, set `SCOPE` to a comma-separated list,
+/// such as `SCOPE="2100 0020: 1 2 1 0 2 250"`. `Scope::parse` describes the format.
 #[test]
 #[ignore = "takes minutes: make model WHAT=cache"]
 fn no_near_cache_of_a_larger_scope_serves_a_stale_entry() {

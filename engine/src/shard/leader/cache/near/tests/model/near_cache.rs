@@ -97,9 +97,9 @@ impl NearCache {
                     self.cache
                         .on_invalidations(moment(now), asked, &invalidations)
                         .expect("it can be read");
-                    // Tell a new leader that this near cache has dropped the entries that earlier leaders granted. Skip
-                    // that for the first leader (`tenure` is the leader's term), which has no predecessor and so waits
-                    // for no announcement.
+                    // Tell a new leader that this near cache has dropped the entries that earlier
+                    // leaders granted. Skip that for the first leader (`tenure` is the leader's
+                    // term), which has no predecessor and so waits for no announcement.
                     if let Some(it) = self.cache.take_announcement(SHARD).filter(|it| it.tenure > 1)
                     {
                         effects.sent.push(Message::Announce { from, tenure: it.tenure as u8 });
@@ -112,8 +112,8 @@ impl NearCache {
         drop(self.cache.drain_changes());
     }
 
-    /// The version of each key that the near cache may serve at `now`; 0 = none. No lease has expired at time 0, so
-    /// calling this with time 0 returns all stored entries.
+    /// The version of each key that the near cache may serve at `now`; 0 = none. No lease has
+    /// expired at time 0, so calling this with time 0 returns all stored entries.
     pub fn usable(&self, now: Moment) -> [u8; KEY_COUNT] {
         KEYS.map(|key| self.cache.get(now, key).map_or(0, |(version, _)| version as u8))
     }
@@ -133,16 +133,16 @@ impl NearCache {
         }
     }
 
-    /// Returns the cache's epoch (which rises whenever it drops all entries) and the number of its last acknowledged
-    /// invalidation. To obtain them, a clone of the cache builds a poll request at time 0, when no lease has expired
-    /// yet.
+    /// Returns the cache's epoch (which rises whenever it drops all entries) and the number of its
+    /// last acknowledged invalidation. To obtain them, a clone of the cache builds a poll request
+    /// at time 0, when no lease has expired yet.
     fn position(&self) -> (u8, u8) {
         let CacheFollow { epoch, dropped, .. } = self.cache.clone().follow(Moment(0), SHARD);
         (epoch as u8, dropped as u8)
     }
 
-    /// A hash that identifies the near cache's state by its behaviour. It covers the near cache's response to each
-    /// input that can distinguish two states.
+    /// A hash that identifies the near cache's state by its behaviour. It covers the near cache's
+    /// response to each input that can distinguish two states.
     pub fn key(&self, moment: impl Fn(Tick) -> Moment, ticks: Tick, terms: u8) -> u64 {
         let mut key = DefaultHasher::new();
         let position = self.position();
@@ -151,15 +151,15 @@ impl NearCache {
             .hash(&mut key);
         (0..=ticks).find(|at| !self.cache.has_lease(moment(*at), SHARD)).hash(&mut key);
         for (fill, (id, key_index)) in &self.fills {
-            // Hash whether this fill (a pending request to cache a key) was invalidated. To find out, complete it on a
-            // clone: an invalidated fill's reply is not cached.
+            // Hash whether this fill (a pending request to cache a key) was invalidated. To find
+            // out, complete it on a clone: an invalidated fill's reply is not cached.
             let mut cache = self.cache.clone();
             cache.on_filled(*id, u64::MAX, u64::MAX, []);
             let kept = cache.get(Moment(0), KEYS[usize::from(*key_index)]);
             (fill, key_index, kept.is_some_and(|(version, _)| version == u64::MAX)).hash(&mut key);
         }
-        // For each term, hash whether a poll reply from that term's leader would start a new epoch, which discards all
-        // cached entries.
+        // For each term, hash whether a poll reply from that term's leader would start a new epoch,
+        // which discards all cached entries.
         for tenure in 1..=terms {
             let mut cache = self.cache.clone();
             let invalidations =

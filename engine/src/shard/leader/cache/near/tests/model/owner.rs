@@ -1,11 +1,13 @@
-//! Models a near cache that owns keys. It consists of the production [`OwnedEntries`] and the cache's calls in flight.
+//! Models a near cache that owns keys. It consists of the production [`OwnedEntries`] and the
+//! cache's calls in flight.
 
 use super::store::{How, Write};
 use super::{ClientIndex, Effects, KEY_COUNT, KEYS, Message, Role};
 use client::core::mesi::{Event, State, TRANSITIONS};
 use client::core::{Moment, OwnedEntries, WriteBackOutcome, WriteOutcome};
 
-/// A local event at a client that owns near-cache entries. Incoming messages are handled separately.
+/// A local event at a client that owns near-cache entries. Incoming messages are handled
+/// separately.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Input {
     /// The application writes a key.
@@ -44,9 +46,9 @@ impl Owner {
         }
     }
 
-    /// Returns the inputs that the owner can take next for the first `keys` keys. There is no input for a write that
-    /// bypasses the owner's memory (a write-through), because it equals an ordinary client's write plus an
-    /// `Input::Want`.
+    /// Returns the inputs that the owner can take next for the first `keys` keys. There is no input
+    /// for a write that bypasses the owner's memory (a write-through), because it equals an
+    /// ordinary client's write plus an `Input::Want`.
     pub fn inputs(&self, now: Moment, role: Role, keys: u8) -> Vec<Input> {
         let mut inputs = Vec::from_iter((self.owned.wake_at() <= now).then_some(Input::Turn));
         for (key_index, key) in (0..keys).zip(KEYS) {
@@ -127,9 +129,9 @@ impl Owner {
 
     fn send(&mut self, now: Moment, effects: &mut Effects) {
         let before = KEYS.map(|key| self.owned.state(key));
-        // Infer which event causes the write-backs, to record which rows of the ownership state table `TRANSITIONS` the
-        // search has exercised. The inference is exact only with a single key, so coverage is counted only in
-        // single-key scopes.
+        // Infer which event causes the write-backs, to record which rows of the ownership state
+        // table `TRANSITIONS` the search has exercised. The inference is exact only with a single
+        // key, so coverage is counted only in single-key scopes.
         let event = if self.owned.is_flushed() { Event::Due } else { Event::Wanted };
         for send in self.owned.take_sends(now) {
             let key_index =
@@ -155,7 +157,8 @@ impl Owner {
         }));
     }
 
-    /// Returns the coverage bit for the row of `TRANSITIONS` that took a key from `before` to its current state.
+    /// Returns the coverage bit for the row of `TRANSITIONS` that took a key from `before` to its
+    /// current state.
     fn row(&self, before: State, event: Event, key_index: usize) -> u32 {
         let taken = (before, event, self.owned.state(KEYS[key_index]));
         TRANSITIONS.iter().position(|row| (row.0, row.1, row.2) == taken).map_or(0, |at| 1 << at)

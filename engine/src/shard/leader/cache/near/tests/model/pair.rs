@@ -1,5 +1,5 @@
-//! A coarse summary of the state of one near cache and one key. It serves to compare the states that this model reaches
-//! with those that the Murphi models in `engine/models` reach.
+//! A coarse summary of the state of one near cache and one key. It serves to compare the states
+//! that this model reaches with those that the Murphi models in `engine/models` reach.
 
 use super::ClientIndex;
 use super::store::{GONE, Stored};
@@ -16,7 +16,8 @@ pub fn of_leader(facts: [bool; 5]) -> u8 {
     facts.iter().fold(0, |bits, fact| bits << 1 | u8::from(*fact))
 }
 
-/// Encodes the state of the near cache's entry: 0 = none, 1 = usable, 2 = current but unusable, 3 = stale and unusable.
+/// Encodes the state of the near cache's entry: 0 = none, 1 = usable, 2 = current but unusable, 3 =
+/// stale and unusable.
 pub fn of_near_cache(kept: u8, is_usable: bool, newest: u8) -> u8 {
     match (kept, is_usable) {
         (0, _) => 0,
@@ -36,7 +37,8 @@ impl Pairs {
         self.0 |= 1 << (near_cache << 5 | leader);
     }
 
-    /// Formats each reached pair as the Murphi model does, with the fields "copy follows has waits proposed closed".
+    /// Formats each reached pair as the Murphi model does, with the fields "copy follows has waits
+    /// proposed closed".
     pub fn names(self) -> Vec<String> {
         let all = (0..128).filter(|pair| self.0 >> pair & 1 == 1);
         let name = |pair: u8| {
@@ -47,9 +49,9 @@ impl Pairs {
     }
 }
 
-/// The abstract state of one key and one near cache that writes it. Its parts are the near cache's ownership state,
-/// whether the near cache may use the key, who owns the key according to the shard, and whether the shard's value is
-/// current, old or gone.
+/// The abstract state of one key and one near cache that writes it. Its parts are the near cache's
+/// ownership state, whether the near cache may use the key, who owns the key according to the
+/// shard, and whether the shard's value is current, old or gone.
 #[derive(PartialEq, Eq, Hash)]
 pub struct OwnerView(State, [&'static str; 3]);
 

@@ -1,4 +1,5 @@
-//! Hash tables with a cheap hash, for keys that no adversary chooses. With std's hasher, hashing would dominate the run.
+//! Hash tables with a cheap hash, for keys that no adversary chooses. With std's hasher, hashing
+//! would dominate the run.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasherDefault, Hasher};

@@ -1,5 +1,6 @@
-//! The interned state space. Each leader state, near-cache state and message is stored once and identified by a number.
-//! Transitions are memoized, so the production code runs only for a new pair of state and input.
+//! The interned state space. Each leader state, near-cache state and message is stored once and
+//! identified by a number. Transitions are memoized, so the production code runs only for a new
+//! pair of state and input.
 
 use super::leader::{Leader, View};
 use super::near_cache::NearCache;
@@ -76,14 +77,15 @@ impl Space {
         &self.messages[usize::from(number)]
     }
 
-    /// Returns four counts: leader states, near-cache states, messages, and transitions computed by running production
-    /// code.
+    /// Returns four counts: leader states, near-cache states, messages, and transitions computed by
+    /// running production code.
     pub fn counts(&self) -> [usize; 4] {
         let ran = self.led.len() + self.acted.len();
         [self.leaders.len(), self.near_caches.len(), self.messages.len(), ran]
     }
 
-    /// Returns the inputs, other than messages, that can occur in leader state `number` at time `now`.
+    /// Returns the inputs, other than messages, that can occur in leader state `number` at time
+    /// `now`.
     pub fn inputs(&mut self, number: u32, now: Tick) -> Rc<[leader::Input]> {
         let (leaders, scope) = (&self.leaders, &self.scope);
         let inputs = self

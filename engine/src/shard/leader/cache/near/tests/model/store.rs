@@ -1,8 +1,10 @@
-//! Runs the production `Machine` for the model checker's runs in which near caches own keys. A state is stored as the
-//! machine's snapshot. The result of applying an entry to a state is memoized.
+//! Runs the production `Machine` for the model checker's runs in which near caches own keys. A
+//! state is stored as the machine's snapshot. The result of applying an entry to a state is
+//! memoized.
 //!
-//! In each new state, this module retries every completed call, and asserts that the retry gets the same reply and
-//! changes nothing. The model therefore need not explore logs that contain a call twice.
+//! In each new state, this module retries every completed call, and asserts that the retry gets the
+//! same reply and changes nothing. The model therefore need not explore logs that contain a call
+//! twice.
 
 use super::quick::QuickMap;
 use super::{ClientIndex, KEY_COUNT, KEYS, NEAR_CACHES_MAX, Newest, near_cache_id};
@@ -70,8 +72,8 @@ pub struct Store {
 /// The result of applying an entry.
 #[derive(Clone)]
 pub struct Stepped {
-    /// The new state, or `None` if the entry only advanced the clock. That change need not be stored, because the next
-    /// entry advances the clock at least as far.
+    /// The new state, or `None` if the entry only advanced the clock. That change need not be
+    /// stored, because the next entry advances the clock at least as far.
     pub store: Option<Rc<Store>>,
     /// The reply. `None` for `busy`, after which the client retries.
     pub answer: Option<WriteBackOutcome>,
@@ -106,8 +108,8 @@ impl Store {
     fn run(&self, at: Elapsed, write: Option<Write>) -> Stepped {
         let machine = &mut Machine::restore(config(), &self.snapshot).expect("a machine wrote it");
         let (mut values, mut newest) = (self.keys.map(|stored| stored.value), Newest::default());
-        // Applying the write would first fire the due timers. Fire them beforehand with a separate tick, to see which
-        // keys are removed because their owner's lease expired.
+        // Applying the write would first fire the due timers. Fire them beforehand with a separate
+        // tick, to see which keys are removed because their owner's lease expired.
         apply(machine, at, kind::TICK, |_| {});
         for (key_index, key) in KEYS.iter().enumerate() {
             let has_lapsed =
@@ -123,8 +125,8 @@ impl Store {
             && machine.show_entry(KEYS[usize::from(key_index)], at).version > mark
         {
             values[usize::from(key_index)] = value;
-            // A write-back does not update `newest`. Its value became the newest one earlier, when the owner wrote it
-            // in its own memory.
+            // A write-back does not update `newest`. Its value became the newest one earlier, when
+            // the owner wrote it in its own memory.
             if !matches!(how, How::Back(..)) {
                 newest[usize::from(key_index)] = Some(value);
             }
@@ -182,8 +184,8 @@ impl Write {
     }
 }
 
-/// Builds a `Call` whose `answered_below` is always 1. The state machine therefore never treats an earlier call as
-/// obsolete, and may still apply an abandoned call at any time.
+/// Builds a `Call` whose `answered_below` is always 1. The state machine therefore never treats an
+/// earlier call as obsolete, and may still apply an abandoned call at any time.
 fn call(from: ClientIndex, sequence: u8) -> Call {
     Call { session: near_cache_id(from), sequence: sequence.into(), answered_below: 1 }
 }
