@@ -43,8 +43,10 @@ impl<'a> Adoption<'a> {
     /// Decodes a payload. Returns `None` if it is truncated.
     pub fn decode(payload: &'a [u8]) -> Option<Adoption<'a>> {
         let mut from = Reader::new(payload);
-        let (above, length) = (from.u64().ok()?, from.u16().ok()?);
-        Some(Adoption { above, namespace: from.take(length.into()).ok()?, entries: from.rest() })
+        let above = from.u64().ok()?;
+        let length = from.u16().ok()?;
+        let namespace = from.take(length.into()).ok()?;
+        Some(Adoption { above, namespace, entries: from.rest() })
     }
 }
 
@@ -75,14 +77,20 @@ impl Cache {
         let Some((_, namespace)) = self.namespaces.iter().find(|(_, it)| it.adopts) else {
             return false;
         };
-        let (pool, order) = (namespace.pool, &self.pools[COMMON].by_version);
+        let pool = namespace.pool;
+        let order = &self.pools[COMMON].by_version;
         assert!(pool != COMMON, "only a namespace with a budget adopts");
-        let cursor = self.adoption.filter(|it| {
-            let entry = self.entries.get(it.slot).filter(|entry| usize::from(entry.pool) == COMMON);
-            (it.pool, it.above) == (pool, namespace.pooled_above)
-                && entry.is_some_and(|entry| entry.version == it.version)
+
+        // Continue at the cursor if it is still valid, and otherwise start at the newest entry.
+        let cursor = self.adoption.filter(|cursor| {
+            let entry = self.entries.get(cursor.slot);
+            let entry = entry.filter(|entry| usize::from(entry.pool) == COMMON);
+            let is_same_scan = cursor.pool == pool && cursor.above == namespace.pooled_above;
+            is_same_scan && entry.is_some_and(|entry| entry.version == cursor.version)
         });
-        let (mut next, mut named) = (cursor.map_or(order.last(), |it| Some(it.slot)), Vec::new());
+        let mut next = cursor.map_or(order.last(), |it| Some(it.slot));
+
+        let mut named = Vec::new();
         for _ in 0..4 * CACHE_SCANNED_MAX {
             let Some(slot) = next.filter(|_| named.len() < EVICTED_KEYS_BYTES_MAX) else { break };
             let entry = &self.entries[slot];
@@ -92,6 +100,9 @@ impl Cache {
             }
             next = order.before(entry.rank);
         }
+
+        // Without a result nothing is proposed, so the cursor expects the threshold to stay as it
+        // is.
         let version = next.map_or(0, |slot| self.entries[slot].version);
         let has_result = !named.is_empty() || next.is_none();
         let above = if has_result { version } else { namespace.pooled_above };
@@ -100,6 +111,7 @@ impl Cache {
             put_key(payload, &namespace.name);
             payload.put(&named);
         }
+
         self.adoption = next.map(|slot| AdoptionCursor { pool, above, slot, version });
         true
     }
@@ -110,6 +122,7 @@ impl Cache {
         let found = self.namespaces.find(adoption.namespace);
         let Some(namespace) = found.filter(|slot| self.namespaces[*slot].adopts) else { return };
         let pool = self.namespaces[namespace].pool;
+
         for (version, key) in read_victims(adoption.entries) {
             let found = self.entries.find(key).filter(|slot| {
                 let entry = &self.entries[*slot];
@@ -119,6 +132,7 @@ impl Cache {
                 self.move_to_front(slot, pool);
             }
         }
+
         self.save_namespace(namespace);
         let namespace = self.namespaces.row_mut(namespace);
         namespace.pooled_above = namespace.pooled_above.min(adoption.above);
@@ -132,8 +146,10 @@ impl Cache {
         let entry = &mut self.entries.rows_mut()[slot];
         assert!(usize::from(entry.pool) == COMMON && pool != COMMON, "it leaves the common pool");
         self.pools[COMMON].leave(slot, entry);
+
         let to = &mut self.pools[pool];
-        to.tolerated += to.charge(entry);
+        let cost = to.charge(entry);
+        to.tolerated += cost;
         entry.pool = u8::try_from(pool).expect("namespaces are few");
         entry.rank = to.by_version.push_first(slot);
     }

@@ -113,11 +113,16 @@ impl Census {
         };
         let total: u64 = counts.iter().copied().map(u64::from).sum();
 
+        // Add up the entries from the highest age down, until they exceed the oldest part.
+        self.victim_age = None;
         let mut older = 0;
-        let reaches_part = |age: &u8| {
-            older += u64::from(counts[usize::from(ages.generation.get().wrapping_sub(*age))]);
-            older * OLDEST_PART > total
-        };
-        self.victim_age = (0..=u8::MAX).rev().find(reaches_part).map(|age| age.max(age_min));
+        for age in (0..=u8::MAX).rev() {
+            let stamp = ages.generation.get().wrapping_sub(age);
+            older += u64::from(counts[usize::from(stamp)]);
+            if older * OLDEST_PART > total {
+                self.victim_age = Some(age.max(age_min));
+                break;
+            }
+        }
     }
 }

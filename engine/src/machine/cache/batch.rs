@@ -28,6 +28,7 @@ impl Cache {
             }
             _ => return true,
         };
+
         let pool = self.pool_of(key, u64::MAX);
         taken.resize(self.pools.len(), 0);
         taken[pool] += (key.len() + value_bytes) as u64 + ENTRY_OVERHEAD_BYTES;
@@ -48,7 +49,8 @@ impl Cache {
         if self.must_wait(write) {
             return Err(Outcome::refused(Code::Busy));
         }
-        let (key, expect, is_needed) = match write {
+
+        let (key, expect, must_exist) = match write {
             CacheRequest::CachePut(it) => (it.key, Precondition::of(it.expect, it.version), false),
             CacheRequest::CacheDelete(it) => {
                 (it.key, Precondition::of(it.expect, it.version), true)
@@ -60,25 +62,28 @@ impl Cache {
             CacheRequest::CacheIncrement(it) => (it.key, Precondition::Any, false),
             _ => return Err(Outcome::refused(Code::UnknownKind)),
         };
+
         let found = self.live_entry(registry, &self.entries.probe(key), key);
         if let Some(refused) = self.refusal(registry, found, expect) {
             return Err(refused);
         }
-        if is_needed && found.is_none() {
+        if must_exist && found.is_none() {
             return Err(Outcome::refused(Code::KeyUnknown));
         }
+
+        // Only a put or an increment can make an entry larger.
         let value_bytes = match write {
             CacheRequest::CachePut(it) => it.value.len(),
-            CacheRequest::CacheIncrement(it) => match self.sum(found, it.by.cast_signed()) {
-                Some(sum) => alloc::format!("{sum}").len(),
-                None => return Err(Outcome::refused(Code::NotANumber)),
-            },
+            CacheRequest::CacheIncrement(increment) => {
+                match self.sum(found, increment.by.cast_signed()) {
+                    Some(sum) => alloc::format!("{sum}").len(),
+                    None => return Err(Outcome::refused(Code::NotANumber)),
+                }
+            }
             _ => return Ok(()),
         };
-        match self.is_full_after(registry, found, key, value_bytes, Some(earlier)) {
-            true => Err(Outcome::refused(Code::StateFull)),
-            false => Ok(()),
-        }
+        let is_full = self.is_full_after(registry, found, key, value_bytes, Some(earlier));
+        if is_full { Err(Outcome::refused(Code::StateFull)) } else { Ok(()) }
     }
 
     /// Begins a batch of validated writes.
@@ -92,7 +97,9 @@ impl Cache {
         assert!(self.is_batch, "a batch is in progress");
         self.is_batch = false;
         if writes_evict(registry) {
-            (0..self.pools.len()).for_each(|pool| self.make_room(registry, pool, 0));
+            for pool in 0..self.pools.len() {
+                self.make_room(registry, pool, 0);
+            }
         }
     }
 }

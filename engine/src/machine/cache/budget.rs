@@ -40,6 +40,19 @@ pub(super) const EVICT_STOP_DIVISOR: u64 = 16;
 /// stay.
 const LRU_STOP_DIVISOR: u64 = 28;
 
+/// The number of entries and bytes that some writes add to the cache.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Added {
+    pub(super) entries: u64,
+    pub(super) bytes: u64,
+}
+
+impl Added {
+    pub(super) fn plus(self, other: Added) -> Added {
+        Added { entries: self.entries + other.entries, bytes: self.bytes + other.bytes }
+    }
+}
+
 /// The number of cache entries and bytes that the preceding writes of a batch add.
 #[derive(Default)]
 pub(in crate::machine) struct Growth {
@@ -47,17 +60,17 @@ pub(in crate::machine) struct Growth {
     /// Maps a pool's index to the number of bytes added to that pool.
     bytes: BTreeMap<usize, u64>,
     /// The entries and bytes that are staged already, and count for every pool.
-    staged: (u64, u64),
+    staged: Added,
 }
 
 impl Growth {
-    pub(super) fn after(staged: (u64, u64)) -> Growth {
+    pub(super) fn after(staged: Added) -> Growth {
         Growth { staged, ..Growth::default() }
     }
 
     /// The entries and bytes that the writes add.
-    pub(super) fn added(&self) -> (u64, u64) {
-        (self.entries as u64, self.bytes.values().sum())
+    pub(super) fn added(&self) -> Added {
+        Added { entries: self.entries as u64, bytes: self.bytes.values().sum() }
     }
 }
 
@@ -81,7 +94,13 @@ impl Cache {
 
     /// Each pool with the size above which it is evicted from, in bytes.
     pub(super) fn limits(&self) -> impl Iterator<Item = (&Pool, u64)> {
-        let (mut pinned, mut reserved, mut beyond, mut shared, mut sharers) = (0, 0, 0, 0, 0);
+        // Sum the bytes of the pools that never evict (`pinned`), of those with a budget
+        // (`reserved` within it, `beyond` above it), and of the others (`shared`).
+        let mut pinned = 0;
+        let mut reserved = 0;
+        let mut beyond = 0;
+        let mut shared = 0;
+        let mut sharers = 0;
         for pool in &self.pools {
             match (pool.evicts, pool.reserved) {
                 (false, _) => pinned += pool.bytes,
@@ -89,20 +108,30 @@ impl Cache {
                     reserved += pool.bytes.min(own);
                     beyond += pool.bytes.saturating_sub(own);
                 }
-                (true, None) => (shared, sharers) = (shared + pool.bytes, sharers + 1),
+                (true, None) => {
+                    shared += pool.bytes;
+                    sharers += 1;
+                }
             }
         }
+
+        // The evicting pools always keep a part of the limit, however much the others use.
         let left_by = |used| self.limit.saturating_sub(used).max(self.limit / COMMON_PART);
-        let (unpinned, rest) = (left_by(pinned), left_by(pinned + reserved));
+        let unpinned = left_by(pinned);
+        let rest = left_by(pinned + reserved);
+
         self.pools.iter().map(move |pool| {
             let limit = match (pool.evicts, pool.reserved) {
                 (false, _) => u64::MAX,
                 (true, Some(own)) => {
-                    let spare =
-                        rest.saturating_sub(shared + beyond - pool.bytes.saturating_sub(own));
+                    let used_by_others = shared + beyond - pool.bytes.saturating_sub(own);
+                    let spare = rest.saturating_sub(used_by_others);
                     (own + spare).min(pool.bytes_max).min(unpinned)
                 }
-                (true, None) => rest.saturating_sub(shared - pool.bytes).max(rest / sharers),
+                (true, None) => {
+                    let used_by_others = shared - pool.bytes;
+                    rest.saturating_sub(used_by_others).max(rest / sharers)
+                }
             };
             (pool, limit)
         })
@@ -111,8 +140,12 @@ impl Cache {
     /// Sets the limit on all pools together. Nothing is evicted here.
     pub(in crate::machine) fn set_limit(&mut self, limit: u64) {
         self.limit = limit;
-        self.entries.rows_mut().set_budget(limit / (1 + u64::from(self.is_doubled)));
-        self.pools.iter_mut().for_each(|pool| pool.tolerated = pool.bytes);
+        let factor = if self.is_doubled { 2 } else { 1 };
+        self.entries.rows_mut().set_budget(limit / factor);
+
+        for pool in &mut self.pools {
+            pool.tolerated = pool.bytes;
+        }
     }
 
     /// The lowest limit at which the present entries cause no eviction.
@@ -123,9 +156,10 @@ impl Cache {
     /// The limits that would suit the cache, if `more` bytes were added to each pool that never
     /// evicts.
     pub(in crate::machine) fn demand(&self, more: u64) -> Demand {
-        let more = more + self.holds.growth().1;
+        let more = more + self.holds.growth().bytes;
         let with_common = |claimed: u64| claimed + claimed / (COMMON_PART - 1);
         let sum = |claim: &dyn Fn(&Pool) -> u64| with_common(self.pools.iter().map(claim).sum());
+
         // A Redis database has no pool before its first write.
         let first = if self.pools.iter().all(|pool| pool.evicts) { more } else { 0 };
         let floor = first + sum(&|pool| pool.claim(more));
@@ -140,6 +174,7 @@ impl Cache {
         if pool.evicts || level < Level::LENDING {
             return !pool.evicts && after > pool.bytes_max;
         }
+
         let pinned = || self.pools.iter().filter(|it| !it.evicts).map(|it| it.bytes).sum::<u64>();
         after > self.pinned_capacity(pool, beside)
             || (pool.reserved.is_some() && pinned() + more > self.limit)
@@ -194,16 +229,13 @@ impl Cache {
         if registry.level() < Level::EVICTION_CONTROL {
             return false;
         }
-        let (pool, length) = (self.pool_of(key, u64::MAX), key.len() + value_bytes);
-        let cost = |charge: Charge| charge.after_write(length).cost(length, false);
-        let grown = match found.map(|slot| &self.entries[slot]) {
-            None => cost(Charge::FLAT),
-            Some(entry) if length <= entry.length() => 0,
-            Some(entry) => {
-                cost(entry.charge).saturating_sub(entry.charge.cost(entry.length(), false))
-            }
-        };
-        let (mut entries, mut bytes) = (usize::from(found.is_none()), grown);
+
+        let pool = self.pool_of(key, u64::MAX);
+        let grown = self.bytes_grown(found, key.len() + value_bytes);
+
+        // In a batch, the limits apply to this write together with the earlier and the staged ones.
+        let mut entries = usize::from(found.is_none());
+        let mut bytes = grown;
         let mut beside = 0;
         if let Some(earlier) = earlier {
             if registry.level() >= Level::JOINT_GROWTH {
@@ -213,14 +245,33 @@ impl Cache {
             earlier.entries += entries;
             let of_pool = earlier.bytes.entry(pool).or_default();
             *of_pool += grown;
-            (entries, bytes) =
-                (earlier.entries + earlier.staged.0 as usize, *of_pool + earlier.staged.1);
+
+            entries = earlier.entries + earlier.staged.entries as usize;
+            bytes = *of_pool + earlier.staged.bytes;
         }
-        let pool = &self.pools[pool];
-        (found.is_none() && self.entries.len() + entries > self.entries_max)
-            || (grown > 0
-                && (registry.shortage.has(Shortage::DATA)
-                    || self.refuses(pool, bytes, beside, registry.level())))
+
+        if found.is_none() && self.entries.len() + entries > self.entries_max {
+            return true;
+        }
+        if grown == 0 {
+            return false;
+        }
+        registry.shortage.has(Shortage::DATA)
+            || self.refuses(&self.pools[pool], bytes, beside, registry.level())
+    }
+
+    /// The bytes that a write adds to its entry's cost, not counting a timer. `length` is the new
+    /// length of the key and value together.
+    #[inline]
+    fn bytes_grown(&self, found: Option<u32>, length: usize) -> u64 {
+        let cost = |charge: Charge| charge.after_write(length).cost(length, false);
+        match found.map(|slot| &self.entries[slot]) {
+            None => cost(Charge::FLAT),
+            Some(entry) if length <= entry.length() => 0,
+            Some(entry) => {
+                cost(entry.charge).saturating_sub(entry.charge.cost(entry.length(), false))
+            }
+        }
     }
 }
 

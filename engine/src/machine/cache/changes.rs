@@ -58,8 +58,14 @@ pub(super) struct Changes {
 #[derive(Default)]
 struct Piece {
     bytes: Vec<u8>,
-    /// A sparse index of (change number, byte offset). It always includes the first change.
-    marks: Vec<(u64, usize)>,
+    /// A sparse index of the changes. It always includes the first change.
+    marks: Vec<Mark>,
+}
+
+/// A change's number, and its byte offset in a [`Piece`].
+struct Mark {
+    number: u64,
+    offset: usize,
 }
 
 /// A decoded change.
@@ -83,8 +89,11 @@ impl Changes {
     /// Encodes the changes that are not archived yet. The output starts with the first change
     /// number that it covers, as a `u64`.
     pub(super) fn encode_recent(&self) -> Vec<u8> {
-        let mut out = wire::bytes::u64_bytes(self.from.max(self.archived + 1)).to_vec();
-        self.older.iter().chain([&self.newer]).for_each(|it| out.extend_from_slice(&it.bytes));
+        let first = self.from.max(self.archived + 1);
+        let mut out = wire::bytes::u64_bytes(first).to_vec();
+        for piece in self.older.iter().chain([&self.newer]) {
+            out.extend_from_slice(&piece.bytes);
+        }
         out
     }
 
@@ -92,7 +101,9 @@ impl Changes {
     /// bytes are malformed.
     pub(super) fn inherit(&mut self, bytes: &[u8]) -> Option<()> {
         let mut from = Reader::new(bytes);
-        (self.from, self.is_inherited) = (from.u64().ok()?, true);
+        self.from = from.u64().ok()?;
+        self.is_inherited = true;
+
         while !from.is_empty() {
             let change = read(&mut from).ok().filter(|it| it.number > self.last)?;
             self.note(change.number, change.became, change.key);
@@ -124,9 +135,11 @@ impl Changes {
             self.archive.add(change.key, bytes);
             self.archived = change.number;
         }
+
         piece.bytes.clear();
         piece.bytes.reserve_exact(PIECE_BYTES);
         piece.marks.clear();
+
         assert!(!self.newer.marks.is_empty(), "a full piece begins with a mark");
         self.older.push_back(core::mem::replace(&mut self.newer, piece));
         assert!(self.older.len() <= PIECES_MAX, "memory is bounded");
@@ -145,12 +158,14 @@ impl Changes {
             false => self.archive.since(number, prefix),
         };
         let archived = archived.filter(|_| number >= self.from)?;
+
         // Check the newest piece before searching the older ones, because a watcher's cursor is
         // usually there.
         let begun = match self.newer.begins_by(number) {
             true => self.older.len(),
             false => self.older.partition_point(|it| it.begins_by(number)).saturating_sub(1),
         };
+
         let pieces = self.older.range(begun..).chain([&self.newer]);
         Some(archived.into_iter().chain(pieces.flat_map(move |piece| piece.since(number))))
     }
@@ -160,28 +175,30 @@ impl Piece {
     #[inline]
     fn note(&mut self, number: u64, became: ChangeKind, key: &[u8]) {
         if self.bytes.len() >= self.marks.len() * MARK_EVERY {
-            self.marks.push((number, self.bytes.len()));
+            self.marks.push(Mark { number, offset: self.bytes.len() });
         }
+
         let length = u16::try_from(key.len()).expect("a name has its limit");
         let mut head = [0; HEAD_BYTES];
         put_u64_at(&mut head, 0, number);
         head[8] = became.number();
         put_u16_at(&mut head, 9, length);
+
         self.bytes.reserve(HEAD_BYTES + key.len());
         self.bytes.extend_from_slice(&head);
         self.bytes.extend_from_slice(key);
     }
 
     fn since(&self, number: u64) -> impl Iterator<Item = LoggedChange<'_>> {
-        let before = self.marks.partition_point(|(first, _)| *first <= number);
-        let from = before.checked_sub(1).map_or(0, |mark| self.marks[mark].1);
+        let before = self.marks.partition_point(|mark| mark.number <= number);
+        let from = before.checked_sub(1).map_or(0, |at| self.marks[at].offset);
         let all = each(&self.bytes[from..]).map(|(change, _)| change);
         all.skip_while(move |change| change.number < number)
     }
 
     /// True if the number of the piece's first change is at most `number`.
     fn begins_by(&self, number: u64) -> bool {
-        self.marks.first().is_some_and(|(first, _)| *first <= number)
+        self.marks.first().is_some_and(|first| first.number <= number)
     }
 }
 
@@ -200,7 +217,9 @@ fn each(mut rest: &[u8]) -> impl Iterator<Item = (LoggedChange<'_>, &[u8])> {
 
 #[inline(always)]
 fn read<'a>(from: &mut Reader<'a>) -> Result<LoggedChange<'a>, Short> {
-    let (number, became, length) = (from.u64()?, ChangeKind::from_number(from.u8()?), from.u16()?);
+    let number = from.u64()?;
+    let became = ChangeKind::from_number(from.u8()?);
+    let length = from.u16()?;
     Ok(LoggedChange { number, became, key: from.take(length.into())? })
 }
 

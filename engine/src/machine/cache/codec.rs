@@ -49,13 +49,16 @@ impl Cache {
     }
 
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
-        let (version, deadline) = (from.u64()?, from.time()?);
-        let (key, value) = (from.bytes()?, from.bytes()?);
+        let version = from.u64()?;
+        let deadline = from.time()?;
+        let key = from.bytes()?;
+        let value = from.bytes()?;
         let charge = if from.left() > 0 { from.u8()? } else { 0 };
         let charge = Charge::from_number(charge).ok_or(Corrupt::Malformed)?;
+
         let probe = self.entries.probe(key);
-        let slot =
-            self.entries.insert_by(probe, |it| it.insert(key, value, version, deadline, charge));
+        let insert = |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
+        let slot = self.entries.insert_by(probe, insert);
         self.unlinked.insert(version, slot);
         Ok(Part::Last)
     }
@@ -75,8 +78,18 @@ impl Cache {
 
     /// Frees as many entries as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
-        self.entries.free_slice_with(slice, Blocks::free_slice)
-            && self.pools.iter_mut().all(|pool| pool.by_version.free_slice(slice))
+        let are_entries_freed = self.entries.free_slice_with(slice, Blocks::free_slice);
+        if !are_entries_freed {
+            return false;
+        }
+
+        for pool in &mut self.pools {
+            let is_freed = pool.by_version.free_slice(slice);
+            if !is_freed {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -124,14 +137,21 @@ impl Cache {
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (policy, since) = (from.policy()?, from.time()?);
-        let (pool, pooled_above) = (from.u8()?.into(), from.u64()?);
-        let (name, reads) = (from.bytes()?.into(), HitCounts::default());
-        let (on_full, adopts) =
-            if from.left() > 0 { (from.u8()?, from.u8()? > 0) } else { (0, false) };
+        let policy = from.policy()?;
+        let since = from.time()?;
+        let pool = from.u8()?.into();
+        let pooled_above = from.u64()?;
+        let name = from.bytes()?.into();
+
+        // The remaining fields are omitted from the end of the row if they have their defaults.
+        let has_on_full = from.left() > 0;
+        let on_full = if has_on_full { from.u8()? } else { 0 };
+        let adopts = if has_on_full { from.u8()? > 0 } else { false };
         let on_full = OnFull::from_number(on_full).ok_or(Corrupt::Malformed)?;
         let setter =
             if from.left() > 0 { Setter(PrincipalId(from.u32()?)) } else { Setter::OTHERS };
+        let divisor = if from.left() > 0 { from.u32()? } else { 1 };
+
         self.add_namespace(Namespace {
             name,
             policy,
@@ -141,8 +161,8 @@ impl Cache {
             pool,
             pooled_above,
             adopts,
-            divisor: if from.left() > 0 { from.u32()? } else { 1 },
-            reads,
+            divisor,
+            reads: HitCounts::default(),
         });
         Ok(Part::Last)
     }
@@ -154,12 +174,16 @@ pub(super) fn put_namespace(out: &mut Vec<u8>, namespace: &Namespace) {
     out.put_u8(u8::try_from(namespace.pool).expect("namespaces are few"));
     out.put_u64(namespace.pooled_above);
     put_bytes(out, &namespace.name);
+
+    // An optional field is also written if a later one is, because a reader finds each field by its
+    // position.
     let has_setter = namespace.setter != Setter::OTHERS || namespace.divisor > 1;
     if namespace.on_full != OnFull::Evict || namespace.adopts || has_setter {
         out.put(&[namespace.on_full.number(), namespace.adopts.into()]);
     }
     if has_setter {
-        out.put_u32(namespace.setter.0.0);
+        let Setter(principal) = namespace.setter;
+        out.put_u32(principal.0);
     }
     if namespace.divisor > 1 {
         out.put_u32(namespace.divisor);
@@ -197,9 +221,13 @@ impl Cache {
         registry: &mut SessionRegistry,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (near_cache, version, number) = (from.session()?, from.u64()?, from.u64()?);
-        let (deadline, key) = (from.time()?, from.bytes()?.into());
+        let near_cache = from.session()?;
+        let version = from.u64()?;
+        let number = from.u64()?;
+        let deadline = from.time()?;
+        let key = from.bytes()?.into();
         let ends = if from.left() > 0 { Some(from.time()?) } else { None };
+
         self.add_owner(registry, EntryOwner { key, near_cache, version, number, deadline, ends });
         Ok(Part::Last)
     }

@@ -16,12 +16,14 @@ impl Cache {
     /// one, but at least 1/128.
     pub(super) fn database_budget(&self) -> u64 {
         let budgeted = self.namespaces.iter().filter(|(_, it)| it.policy.bytes_max > 0);
-        let halvings =
-            match budgeted.filter(|(_, it)| wire::cache::redis::is_database(&it.name)).count() {
-                0 => 1,
-                earlier => (earlier + 2).min(7),
-            };
-        self.assignable().saturating_sub(self.assigned()).min(self.bytes_max >> halvings)
+        let databases = budgeted.filter(|(_, it)| wire::cache::redis::is_database(&it.name));
+        let halvings = match databases.count() {
+            0 => 1,
+            earlier => (earlier + 2).min(7),
+        };
+
+        let unassigned = self.assignable().saturating_sub(self.assigned());
+        unassigned.min(self.bytes_max >> halvings)
     }
 
     /// Evicts a pool's oldest entries until the pool is within its budget or `added` bytes have
@@ -33,6 +35,7 @@ impl Cache {
         if self.is_batch {
             return;
         }
+
         let mut owed = core::mem::take(&mut self.pools[pool].owed_bytes);
         while self.pools[pool].bytes > self.pools[pool].bytes_max && owed > 0 {
             let order = &self.pools[pool].by_version;

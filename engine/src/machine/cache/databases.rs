@@ -57,19 +57,25 @@ impl Cache {
             let is_held = !self.holds.is_empty() && keys.any(|key| self.holds.cover(key));
             return if is_held { Err(Code::Busy) } else { Ok(()) };
         }
+
         if self.epoch == Epoch::FIRST && self.holds.is_empty() {
             return Ok(());
         }
-        keys.try_for_each(|key| match redis::database_of(key) {
-            _ if self.is_blocked(key) => Err(Code::Busy),
-            Some(it)
-                if self.epoch.layout() == KeyLayout::Single
-                    && KeyLayout::of_key(it, key) == KeyLayout::Spread =>
-            {
-                Err(Code::LayoutChanged)
+
+        // Without an epoch, only the key's name shows whether the sender has missed a conversion.
+        for key in keys {
+            if self.is_blocked(key) {
+                return Err(Code::Busy);
             }
-            _ => Ok(()),
-        })
+            let is_outdated = redis::database_of(key).is_some_and(|database| {
+                self.epoch.layout() == KeyLayout::Single
+                    && KeyLayout::of_key(database, key) == KeyLayout::Spread
+            });
+            if is_outdated {
+                return Err(Code::LayoutChanged);
+            }
+        }
+        Ok(())
     }
 
     /// Reports the usage of a bit set of databases. During a conversion it waits for the last hold,
@@ -83,11 +89,14 @@ impl Cache {
         if self.holds.is_applying() || (!self.epoch.is_serving() && !self.holds.is_empty()) {
             return View::Refused(Code::Busy);
         }
-        let (mut rows, mut body) = (Vec::new(), Vec::new());
+
+        let mut rows = Vec::new();
         for database in (0..DATABASES).filter(|it| databases >> it & 1 == 1) {
-            self.usage(name::namespace(redis::prefix(database)), registry.expiry_time(at))
-                .write(&mut rows);
+            let namespace = name::namespace(redis::prefix(database));
+            self.usage(namespace, registry.expiry_time(at)).write(&mut rows);
         }
+
+        let mut body = Vec::new();
         Value { version: self.epoch.0, value: &rows }.encode(&mut body);
         View::Answer { kind: Value::KIND, body }
     }
@@ -96,20 +105,32 @@ impl Cache {
         let mut usage = Usage::default();
         let found = self.namespaces.find(namespace).map(|slot| &self.namespaces[slot]);
         usage.used = found.is_some().into();
+
+        // A database without a pool reports the capacity of the pool that its first write would
+        // create.
         let Some(namespace) = found.filter(|it| it.pool != COMMON) else {
             usage.capacity = self.pinned_capacity(&Pool { evicts: false, ..Pool::new(0) }, 0);
             return usage;
         };
+
         let (pool, limit) = self.limits().nth(namespace.pool).expect("the pool exists");
-        let ends_ns = u128::from(pool.expiring) * u128::from(now.0);
-        (usage.keys, usage.expiring) = (pool.by_version.len() as u64, pool.expiring);
-        usage.ttl_seconds = (pool.deadlines.saturating_sub(ends_ns) / 1_000_000_000) as u64;
-        (usage.bytes, usage.budget) = (pool.bytes, namespace.policy.bytes_max);
+        usage.keys = pool.by_version.len() as u64;
+        usage.expiring = pool.expiring;
+
+        // The sum of the remaining TTLs is the sum of the deadlines, minus `now` for each.
+        let passed_ns = u128::from(pool.expiring) * u128::from(now.0);
+        usage.ttl_seconds = (pool.deadlines.saturating_sub(passed_ns) / 1_000_000_000) as u64;
+
+        usage.bytes = pool.bytes;
+        usage.budget = namespace.policy.bytes_max;
         usage.capacity = if pool.evicts { limit } else { self.pinned_capacity(pool, 0) };
         usage.evicts_s3fifo = (pool.evicts && namespace.policy.eviction == Eviction::S3Fifo).into();
         usage.evicts_lru = (pool.evicts && namespace.policy.eviction == Eviction::Lru).into();
-        (usage.hits, usage.misses) = (namespace.reads.hits.get(), namespace.reads.misses.get());
-        (usage.expired, usage.evicted) = (pool.expired, pool.evicted);
+
+        usage.hits = namespace.reads.hits.get();
+        usage.misses = namespace.reads.misses.get();
+        usage.expired = pool.expired;
+        usage.evicted = pool.evicted;
         usage
     }
 }

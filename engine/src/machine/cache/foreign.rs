@@ -51,6 +51,7 @@ impl Cache {
     pub(in crate::machine) fn drop_entry(&mut self, registry: &mut SessionRegistry, key: &[u8]) {
         let probe = self.entries.probe(key);
         let Some(slot) = self.entries.find_at(&probe, key) else { return };
+
         self.save_entry(slot);
         let entry = &self.entries[slot];
         self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);

@@ -33,11 +33,13 @@ impl Cache {
             assert_eq!(usize::from(entry.pool), self.pool_of(entry.key(), entry.version));
         }
         census.timers += self.owners.len();
+
         assert!(self.unlinked.is_empty(), "every loaded entry is linked");
         assert_eq!(
             self.entries.len(),
             self.pools.iter().map(|pool| pool.by_version.len()).sum::<usize>()
         );
+
         for pool in &self.pools {
             let entries = || pool.slots(&self.entries).map(|slot| &self.entries[slot]);
             assert_eq!(
@@ -45,6 +47,7 @@ impl Cache {
                 entries().map(|entry| entry.cost()).sum::<u64>(),
                 "bytes are counted"
             );
+
             let deadlines = || entries().map(|it| it.deadline).filter(|it| *it != Elapsed::MAX);
             assert_eq!(pool.expiring, deadlines().count() as u64, "TTLs are counted");
             assert_eq!(
@@ -52,11 +55,13 @@ impl Cache {
                 deadlines().map(|it| u128::from(it.0)).sum::<u128>(),
                 "TTLs are summed"
             );
+
             // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace
             // policy has lowered that budget.
             let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION_CONTROL;
             assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
+
             assert!(entries().is_sorted_by_key(|entry| entry.version));
             pool.verify_replacement(&self.entries);
         }

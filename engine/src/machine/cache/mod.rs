@@ -238,6 +238,7 @@ impl Pool {
         if self.replacement.is_on() {
             self.replacement.on_linked(slot, cost);
         }
+
         entry.pool = u8::try_from(number).expect("namespaces are few");
         entry.rank = self.by_version.push(slot);
         cost
@@ -270,6 +271,7 @@ impl Pool {
             self.expiring -= 1;
             self.deadlines -= u128::from(entry.deadline.0);
         }
+
         if self.replacement.is_on() {
             self.replacement.on_unlinked(slot, entry, &self.by_version);
         }
@@ -360,28 +362,33 @@ impl Cache {
         if self.owner_of(key).is_some() {
             return View::Refused(Code::Busy);
         }
+
         let Some(slot) = self.entries.find_at(&probe, key) else {
             self.count_read(key, |reads| &reads.misses);
             let pool = &self.pools[self.pool_of(key, u64::MAX)];
             pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, None));
             return View::Refused(Code::KeyUnknown);
         };
+
         let entry = &self.entries[slot];
         // Report a miss if the entry has expired by the replicated clock. That clock never goes
         // back, so no later read can see the entry again.
         if entry.deadline <= registry.expiry_clock() {
             return View::Refused(Code::KeyUnknown);
         }
+
         // The entry has expired at the time of the read, but not yet by the replicated clock. Make
         // the read wait until a log entry has advanced that clock. If a miss were reported now, a
         // new leader whose clock is behind could return the value again.
         if entry.deadline <= registry.expiry_time(at) {
             return View::Due;
         }
+
         self.count_read(key, |reads| &reads.hits);
         let pool = &self.pools[usize::from(entry.pool)];
         pool.note_read(entry);
         pool.replacement.update_shadow(|shadow| shadow.on_read(&probe, Some(entry.cost())));
+
         View::Entry { version: entry.version, value: entry.value() }
     }
 
@@ -399,6 +406,7 @@ impl Cache {
         if self.must_wait(&request) {
             return Verdict::NotYet;
         }
+
         Verdict::Now(match request {
             CacheRequest::CachePut(it) => self.put_hashed(registry, &it, self.probe(it.key)),
             CacheRequest::CacheDelete(it) => {
@@ -408,27 +416,25 @@ impl Cache {
             CacheRequest::CacheIncrement(it) => self.increment(registry, &it),
             CacheRequest::CacheAppend(it) => self.append(registry, it.key, it.value),
             CacheRequest::CacheOwn(it) => self.own(registry, &it),
-            CacheRequest::CacheWriteBack(it) => {
+            CacheRequest::CacheWriteBack(write_back) => {
                 // The near cache has already accepted the value, so a shortage must not lose it.
                 let shortage = core::mem::take(&mut registry.shortage);
-                let outcome = self.write_back(registry, &it);
+                let outcome = self.write_back(registry, &write_back);
                 registry.shortage = shortage;
                 outcome
             }
             CacheRequest::CacheUpdate(it) => self.update(registry, &it),
-            CacheRequest::CacheConfigure(it) => {
-                let setter = registry.setter(it.call);
-                self.configure(registry, it.namespace, Policy::of(&it), None, setter)
+            CacheRequest::CacheConfigure(request) => {
+                let setter = registry.setter(request.call);
+                self.configure(registry, request.namespace, Policy::of(&request), None, setter)
             }
-            CacheRequest::CacheSetPolicy(it) => {
-                let setter = registry.setter(it.call);
-                self.configure(registry, it.namespace, Policy::set_by(&it), Some(it.on_full), setter)
+            CacheRequest::CacheSetPolicy(request) => {
+                let setter = registry.setter(request.call);
+                let policy = Policy::set_by(&request);
+                self.configure(registry, request.namespace, policy, Some(request.on_full), setter)
             }
             CacheRequest::CacheCheck(it) => {
-                let found = self.live_entry(registry, &self.entries.probe(it.key), it.key);
-                let refused = self.refusal(registry, found, Precondition::of(it.expect, it.version));
-                let token = found.map_or(0, |slot| self.entries[slot].version);
-                refused.unwrap_or(Outcome::Done { token })
+                self.check(registry, it.key, Precondition::of(it.expect, it.version))
             }
             // Reads are never applied from the log.
             CacheRequest::CacheGet(_)
@@ -456,20 +462,29 @@ impl Cache {
         })
     }
 
+    /// Tests a precondition without writing. On success, returns the entry's version, or 0 if the
+    /// key is absent.
+    fn check(
+        &mut self,
+        registry: &mut SessionRegistry,
+        key: &[u8],
+        expect: Precondition,
+    ) -> Outcome {
+        let found = self.live_entry(registry, &self.entries.probe(key), key);
+        let refused = self.refusal(registry, found, expect);
+        let token = found.map_or(0, |slot| self.entries[slot].version);
+        refused.unwrap_or(Outcome::Done { token })
+    }
+
     /// Applies a put of a key that no near cache owns.
     pub(super) fn put_hashed(
         &mut self,
         registry: &mut SessionRegistry,
-        it: &message::CachePut<'_>,
+        put: &message::CachePut<'_>,
         probe: Probe,
     ) -> Outcome {
-        self.put(
-            registry,
-            (it.key, probe),
-            it.value,
-            it.ttl_ms,
-            Precondition::of(it.expect, it.version),
-        )
+        let expect = Precondition::of(put.expect, put.version);
+        self.put(registry, (put.key, probe), put.value, put.ttl_ms, expect)
     }
 
     #[inline(always)]
@@ -484,6 +499,7 @@ impl Cache {
         if !self.fits_budget(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
+
         let found = self.live_entry(registry, &probe, key);
         if let Some(refused) = self.refusal(registry, found, expect) {
             return refused;
@@ -491,10 +507,10 @@ impl Cache {
         if self.is_full(registry, found, key, value.len()) {
             return Outcome::refused(Code::StateFull);
         }
+
         let deadline = self.deadline_of(key, ttl_ms, registry.expiry_clock());
-        Outcome::Done {
-            token: self.write(registry, Lookup { key, probe, found }, 0, value, deadline),
-        }
+        let version = self.write(registry, Lookup { key, probe, found }, 0, value, deadline);
+        Outcome::Done { token: version }
     }
 
     /// True if the entry would fit in its pool's budget when the pool is empty.
@@ -516,18 +532,24 @@ impl Cache {
         registry.fills.note_write(key);
         let version = registry.issue();
         let pool = self.pool_of(key, version);
+
         let length = key.len() + kept + value.len();
         let charged = |before: Charge| match registry.level() >= Level::EVICTION_CONTROL {
             true => before.after_write(length),
             false => before,
         };
+
+        // An overwritten entry is unlinked first, so that linking puts it last in the eviction
+        // order, and charges its new cost.
         let (slot, entry, resized) = match found {
             Some(slot) => {
                 self.save_entry(slot);
                 let entry = self.entries.row_mut(slot);
                 let charge = charged(entry.charge);
                 self.pools[usize::from(entry.pool)].unlink(registry, slot, entry);
-                (entry.version, entry.charge) = (version, charge);
+
+                entry.version = version;
+                entry.charge = charge;
                 entry.deadline = deadline;
                 let resized = entry.set_value(kept, value);
                 self.pools[pool].note_read(entry);
@@ -535,17 +557,20 @@ impl Cache {
             }
             None => {
                 let charge = charged(Charge::FLAT);
-                let insert = |it: &mut Blocks| it.insert(key, value, version, deadline, charge);
+                let insert =
+                    |blocks: &mut Blocks| blocks.insert(key, value, version, deadline, charge);
                 let slot = self.entries.insert_by(probe, insert);
                 let entry = self.entries.row_mut(slot);
                 self.pools[pool].note_added(&probe, entry);
                 (slot, entry, None)
             }
         };
+
         let cost = self.pools[pool].link(pool, registry, slot, entry);
         if let Some(resized) = resized {
             self.entries.rows_mut().on_resized(slot, resized);
         }
+
         let Pool { by_version, bytes_max, .. } = &mut self.pools[pool];
         if by_version.is_sparse(*bytes_max) {
             // Merging changes only the entries' `rank`, which snapshots do not store, so
@@ -553,10 +578,12 @@ impl Cache {
             let entries = self.entries.rows_mut();
             by_version.merge_next(|slot, rank| entries[slot].rank = rank);
         }
+
         self.pools[pool].replacement.update_shadow(|shadow| shadow.on_written(&probe, cost));
         if registry.level() >= Level::CACHE_WATCHES {
             self.changes.note(version, ChangeKind::Written, key);
         }
+
         if writes_evict(registry) {
             self.make_room(registry, pool, cost);
         }
@@ -569,22 +596,18 @@ impl Cache {
         let Some(slot) = self.live_entry(registry, &probe, key) else {
             return Outcome::refused(Code::KeyUnknown);
         };
+
         let kept = self.entries[slot].value().len();
         // Check the size again, because the namespace may have been given a smaller budget since
         // the entry was written.
         if !self.fits_budget(key, kept) {
             return Outcome::refused(Code::OverBudget);
         }
+
         let deadline = entry_deadline(ttl_ms, registry.expiry_clock());
-        Outcome::Done {
-            token: self.write(
-                registry,
-                Lookup { key, probe, found: Some(slot) },
-                kept,
-                &[],
-                deadline,
-            ),
-        }
+        let lookup = Lookup { key, probe, found: Some(slot) };
+        let version = self.write(registry, lookup, kept, &[], deadline);
+        Outcome::Done { token: version }
     }
 
     /// Appends to an entry's value, or creates the entry.
@@ -593,7 +616,9 @@ impl Cache {
         let Some(slot) = self.live_entry(registry, &probe, key) else {
             return self.put(registry, (key, probe), more, 0, Precondition::Any);
         };
-        let (kept, deadline) = (self.entries[slot].value().len(), self.entries[slot].deadline);
+
+        let kept = self.entries[slot].value().len();
+        let deadline = self.entries[slot].deadline;
         if kept + more.len() > VALUE_BYTES_MAX {
             return Outcome::refused(Code::TooLarge);
         }
@@ -603,15 +628,10 @@ impl Cache {
         if self.is_full(registry, Some(slot), key, kept + more.len()) {
             return Outcome::refused(Code::StateFull);
         }
-        Outcome::Done {
-            token: self.write(
-                registry,
-                Lookup { key, probe, found: Some(slot) },
-                kept,
-                more,
-                deadline,
-            ),
-        }
+
+        let lookup = Lookup { key, probe, found: Some(slot) };
+        let version = self.write(registry, lookup, kept, more, deadline);
+        Outcome::Done { token: version }
     }
 
     /// Adds to the decimal integer in an entry's value. An existing entry keeps its TTL.
@@ -626,6 +646,7 @@ impl Cache {
         let Some(sum) = self.sum(found, by.cast_signed()) else {
             return Outcome::refused(Code::NotANumber);
         };
+
         let text = alloc::format!("{sum}");
         if !self.fits_budget(key, text.len()) {
             return Outcome::refused(Code::OverBudget);
@@ -633,6 +654,7 @@ impl Cache {
         if self.is_full(registry, found, key, text.len()) {
             return Outcome::refused(Code::StateFull);
         }
+
         let deadline = match found {
             Some(slot) => self.entries[slot].deadline,
             None => self.deadline_of(key, ttl_ms, registry.expiry_clock()),
@@ -686,13 +708,14 @@ impl Cache {
         if let Some(refused) = self.refusal(registry, found, expect) {
             return refused;
         }
+
+        // Even if the key is absent, a running fill must not store the value that it computed
+        // before the delete.
         registry.fills.note_write(key);
-        match found {
-            Some(slot) => {
-                Outcome::Done { token: self.remove_entry(registry, slot, ChangeKind::Deleted) }
-            }
-            None => Outcome::refused(Code::KeyUnknown),
-        }
+        let Some(slot) = found else { return Outcome::refused(Code::KeyUnknown) };
+
+        let version = self.remove_entry(registry, slot, ChangeKind::Deleted);
+        Outcome::Done { token: version }
     }
 
     /// Removes an entry whose TTL has passed.
@@ -735,6 +758,8 @@ impl Cache {
             let detail = Detail::Version(version);
             Some(registry.refused_for(Code::VersionMismatch, detail))
         };
+
+        // An unconditional write does not need to load the entry's version.
         let found = found.filter(|_| expect != Precondition::Any);
         match (expect, found.map(|slot| self.entries[slot].version)) {
             (Precondition::Any, _) | (Precondition::Absent, None) => None,
@@ -753,22 +778,31 @@ impl Cache {
     ) -> u64 {
         assert!(!became.exists(), "the change is a removal");
         self.save_entry(slot);
+
         let entry = &self.entries[slot];
-        let (pool, probe) =
-            (&mut self.pools[usize::from(entry.pool)], self.entries.probe(entry.key()));
+        let pool = &mut self.pools[usize::from(entry.pool)];
+        let probe = self.entries.probe(entry.key());
         pool.unlink(registry, slot, entry);
-        pool.expired += u64::from(became == ChangeKind::Expired);
-        pool.evicted += u64::from(became == ChangeKind::Evicted);
-        if became != ChangeKind::Evicted {
+
+        if became == ChangeKind::Expired {
+            pool.expired += 1;
+        }
+        if became == ChangeKind::Evicted {
+            pool.evicted += 1;
+        } else {
+            // The policy that the shadow cache simulates makes its own evictions.
             pool.replacement.update_shadow(|shadow| shadow.on_ended(&probe));
         }
+
         if registry.level() >= Level::CACHE_WATCHES {
-            self.changes.note(registry.issue(), became, entry.key());
+            let number = registry.issue();
+            self.changes.note(number, became, entry.key());
         }
         let version = entry.version;
         if self.removals.is_started() {
             self.removals.note(entry.key(), version);
         }
+
         self.entries.remove_by(probe, slot, Blocks::remove);
         self.entries.trim(&probe);
         version

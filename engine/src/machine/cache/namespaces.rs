@@ -79,6 +79,12 @@ impl Cache {
         self.namespace_of(key).map_or(default_sharing, |it| (it.policy.sharing, it.since))
     }
 
+    /// The near-cache sharing mode for a key.
+    pub(super) fn sharing_mode(&self, key: &[u8]) -> NearCacheMode {
+        let (mode, _) = self.sharing(key);
+        mode
+    }
+
     /// The budget, in bytes, of the pool that a write of this key would go to.
     #[inline]
     pub(super) fn budget_of(&self, key: &[u8]) -> u64 {
@@ -120,10 +126,13 @@ impl Cache {
     fn find_namespace(&self, key: &[u8]) -> Option<&Namespace> {
         let name = name::namespace(key);
         let recent = self.namespaces.get(self.recent_namespace.get());
-        recent.filter(|it| it.key() == name).or_else(|| {
-            self.recent_namespace.set(self.namespaces.find(name)?);
-            Some(&self.namespaces[self.recent_namespace.get()])
-        })
+        if let Some(namespace) = recent.filter(|it| it.key() == name) {
+            return Some(namespace);
+        }
+
+        let slot = self.namespaces.find(name)?;
+        self.recent_namespace.set(slot);
+        Some(&self.namespaces[slot])
     }
 
     /// Sets a namespace's policy. If `on_full` is `None`, the namespace keeps its current `OnFull`
@@ -138,6 +147,7 @@ impl Cache {
         setter: Setter,
     ) -> Outcome {
         let found = self.namespaces.find(name);
+
         // A pool needs no budget if the request itself forbids eviction, or sets `OnFull` for a
         // Redis database.
         let is_unbudgeted = registry.level() >= Level::LENDING
@@ -147,32 +157,37 @@ impl Cache {
         if let Err(code) = self.validate_policy(name, policy, on_full, found, is_unbudgeted) {
             return Outcome::refused(code);
         }
-        let before = found.map(|slot| {
+
+        let mut before = None;
+        if let Some(slot) = found {
             self.save_namespace(slot);
-            self.namespaces.remove(slot)
-        });
+            before = Some(self.namespaces.remove(slot));
+        }
+
+        // A namespace keeps its pool for good. A new pool takes the entries that are written from
+        // now on.
         let (pool, pooled_above) = match &before {
             Some(before) if before.pool != COMMON => (before.pool, before.pooled_above),
             _ if policy.bytes_max > 0 || is_unbudgeted => (self.pools.len(), registry.issued()),
             _ => (COMMON, 0),
         };
+
+        // A namespace with the default policy and no pool needs no row.
         if policy != Policy::DEFAULT || pool != COMMON {
             let unchanged = before.as_ref().filter(|it| it.policy.bytes_max == policy.bytes_max);
             let divisor = unchanged.map_or(1, |it| it.divisor);
-            let (name, since) = (name.into(), registry.clock());
-            let earlier = before
-                .as_ref()
-                .filter(|it| it.pool != COMMON)
-                .map_or(Setter::NOBODY, |it| it.setter);
+            let pooled = before.as_ref().filter(|it| it.pool != COMMON);
+            let earlier = pooled.map_or(Setter::NOBODY, |it| it.setter);
             let setter = earlier.followed_by(setter, registry.level());
             let reads = before.map(|before| before.reads).unwrap_or_default();
             let adopts = registry.level() >= Level::EVICTION_CONTROL && pooled_above > 0;
+
             self.add_namespace(Namespace {
-                name,
+                name: name.into(),
                 policy,
                 setter,
                 on_full,
-                since,
+                since: registry.clock(),
                 pool,
                 pooled_above,
                 adopts,
@@ -180,17 +195,22 @@ impl Cache {
                 reads,
             });
         }
-        for pool in [COMMON, pool] {
-            if writes_evict(registry) {
-                // The new budgets may leave this pool far over its limit. To bound this log entry's
-                // work, evict only as many bytes as the largest write would. The leader evicts the
-                // rest later.
-                self.make_room(registry, pool, VALUE_BYTES_MAX as u64);
-            }
-            self.pools[pool].tolerated = self.pools[pool].bytes;
-        }
+
+        self.on_budget_changed(registry, COMMON);
+        self.on_budget_changed(registry, pool);
         assert!(self.namespaces.len() <= NAMESPACES_MAX, "namespaces are bounded");
         Outcome::Done { token: 0 }
+    }
+
+    /// Tolerates a pool's present size after a policy may have changed its budget.
+    fn on_budget_changed(&mut self, registry: &mut SessionRegistry, pool: usize) {
+        if writes_evict(registry) {
+            // The new budgets may leave this pool far over its limit. To bound this log entry's
+            // work, evict only as many bytes as the largest write would. The leader evicts the
+            // rest later.
+            self.make_room(registry, pool, VALUE_BYTES_MAX as u64);
+        }
+        self.pools[pool].tolerated = self.pools[pool].bytes;
     }
 
     /// Forbids eviction in a Redis database, because its keys may be used as locks. Returns false
@@ -201,8 +221,9 @@ impl Cache {
         let before = self.namespaces.find(name).map(|slot| self.namespaces[slot].policy);
         let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
         assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
-        self.configure(registry, name, policy, Some(OnFull::Refuse), Setter::NOBODY)
-            == Outcome::Done { token: 0 }
+
+        let outcome = self.configure(registry, name, policy, Some(OnFull::Refuse), Setter::NOBODY);
+        outcome == Outcome::Done { token: 0 }
     }
 
     /// True if a write of this key may add an entry that cannot be evicted.
@@ -217,7 +238,8 @@ impl Cache {
     /// would be full.
     pub(in crate::machine) fn largest_pinned(&self) -> Option<(u64, &[u8])> {
         let all = || self.pinned().map(|(bytes, it)| (bytes, &*it.name));
-        let limit = scale(all().map(|it| it.0).sum(), COMMON_PART.pow(2), (COMMON_PART - 1).pow(2));
+        let total = all().map(|(bytes, _)| bytes).sum();
+        let limit = scale(total, COMMON_PART.pow(2), (COMMON_PART - 1).pow(2));
         all().max().map(|(_, name)| (limit, name))
     }
 
@@ -225,11 +247,11 @@ impl Cache {
     pub(in crate::machine) fn fullest_budget(&self) -> Option<(u64, &[u8])> {
         let share = scale(self.assigned(), COMMON_PART, COMMON_PART - 1);
         let budgeted = self.pinned().filter(|(_, it)| it.policy.bytes_max > 0);
-        budgeted
-            .map(|(bytes, it)| {
-                (scale(share, bytes / u64::from(it.divisor), it.policy.bytes_max), &*it.name)
-            })
-            .max()
+        let shares = budgeted.map(|(bytes, namespace)| {
+            let divided_bytes = bytes / u64::from(namespace.divisor);
+            (scale(share, divided_bytes, namespace.policy.bytes_max), &*namespace.name)
+        });
+        shares.max()
     }
 
     fn pinned(&self) -> impl Iterator<Item = (u64, &Namespace)> {
@@ -256,11 +278,14 @@ impl Cache {
         if found.is_none() && self.namespaces.len() >= NAMESPACES_MAX {
             return Err(Code::StateFull);
         }
+
         let before = found.map_or(0, |slot| self.namespaces[slot].policy.bytes_max);
         let spare = (self.assignable() + before).saturating_sub(self.assigned());
         let fits = match policy.bytes_max {
             0 if is_unbudgeted => true,
+            // Otherwise, a namespace that has a pool cannot give up its budget.
             0 if found.is_some_and(|slot| self.namespaces[slot].pool != COMMON) => before == 0,
+            // The common pool always evicts, by S3-FIFO.
             0 => policy.eviction == Eviction::S3Fifo && evicts(on_full),
             bytes_max => bytes_max <= spare.max(before),
         };
@@ -274,9 +299,11 @@ impl Cache {
         if pool == COMMON {
             return;
         }
+
         // A snapshot lists namespaces in any order, so lower-numbered pools may not exist yet.
         self.pools.resize_with(self.pools.len().max(pool + 1), || Pool::new(0));
-        (self.pools[pool].evicts, self.pools[pool].adopts) = (evicts(on_full), adopts);
+        self.pools[pool].evicts = evicts(on_full);
+        self.pools[pool].adopts = adopts;
         self.pools[pool].replacement.set_policy(policy.eviction);
         self.size_pools();
     }
@@ -298,9 +325,10 @@ impl Cache {
 
     /// Iterates over the byte budgets of the namespaces that a principal with `rights` may manage.
     pub(in crate::machine) fn managed_budgets(&self, rights: &Rights) -> impl Iterator<Item = u64> {
-        self.namespaces.iter().filter_map(move |(_, it)| {
-            let need = Need { verbs: Verb::CacheManage.into(), scope: Scope::Namespace(&it.name) };
-            rights.meets(need).then_some(it.policy.bytes_max)
+        self.namespaces.iter().filter_map(move |(_, namespace)| {
+            let scope = Scope::Namespace(&namespace.name);
+            let need = Need { verbs: Verb::CacheManage.into(), scope };
+            rights.meets(need).then_some(namespace.policy.bytes_max)
         })
     }
 
@@ -317,17 +345,27 @@ impl Cache {
     /// Derives the pools' budgets from the shard's budget and the namespace policies. If the
     /// namespaces' budgets exceed `assignable`, they are scaled down to fit.
     fn size_pools(&mut self) {
-        let (assignable, assigned) = (self.assignable(), self.assigned());
-        let (factor, mut common) = (1 + u64::from(self.is_doubled), self.bytes_max);
-        for (_, it) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
-            let share = scale(it.policy.bytes_max, assignable.min(assigned), assigned);
+        let assignable = self.assignable();
+        let assigned = self.assigned();
+        let factor: u64 = if self.is_doubled { 2 } else { 1 };
+
+        let mut common = self.bytes_max;
+        for (_, namespace) in self.namespaces.iter().filter(|(_, it)| it.pool != COMMON) {
+            let share = scale(namespace.policy.bytes_max, assignable.min(assigned), assigned);
             common = common.saturating_sub(share);
-            let pool = &mut self.pools[it.pool];
-            (pool.reserved, pool.bytes_max) = match it.policy.bytes_max {
-                0 => (None, assignable.saturating_mul(factor.max(it.divisor.into()))),
-                _ => (Some(share * factor), share.saturating_mul(factor.max(it.divisor.into()))),
-            };
+
+            // After splits, a pool may still grow to its undivided budget.
+            let growth_factor = factor.max(namespace.divisor.into());
+            let pool = &mut self.pools[namespace.pool];
+            if namespace.policy.bytes_max == 0 {
+                pool.reserved = None;
+                pool.bytes_max = assignable.saturating_mul(growth_factor);
+            } else {
+                pool.reserved = Some(share * factor);
+                pool.bytes_max = share.saturating_mul(growth_factor);
+            }
         }
+
         self.pools[COMMON].bytes_max = common.saturating_mul(factor);
     }
 
@@ -335,7 +373,8 @@ impl Cache {
     /// from namespaces that never evict.
     pub(in crate::machine) fn set_budget(&mut self, bytes_max: u64, is_doubled: bool) {
         if (self.bytes_max, self.is_doubled) != (bytes_max, is_doubled) {
-            (self.bytes_max, self.is_doubled) = (bytes_max, is_doubled);
+            self.bytes_max = bytes_max;
+            self.is_doubled = is_doubled;
             self.size_pools();
             self.reset_replacement();
         }
@@ -347,25 +386,31 @@ impl Cache {
             if self.namespaces.get(slot).is_some_and(|it| it.pool != COMMON) {
                 self.save_namespace(slot);
                 let Namespace { policy, divisor, .. } = self.namespaces.row_mut(slot);
-                policy.bytes_max =
-                    (policy.bytes_max / u64::from(shards)).max(policy.bytes_max.min(1));
+
+                // A budget must not round down to 0, which means that there is none.
+                let least = policy.bytes_max.min(1);
+                policy.bytes_max = (policy.bytes_max / u64::from(shards)).max(least);
                 *divisor = divisor.saturating_mul(if level < Level::LENDING { 1 } else { shards });
             }
         }
+
         self.size_pools();
     }
 
     /// Lists the namespaces that have a policy, optionally only those with the given `OnFull`
     /// setting.
     pub(super) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
-        let (mut rows, mut body) = (Vec::new(), Vec::new());
+        let mut rows = Vec::new();
         let all =
             self.namespaces.iter().filter(|(_, it)| only.is_none_or(|only| only == it.on_full));
         for (_, Namespace { name, policy, pool, reads, .. }) in all {
             let bytes = if *pool == COMMON { 0 } else { self.pools[*pool].bytes };
-            let (hits, misses) = (reads.hits.get(), reads.misses.get());
+            let hits = reads.hits.get();
+            let misses = reads.misses.get();
             namespaces::Row { name, policy: *policy, bytes, hits, misses }.write(&mut rows);
         }
+
+        let mut body = Vec::new();
         CachePolicies { rows: &rows }.encode(&mut body);
         View::Answer { kind: CachePolicies::KIND, body }
     }

@@ -72,12 +72,13 @@ impl Cache {
         list: List<'_>,
     ) -> Verdict {
         let fits = list.ops.len() + list.conditions.len() <= APPLY_BYTES_MAX;
-        let decoded = decode_list(list.ops)
-            .filter(|_| fits)
-            .and_then(|ops| Some((IfValue::read_all(list.conditions, ops.len())?, ops)));
-        let Some((conditions, ops)) = decoded else {
+        let Some(ops) = decode_list(list.ops).filter(|_| fits) else {
             return Verdict::Now(Outcome::refused(Code::BadMessage));
         };
+        let Some(conditions) = IfValue::read_all(list.conditions, ops.len()) else {
+            return Verdict::Now(Outcome::refused(Code::BadMessage));
+        };
+
         if let Err(code) = self.admit_keys(list.epoch, ops.iter().map(|it| it.key)) {
             return Verdict::refused(code);
         }
@@ -88,30 +89,56 @@ impl Cache {
             return Verdict::NotYet;
         }
         assert!(registry.range().is_none_or(|it| it == range), "the registry has the same range");
+
         if ops.iter().any(|it| matches!(it.op, Op::AbsentSince(_))) {
             self.removals.start(registry);
         }
-        let (mut results, mut drafts) = (Vec::with_capacity(ops.len()), Vec::new());
+
+        let results = self.apply_groups(registry, &ops, &conditions);
+        assert_eq!(results.len(), ops.len(), "each operation has a result");
+        Verdict::Now(Outcome::Receipts(results[..].into()))
+    }
+
+    /// Applies each atomic group of an admitted list, and returns the result of each operation.
+    fn apply_groups(
+        &mut self,
+        registry: &mut SessionRegistry,
+        ops: &[Keyed<'_>],
+        mut conditions: &[IfValue<'_>],
+    ) -> Vec<Receipt> {
+        let mut results = Vec::with_capacity(ops.len());
+        let mut drafts = Vec::new();
         let probes = self.prefetch_all(ops.iter().map(|it| it.key));
-        let mut conditions = &conditions[..];
+
         for group in ops.chunk_by(|_, next| next.joins) {
-            let before = results.len();
-            let probed = group.iter().zip(&probes[before..]);
-            conditions = &conditions
-                [conditions.iter().take_while(|it| usize::from(it.index) < before).count()..];
-            let evaluated = self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
-            let mut growth = (drafts.len() > 1).then(Growth::default);
-            match evaluated.and_then(|()| self.find_room(registry, &drafts, growth.as_mut())) {
-                Ok(()) => drafts.drain(..).for_each(|draft| self.store(registry, &draft)),
+            // Skip the probes and conditions of the earlier groups.
+            let start = results.len();
+            let probed = group.iter().zip(&probes[start..]);
+            let passed = conditions.iter().take_while(|it| usize::from(it.index) < start).count();
+            conditions = &conditions[passed..];
+
+            let mut checked =
+                self.evaluate(registry, probed, conditions, &mut drafts, &mut results);
+            if checked.is_ok() {
+                let mut growth = (drafts.len() > 1).then(Growth::default);
+                checked = self.find_room(registry, &drafts, growth.as_mut());
+            }
+
+            match checked {
+                Ok(()) => {
+                    for draft in drafts.drain(..) {
+                        self.store(registry, &draft);
+                    }
+                }
+                // Every operation of a failed group reports the failure.
                 Err(failure) => {
                     drafts.clear();
-                    results.truncate(before);
-                    results.resize(before + group.len(), ops::to_receipt(Err(failure)));
+                    results.truncate(start);
+                    results.resize(start + group.len(), ops::to_receipt(Err(failure)));
                 }
             }
         }
-        assert_eq!(results.len(), ops.len(), "each operation has a result");
-        Verdict::Now(Outcome::Receipts(results[..].into()))
+        results
     }
 
     fn evaluate<'a>(
@@ -123,12 +150,19 @@ impl Cache {
         results: &mut Vec<Receipt>,
     ) -> Result<(), Failure> {
         assert!(drafts.is_empty(), "a group starts from the stored entries");
+
         let mut outcome = Ok(0);
         for (&Keyed { key, op, .. }, &probe) in group {
-            let at = drafts.iter().position(|it| it.key == key).unwrap_or_else(|| {
-                drafts.push(self.draft(registry, probe, key));
-                drafts.len() - 1
-            });
+            // Operations on one key share a draft, so that each sees the effects of the earlier
+            // ones.
+            let at = match drafts.iter().position(|it| it.key == key) {
+                Some(at) => at,
+                None => {
+                    drafts.push(self.draft(registry, probe, key));
+                    drafts.len() - 1
+                }
+            };
+
             let cached = drafts[at].found.map(|slot| &self.entries[slot]);
             let holds = match op {
                 // An absent key has version 0.
@@ -141,6 +175,8 @@ impl Cache {
             if !holds {
                 return Err(Failure::Conflict);
             }
+
+            // A condition names its operation by the index in the whole list.
             let stored = cached.map_or(&[][..], |cached| cached.value());
             outcome = match conditions {
                 [first, rest @ ..] if usize::from(first.index) == results.len() => {
@@ -161,12 +197,13 @@ impl Cache {
         key: &'a [u8],
     ) -> Draft<'a> {
         let found = self.live_entry(registry, &probe, key);
-        let entry = found.map(|slot| &self.entries[slot]).map_or(Entry::stored(0, 0), |cached| {
-            Entry::stored(
-                cached.value().len(),
-                remaining_ms(cached.deadline, registry.expiry_clock()),
-            )
-        });
+        let entry = match found.map(|slot| &self.entries[slot]) {
+            Some(cached) => {
+                let left_ms = remaining_ms(cached.deadline, registry.expiry_clock());
+                Entry::stored(cached.value().len(), left_ms)
+            }
+            None => Entry::stored(0, 0),
+        };
         Draft { key, probe, found, entry, is_deleted: false }
     }
 
@@ -190,22 +227,26 @@ impl Cache {
         mut earlier: Option<&mut Growth>,
     ) -> Result<(), Failure> {
         for draft in drafts.iter().filter(|it| it.entry.is_changed && it.entry.exists()) {
-            let (key, value_bytes) = (draft.key, draft.entry.value_bytes());
-            if self.pool_of(key, u64::MAX) == COMMON
-                && redis::is_database(name::namespace(key))
-                && !self.reserve_database(registry, name::namespace(key))
-            {
+            let key = draft.key;
+            let value_bytes = draft.entry.value_bytes();
+
+            // A Redis database gets its own pool before its first write, because the common
+            // pool evicts.
+            let needs_pool =
+                self.pool_of(key, u64::MAX) == COMMON && redis::is_database(name::namespace(key));
+            if needs_pool {
+                let is_reserved = self.reserve_database(registry, name::namespace(key));
+                if !is_reserved {
+                    return Err(Failure::Full);
+                }
+            }
+
+            if !self.fits_budget(key, value_bytes) {
                 return Err(Failure::Full);
             }
-            if !self.fits_budget(key, value_bytes)
-                || self.is_full_after(
-                    registry,
-                    draft.found,
-                    key,
-                    value_bytes,
-                    earlier.as_deref_mut(),
-                )
-            {
+            let is_full =
+                self.is_full_after(registry, draft.found, key, value_bytes, earlier.as_deref_mut());
+            if is_full {
                 return Err(Failure::Full);
             }
         }
@@ -215,12 +256,18 @@ impl Cache {
     pub(super) fn store(&mut self, registry: &mut SessionRegistry, draft: &Draft<'_>) {
         let &Draft { key, probe, found, ref entry, is_deleted } = draft;
         assert!(entry.kept == 0 || found.is_some(), "only a stored value can be kept");
+
+        // A deletion cancels a running fill even if the key was absent.
         if !entry.exists() && (entry.is_changed || is_deleted) {
             registry.fills.note_write(key);
         }
 
+        if !entry.is_changed {
+            return;
+        }
+
+        // A remaining time of 0 means that the key does not exist after the group.
         let deadline = match (found, entry.left_ms) {
-            _ if !entry.is_changed => return,
             (None, 0) => return,
             (Some(slot), 0) => {
                 self.remove_entry(registry, slot, ChangeKind::Deleted);
@@ -244,7 +291,8 @@ impl Cache {
     ) -> View<'_> {
         let admitted = match hold {
             0 => self.admit_keys(epoch, keys.iter().copied()),
-            _ => self.holds.admit(hold, &keys).then_some(()).ok_or(Code::HoldEnded),
+            _ if self.holds.admit(hold, &keys) => Ok(()),
+            _ => Err(Code::HoldEnded),
         };
         if let Err(code) = admitted {
             return View::Refused(code);
@@ -252,27 +300,29 @@ impl Cache {
         if !has_every_key(range, keys.iter().copied()) {
             return View::Refused(Code::BatchApart);
         }
-        let (mut entries, mut bytes) = (Vec::with_capacity(keys.len()), 0);
-        for (probe, key) in self.prefetch_all(keys.iter().copied()).into_iter().zip(keys) {
+
+        let mut entries = Vec::with_capacity(keys.len());
+        let mut bytes = 0;
+        let probes = self.prefetch_all(keys.iter().copied());
+        for (probe, key) in probes.into_iter().zip(keys) {
             let fetched = match self.view_admitted(registry, probe, key, at.clock) {
                 View::Entry { version, value } => {
                     let slot = self.entries.find_at(&probe, key).expect("it was just read");
                     let now = registry.expiry_time(at.clock);
-                    Fetched {
-                        version,
-                        left_ms: remaining_ms(self.entries[slot].deadline, now),
-                        value,
-                    }
+                    let left_ms = remaining_ms(self.entries[slot].deadline, now);
+                    Fetched { version, left_ms, value }
                 }
                 View::Refused(Code::KeyUnknown) => Fetched { version: 0, left_ms: 0, value: &[] },
                 other => return other,
             };
+
             bytes += fetched.encoded_bytes();
             if !entries.is_empty() && bytes > VALUE_BYTES_MAX {
                 break;
             }
             entries.push(fetched);
         }
+
         assert!(!entries.is_empty(), "a read makes progress");
         View::Fetched { mark: registry.issued(), entries: entries.into() }
     }
@@ -284,16 +334,22 @@ impl<'a> Fetch<'a> {
     pub(in crate::machine) fn of(ask: ReadAsk<'a>) -> Option<Fetch<'a>> {
         let (key, more, epoch, hold) = match ask.kind {
             CacheFetch::KIND => {
-                CacheFetch::decode(ask.body).ok().map(|it| (it.key, it.more, None, 0))?
+                let fetch = CacheFetch::decode(ask.body).ok()?;
+                (fetch.key, fetch.more, None, 0)
             }
-            CacheFetchIn::KIND => CacheFetchIn::decode(ask.body)
-                .ok()
-                .map(|it| (it.key, it.more, Some(Epoch(it.epoch)), it.hold))?,
+            CacheFetchIn::KIND => {
+                let fetch = CacheFetchIn::decode(ask.body).ok()?;
+                (fetch.key, fetch.more, Some(Epoch(fetch.epoch)), fetch.hold)
+            }
             _ => return None,
         };
-        let is_short = more.len() <= APPLY_OPS_MAX * (NAME_BYTES_MAX + 2);
-        let mut keys = is_short.then(|| read_keys(more).ok())??;
+
+        if more.len() > APPLY_OPS_MAX * (NAME_BYTES_MAX + 2) {
+            return None;
+        }
+        let mut keys = read_keys(more).ok()?;
         keys.insert(0, key);
+
         let is_valid = keys.len() <= APPLY_OPS_MAX && keys.iter().all(|key| name::is_valid(key));
         is_valid.then_some(Fetch { keys, epoch, hold })
     }

@@ -78,13 +78,16 @@ impl EntryOrder {
 
     /// The slot of the next newer entry.
     pub(super) fn after(&self, Rank(rank): Rank) -> Option<u32> {
-        let (run, place) = (rank / RUN, rank % RUN);
+        let run = rank / RUN;
+        let place = rank % RUN;
         self.first_from(run, place + 1).or_else(|| self.first_from(self.runs[run].links.next()?, 0))
     }
 
     /// The slot of the next older entry.
     pub(super) fn before(&self, Rank(rank): Rank) -> Option<u32> {
-        let (mut run, place) = (rank / RUN, rank % RUN);
+        let mut run = rank / RUN;
+        let place = rank % RUN;
+
         let mut live = self.live[run as usize] & ((1 << place) - 1);
         if live == 0 {
             run = self.runs[run].links.prev()?;
@@ -97,7 +100,10 @@ impl EntryOrder {
     fn first_from(&self, run: u32, place: u32) -> Option<u32> {
         let live = u32::from(self.live[run as usize]);
         assert!(live != 0, "an empty run is freed");
-        self.runs[run].slots.get((live >> place << place).trailing_zeros() as usize).copied()
+
+        // If no occupied place is left, the index is past the end of the run.
+        let remaining = live >> place << place;
+        self.runs[run].slots.get(remaining.trailing_zeros() as usize).copied()
     }
 
     /// Returns the index just past the last occupied place of `run`.
@@ -136,6 +142,7 @@ impl EntryOrder {
             self.live.push(0);
         }
         assert!(self.live[run as usize] == 0, "a new run is empty");
+
         link(&mut self.list, &mut self.runs, run);
         run
     }
@@ -143,9 +150,11 @@ impl EntryOrder {
     /// Removes an entry from its run, and frees the run if no entries remain in it.
     #[inline]
     pub(super) fn remove(&mut self, Rank(rank): Rank) {
-        let (run, bit) = (rank / RUN, 1 << (rank % RUN));
+        let run = rank / RUN;
+        let bit = 1 << (rank % RUN);
         let live = &mut self.live[run as usize];
         assert!(*live & bit != 0, "the place is occupied");
+
         *live &= !bit;
         self.len -= 1;
         if *live == 0 {
@@ -168,15 +177,19 @@ impl EntryOrder {
     pub(super) fn merge_next(&mut self, mut moved: impl FnMut(u32, Rank)) {
         let Some(first) = self.list.first() else { return };
         let run = if self.live[self.merged as usize] == 0 { first } else { self.merged };
+
         let next = self.runs[run].links.next();
         let count = |run: u32| self.live[run as usize].count_ones();
         let Some(next) = next.filter(|next| count(run) + count(*next) <= RUN) else {
             self.merged = next.unwrap_or(first);
             return;
         };
+
+        // Pack the entries of both runs into the front of the first.
         let mut place = 0;
         for from in [run, next] {
-            let (live, slots) = (self.live[from as usize], self.runs[from].slots);
+            let live = self.live[from as usize];
+            let slots = self.runs[from].slots;
             for at in (0..RUN as usize).filter(|at| live & (1 << at) != 0) {
                 self.runs[run].slots[place as usize] = slots[at];
                 moved(slots[at], Rank(run * RUN + place));
@@ -184,7 +197,9 @@ impl EntryOrder {
             }
         }
         assert!((2..=RUN).contains(&place), "neither run was empty, and both fit in one");
-        (self.live[run as usize], self.live[next as usize]) = (u16::MAX >> (RUN - place), 0);
+
+        self.live[run as usize] = u16::MAX >> (RUN - place);
+        self.live[next as usize] = 0;
         self.list.unlink(&mut self.runs, next);
         self.runs.remove(next);
         self.merged = run;

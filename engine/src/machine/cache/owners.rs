@@ -108,13 +108,10 @@ impl Cache {
     ) -> Outcome {
         let &CacheOwn { agent: near_cache, version, expect, key, value, .. } = request;
         let may_own = self.may_own(key);
-        match self.put(
-            registry,
-            (key, self.probe(key)),
-            value,
-            0,
-            Precondition::of(expect, version),
-        ) {
+        let expect = Precondition::of(expect, version);
+        let written = self.put(registry, (key, self.probe(key)), value, 0, expect);
+
+        match written {
             Outcome::Done { token } if may_own => {
                 self.lease(registry, key, SessionId(near_cache), token, None)
             }
@@ -132,10 +129,12 @@ impl Cache {
         request: &CacheUpdate<'_>,
     ) -> Outcome {
         let &CacheUpdate { agent: near_cache, version, expect, claims, key, value, .. } = request;
+
         let found = self.live_entry(registry, &self.entries.probe(key), key);
         let ends = found.map(|slot| self.entries[slot].deadline);
         let written = self.put_until(registry, key, value, ends, Precondition::of(expect, version));
         let Outcome::Done { token } = written else { return written };
+
         match self.deadline(key) {
             Some(ends) if claims > 0 && self.may_own(key) && outlasts(registry, ends, 2) => {
                 self.lease(registry, key, SessionId(near_cache), token, Some(ends))
@@ -157,9 +156,11 @@ impl Cache {
         let Some(ends) = ends else {
             return self.put(registry, (key, self.probe(key)), value, 0, expect);
         };
+
         if !self.fits_budget(key, value.len()) {
             return Outcome::refused(Code::OverBudget);
         }
+
         let probe = self.entries.probe(key);
         let found = self.live_entry(registry, &probe, key);
         if let Some(refused) = self.refusal(registry, found, expect) {
@@ -168,11 +169,13 @@ impl Cache {
         if self.is_full(registry, found, key, value.len()) {
             return Outcome::refused(Code::StateFull);
         }
-        Outcome::Done { token: self.write(registry, Lookup { key, probe, found }, 0, value, ends) }
+
+        let version = self.write(registry, Lookup { key, probe, found }, 0, value, ends);
+        Outcome::Done { token: version }
     }
 
     fn may_own(&self, key: &[u8]) -> bool {
-        self.sharing(key).0 == NearCacheMode::WriteBack && self.owned() < OWNED_ENTRIES_MAX
+        self.sharing_mode(key) == NearCacheMode::WriteBack && self.owned() < OWNED_ENTRIES_MAX
     }
 
     /// Returns the near cache that owns `key`, if that cache must now give up ownership: either the
@@ -183,7 +186,7 @@ impl Cache {
         key: &[u8],
     ) -> Option<SessionId> {
         let owner = &self.owners[self.owners.find(key)?];
-        let may_stay = self.sharing(key).0 == NearCacheMode::WriteBack
+        let may_stay = self.sharing_mode(key) == NearCacheMode::WriteBack
             && owner.ends.is_none_or(|ends| outlasts(registry, ends, 2));
         (!may_stay).then_some(owner.near_cache)
     }
@@ -200,6 +203,7 @@ impl Cache {
         let found = self.owners.find(key).filter(|slot| self.owners[*slot].version == version);
         let Some(slot) = found else { return Outcome::refused(Code::NotOwner) };
         let ends = self.owners[slot].ends;
+
         // Refuse to renew the lease if the entry expires within one lease period. The leader has
         // already asked the owner to give the entry up, one period earlier. Leave the current lease
         // in place, because ending it would let other clients use the entry while the owner still
@@ -207,6 +211,7 @@ impl Cache {
         if back == WriteBackAction::Kept && ends.is_some_and(|ends| !outlasts(registry, ends, 1)) {
             return Outcome::refused(Code::NotOwner);
         }
+
         if back != WriteBackAction::Unchanged {
             version = match self.put_until(registry, key, value, ends, Precondition::Any) {
                 Outcome::Done { token } => token,
@@ -215,6 +220,7 @@ impl Cache {
             assert!(version > self.owners[slot].version, "a write-back raises the version");
             self.write_backs += 1;
         }
+
         let EntryOwner { near_cache, .. } = self.remove_owner(registry, slot);
         if back == WriteBackAction::Kept {
             self.lease(registry, key, near_cache, version, ends)
@@ -244,17 +250,18 @@ impl Cache {
     ) -> Outcome {
         assert!(self.owner_of(key).is_none(), "an entry has one owner");
         assert!(self.owned() < OWNED_ENTRIES_MAX, "owners are bounded");
-        let (number, deadline) = (registry.issue(), registry.clock() + millis(OWNED_LEASE_MS));
-        self.add_owner(
-            registry,
-            EntryOwner { key: key.into(), near_cache, version, number, deadline, ends },
-        );
+
+        let number = registry.issue();
+        let deadline = registry.clock() + millis(OWNED_LEASE_MS);
+        let owner = EntryOwner { key: key.into(), near_cache, version, number, deadline, ends };
+        self.add_owner(registry, owner);
         Outcome::Done { token: version }
     }
 
     pub(super) fn add_owner(&mut self, registry: &mut SessionRegistry, owner: EntryOwner) {
         let EntryOwner { deadline, number, .. } = owner;
-        registry.arm(deadline, number, Timer::OwnerLapse(self.owners.insert(owner)));
+        let slot = self.owners.insert(owner);
+        registry.arm(deadline, number, Timer::OwnerLapse(slot));
     }
 
     pub(super) fn remove_owner(&mut self, registry: &mut SessionRegistry, slot: u32) -> EntryOwner {

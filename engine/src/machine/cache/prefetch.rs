@@ -50,7 +50,11 @@ impl Cache {
     /// as a `Probe`.
     pub(super) fn prefetch_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Probe> {
         let probes: Vec<_> = keys.map(|key| self.entries.probe(key)).collect();
-        probes.chunks(PREFETCH_MAX).filter(|it| it.len() > 2).for_each(|it| self.fetch(it));
+        for chunk in probes.chunks(PREFETCH_MAX) {
+            if chunk.len() > 2 {
+                self.fetch(chunk);
+            }
+        }
         probes
     }
 
@@ -58,21 +62,31 @@ impl Cache {
     /// before the next step. The memory loads of one step are independent, so the CPU overlaps
     /// them.
     fn fetch(&self, probes: &[Probe]) {
+        // Load the hash buckets.
         black_box(probes.iter().map(|probe| self.entries.touch_bucket(probe)).sum::<usize>());
-        let (mut slots, mut entries) = ([None; PREFETCH_MAX], [None; PREFETCH_MAX]);
+
+        // Load the slot numbers in the buckets.
+        let mut slots = [None; PREFETCH_MAX];
         for (slot, probe) in slots.iter_mut().zip(probes) {
             *slot = self.entries.guess(probe);
         }
         let slots = slots[..probes.len()].iter().flatten().map(|slot| **slot);
         black_box(slots.clone().fold(0, |all, slot| all ^ slot));
+
+        // Load the entries' blocks.
+        let mut entries = [None; PREFETCH_MAX];
         for (entry, slot) in entries.iter_mut().zip(slots) {
             *entry = self.entries.get(slot);
         }
         let entries = entries[..probes.len()].iter().flatten();
         black_box(entries.clone().fold(0, |all, entry| all ^ entry.touch_block()));
+
+        // Load what the blocks refer to: a separately allocated value, and the place in the
+        // eviction order.
         black_box(entries.fold(0, |all, entry| {
-            all ^ entry.touch_spilled()
-                ^ self.pools[usize::from(entry.pool)].by_version.touch(entry.rank)
+            let spilled = entry.touch_spilled();
+            let order = &self.pools[usize::from(entry.pool)].by_version;
+            all ^ spilled ^ order.touch(entry.rank)
         }));
     }
 }

@@ -44,8 +44,12 @@ impl Recency {
     /// Records that an entry was read or overwritten. `entries` is the size of its pool.
     #[inline]
     pub(super) fn on_read(&self, entry: &CacheEntry, entries: usize) {
-        let (before, stamp) = (entry.reads.get(), self.stamp.get());
-        entry.reads.set(stamp | ((before & READS_MAX) + 1).min(READS_MAX));
+        let before = entry.reads.get();
+        let stamp = self.stamp.get();
+        let reads = ((before & READS_MAX) + 1).min(READS_MAX);
+        entry.reads.set(stamp | reads);
+
+        // An entry counts as used only once in each generation.
         if before & !READS_MAX != stamp {
             self.on_used(entries);
         }
@@ -66,9 +70,13 @@ impl Recency {
     /// Lowers an entry's read count by `by` when the eviction scan visits the entry. Returns the
     /// previous count, and whether the entry was used in the current or previous generation.
     pub(super) fn pass(&self, entry: &CacheEntry, by: u8) -> (u8, bool) {
-        let (reads, stamp) = (entry.reads.get() & READS_MAX, entry.reads.get() & !READS_MAX);
+        let reads = entry.reads.get() & READS_MAX;
+        let stamp = entry.reads.get() & !READS_MAX;
         let is_recent = stamp == self.stamp.get() || stamp == self.stamp_before.get();
-        entry.reads.set(if is_recent { stamp } else { 0 } | reads.saturating_sub(by));
+
+        // Clear an old stamp, which would appear recent again once the stamps wrap around.
+        let kept_stamp = if is_recent { stamp } else { 0 };
+        entry.reads.set(kept_stamp | reads.saturating_sub(by));
         (reads, is_recent)
     }
 }

@@ -60,7 +60,9 @@ fn bucket(key: &[u8]) -> usize {
 impl Cache {
     pub(in crate::machine) fn put_removals(&self, out: &mut Vec<u8>) {
         put_count(out, self.removals.0.len());
-        self.removals.0.iter().for_each(|version| out.put_u64(*version));
+        for version in &self.removals.0 {
+            out.put_u64(*version);
+        }
     }
 
     pub(in crate::machine) fn read_removals(

@@ -161,12 +161,15 @@ impl Replacement {
     fn begin(&mut self, entries: usize, newest: u64, bytes_max: u64) {
         let places = entries.next_power_of_two().clamp(GHOSTS_MIN, GHOSTS_MAX);
         self.forget();
-        (self.last_old_version, self.ghosts) = (newest, alloc::vec![0; places]);
+        self.last_old_version = newest;
+        self.ghosts = alloc::vec![0; places];
+
         // Pause the eviction scan of old entries, because the leader has not yet seen which of them
         // are read. `rests` pauses the scan after a lap that has `probes` set, so pretend that such
         // a lap has just ended.
         self.lap.probes = true;
         self.census = self.is_lru.then(Census::new);
+
         let other = if self.is_lru { Eviction::S3Fifo } else { Eviction::Lru };
         let shadow = Shadow::new(other, entries, bytes_max - bytes_max / EVICT_STOP_DIVISOR);
         self.shadow = Some(Box::new(RefCell::new(shadow)));
@@ -205,6 +208,7 @@ impl Replacement {
             assert!(self.young_bytes >= entry.cost(), "young entries are counted");
             self.young_bytes -= entry.cost();
         }
+
         for at in [&mut self.young, &mut self.hand] {
             if *at == Some(slot) {
                 *at = order.after(entry.rank);
@@ -256,14 +260,18 @@ impl Pool {
     #[inline]
     pub(super) fn note_added(&mut self, key: &Probe, entry: &CacheEntry) {
         if self.replacement.is_lru {
-            return self.ages.on_added(entry, self.bytes_max.max(self.bytes));
+            self.ages.on_added(entry, self.bytes_max.max(self.bytes));
+            return;
         }
         if !self.replacement.is_on() {
             return;
         }
-        match self.replacement.take_ghost(key) {
-            true => self.note_read(entry),
-            false => self.recency.on_used(self.by_version.len()),
+
+        let was_ghost = self.replacement.take_ghost(key);
+        if was_ghost {
+            self.note_read(entry);
+        } else {
+            self.recency.on_used(self.by_version.len());
         }
     }
 
@@ -286,13 +294,15 @@ impl Pool {
             census.update(&self.ages);
         }
 
-        let (mut freed, mut inspected) = (0, 0);
+        let mut freed = 0;
+        let mut inspected = 0;
         while freed < wanted {
             if inspected >= inspected_max || choice.victims.len() >= EVICTED_KEYS_BYTES_MAX {
                 choice.is_cut_short = true;
                 return;
             }
             inspected += 1;
+
             let awaits_readers = choice.awaits_readers || !choice.probed.is_empty();
             let rests = awaits_readers && self.replacement.rests(entries);
             // `freed == 0` lets the scan wrap around only if this round has no victim yet. Victims
@@ -301,18 +311,23 @@ impl Pool {
             let Some((slot, is_young)) = self.next_candidate(entries, rests, freed == 0) else {
                 return;
             };
+
             let entry = &entries[slot];
             let stays = match is_young {
                 // Under LRU, only the hand evicts.
                 true if self.replacement.is_lru => true,
                 // Keep a recently written entry if it was read or is in a near cache. It joins the
                 // older entries, with its read count reset to 0.
-                true => self.recency.pass(entry, READS_MAX).0 > 0 || is_copied(entry.key()),
+                true => {
+                    let (reads, _) = self.recency.pass(entry, READS_MAX);
+                    reads > 0 || is_copied(entry.key())
+                }
                 false => self.hand_spares(entry, is_copied(entry.key()), choice),
             };
             if stays || is_protected(entry.key()) {
                 continue;
             }
+
             freed += entry.cost();
             put_victim(&mut choice.victims, entry);
             if is_young {
@@ -335,14 +350,19 @@ impl Pool {
         let Replacement { lap, census, .. } = &mut self.replacement;
         if is_copied {
             lap.copied_bytes += entry.cost();
-            choice.probed.extend(lap.probes.then(|| entry.key().into()));
+            if lap.probes {
+                choice.probed.push(entry.key().into());
+            }
         }
         let spares_copy = is_copied && lap.spares_copies;
 
+        // S3-FIFO has no census, and decides by the read count.
         let Some(census) = census else {
             let (reads, is_recent) = self.recency.pass(entry, 1);
             return reads > 0 || spares_copy || (is_recent && lap.spares_recent);
         };
+
+        // LRU decides by age, and counts a copy in a near cache as a use.
         if spares_copy {
             self.ages.on_used(entry);
         }
@@ -361,33 +381,40 @@ impl Pool {
         rests: bool,
         may_begin_lap: bool,
     ) -> Option<(u32, bool)> {
-        let it = &mut self.replacement;
-        let old =
-            self.by_version.first().filter(|slot| entries[*slot].version <= it.last_old_version);
-        let young_bytes_max = match (rests, it.is_lru) {
+        let state = &mut self.replacement;
+        let first_old =
+            self.by_version.first().filter(|slot| entries[*slot].version <= state.last_old_version);
+        let young_bytes_max = match (rests, state.is_lru) {
             (true, _) => self.limit / EVICT_START_DIVISOR,
             (false, true) => 0,
             (false, false) => self.limit / YOUNG,
         };
-        if it.young_bytes > young_bytes_max || old.is_none() {
-            let slot = it.young?;
+
+        // Take the oldest young entry, which counts as old from now on.
+        if state.young_bytes > young_bytes_max || first_old.is_none() {
+            let slot = state.young?;
             let entry = &entries[slot];
-            assert!(entry.version > it.last_old_version, "the young cursor is at a young entry");
-            (it.last_old_version, it.young) = (entry.version, self.by_version.after(entry.rank));
-            it.young_bytes -= entry.cost();
+            assert!(entry.version > state.last_old_version, "the young cursor is at a young entry");
+
+            state.last_old_version = entry.version;
+            state.young = self.by_version.after(entry.rank);
+            state.young_bytes -= entry.cost();
             return Some((slot, true));
         }
-        if it.is_lap_over(entries) {
+
+        if state.is_lap_over(entries) {
             if rests || !may_begin_lap {
                 return None;
             }
-            (it.hand, it.lap) = (old, it.lap.next(it.last_old_version, self.bytes));
-            if let Some(census) = &mut it.census {
+            state.hand = first_old;
+            state.lap = state.lap.next(state.last_old_version, self.bytes);
+            if let Some(census) = &mut state.census {
                 census.end_lap(&self.ages);
             }
         }
-        let slot = it.hand?;
-        it.hand = self.by_version.after(entries[slot].rank);
+
+        let slot = state.hand?;
+        state.hand = self.by_version.after(entries[slot].rank);
         Some((slot, false))
     }
 
@@ -397,15 +424,16 @@ impl Pool {
     /// When an invariant does not hold.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) fn verify_replacement(&self, entries: &EntryTable) {
-        let it = &self.replacement;
-        if !it.is_on() {
+        let state = &self.replacement;
+        if !state.is_on() {
             return;
         }
+
         let young =
-            || self.slots(entries).filter(|slot| entries[*slot].version > it.last_old_version);
-        assert_eq!(young().next(), it.young, "the cursor is at the oldest young entry");
-        assert_eq!(young().map(|slot| entries[slot].cost()).sum::<u64>(), it.young_bytes);
-        assert!(it.lap.end <= it.last_old_version, "a lap covers only old entries");
+            || self.slots(entries).filter(|slot| entries[*slot].version > state.last_old_version);
+        assert_eq!(young().next(), state.young, "the cursor is at the oldest young entry");
+        assert_eq!(young().map(|slot| entries[slot].cost()).sum::<u64>(), state.young_bytes);
+        assert!(state.lap.end <= state.last_old_version, "a lap covers only old entries");
     }
 }
 
@@ -437,13 +465,19 @@ impl Cache {
     ) {
         let limits = Vec::from_iter(self.limits().map(|(_, limit)| limit));
         for (pool, limit) in self.pools.iter_mut().zip(limits) {
-            (pool.limit, pool.tolerated) = (limit, pool.tolerated.min(pool.bytes));
+            pool.limit = limit;
+            pool.tolerated = pool.tolerated.min(pool.bytes);
         }
+
         let surpluses = self.pools.iter().map(|pool| pool.surplus(pool.limit));
         let surpluses = surpluses.enumerate().filter(|(_, wanted)| *wanted > 0);
         let surpluses: Vec<(usize, u64)> = surpluses.collect();
+
+        // The pools that need eviction share the round's work limit equally.
         let inspected_max = INSPECTED_MAX / surpluses.len().max(1);
         for (pool, wanted) in surpluses {
+            // Until they are adopted, entries of a namespace that forbids eviction can be in the
+            // common pool.
             let is_protected = |key: &[u8]| pool == COMMON && self.namespaces.protects(key);
             self.pools[pool].choose(
                 &self.entries,
@@ -469,6 +503,7 @@ impl Cache {
             let found = found.filter(|slot| self.entries[*slot].version == version);
             // Skip the entry if its namespace has forbidden eviction since the entry was chosen.
             let found = found.filter(|_| !self.namespaces.protects(key));
+
             if let Some(slot) = found {
                 self.remove_entry(registry, slot, ChangeKind::Evicted);
                 self.evictions += 1;
@@ -486,9 +521,11 @@ pub(super) fn put_victim(out: &mut Vec<u8>, entry: &CacheEntry) {
 /// Decodes a list of eviction victims into (version, key) pairs.
 pub fn read_victims(victims: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(u64, &'a [u8]), Short> {
-        let (version, length) = (from.u64()?, from.u16()?);
+        let version = from.u64()?;
+        let length = from.u16()?;
         Ok((version, from.take(length.into())?))
     }
+
     let mut rest = Reader::new(victims);
     core::iter::from_fn(move || next(&mut rest).ok())
 }

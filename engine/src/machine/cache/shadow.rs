@@ -36,12 +36,20 @@ pub(super) struct Shadow {
     /// The sampling interval: one key in this many is simulated. A power of two.
     one_in: u64,
     keys: BTreeMap<u64, ShadowEntry>,
-    /// For each S3-FIFO queue: its keys in insertion order, and their total cost.
-    queues: [(BTreeMap<u64, u64>, u64); 3],
+    queues: [Queue; 3],
     bytes_max: u64,
     position: u64,
     was_full: bool,
     counts: ShadowStatus,
+}
+
+/// One of the S3-FIFO queues.
+#[derive(Default)]
+struct Queue {
+    /// The keys by position, which is their insertion order.
+    keys: BTreeMap<u64, u64>,
+    /// The total cost of the keys.
+    bytes: u64,
 }
 
 /// The metadata that the shadow cache keeps for a sampled key.
@@ -58,16 +66,15 @@ impl Shadow {
     /// full.
     pub fn new(policy: Eviction, entries: usize, bytes_max: u64) -> Shadow {
         let one_in = entries.div_ceil(SAMPLE_ENTRIES).next_power_of_two() as u64;
-        let (keys, queues, counts) = Default::default();
         Shadow {
             policy,
             one_in,
-            keys,
-            queues,
+            keys: BTreeMap::new(),
+            queues: Default::default(),
             bytes_max: bytes_max / one_in,
             position: 0,
             was_full: false,
-            counts,
+            counts: ShadowStatus::default(),
         }
     }
 
@@ -77,11 +84,17 @@ impl Shadow {
     pub fn on_read(&mut self, key: &Probe, found: Option<u64>) {
         let Some(key) = self.sampled(key) else { return };
         let here = self.keys.get(&key).filter(|entry| entry.queue != GHOST).map(|entry| entry.cost);
+
         if self.was_full {
             self.counts.reads += self.one_in;
-            self.counts.hits += self.one_in * u64::from(found.is_some());
-            self.counts.other_hits += self.one_in * u64::from(here.is_some());
+            if found.is_some() {
+                self.counts.hits += self.one_in;
+            }
+            if here.is_some() {
+                self.counts.other_hits += self.one_in;
+            }
         }
+
         if let Some(cost) = found.or(here) {
             self.access(key, cost);
         }
@@ -112,38 +125,53 @@ impl Shadow {
     }
 
     fn access(&mut self, key: u64, cost: u64) {
-        match (self.policy, self.take(key)) {
+        let before = self.take(key);
+        match (self.policy, before) {
             (Eviction::Lru, _) | (_, Some(ShadowEntry { queue: GHOST, .. })) => {
                 self.push(key, MAIN, cost, 0)
             }
             (_, None) => self.push(key, NEW, cost, 0),
-            (_, Some(it)) => {
-                self.put(key, ShadowEntry { cost, reads: READS_MAX.min(it.reads + 1), ..it })
+            (_, Some(entry)) => {
+                let reads = READS_MAX.min(entry.reads + 1);
+                self.put(key, ShadowEntry { cost, reads, ..entry })
             }
         }
-        while self.queues[NEW].1 + self.queues[MAIN].1 > self.bytes_max
-            || self.entries() > SAMPLE_ENTRIES_MAX
-        {
+
+        while self.is_overfull() {
             self.was_full = true;
-            let is_new =
-                self.queues[NEW].1 > self.bytes_max / YOUNG || self.queues[MAIN].0.is_empty();
-            let (key, ShadowEntry { queue, cost, reads, .. }) =
-                self.pop(if is_new { NEW } else { MAIN });
-            match (queue, reads) {
-                (NEW, 0) => self.push(key, GHOST, cost, 0),
-                (NEW, _) => self.push(key, MAIN, cost, 0),
-                (_, 0) => {}
-                _ => self.push(key, MAIN, cost, reads - 1),
-            }
+            self.evict_next();
         }
-        while self.queues[GHOST].0.len() > self.entries() {
+
+        // Keep no more ghosts than entries.
+        while self.queues[GHOST].keys.len() > self.entries() {
             self.pop(GHOST);
         }
         assert!(self.keys.len() <= 2 * SAMPLE_ENTRIES_MAX, "the sample is bounded");
     }
 
+    fn is_overfull(&self) -> bool {
+        let bytes = self.queues[NEW].bytes + self.queues[MAIN].bytes;
+        bytes > self.bytes_max || self.entries() > SAMPLE_ENTRIES_MAX
+    }
+
+    /// Takes the oldest key of a queue. Evicts it if its read count is 0, and otherwise puts it
+    /// last in the main queue.
+    fn evict_next(&mut self) {
+        let is_new =
+            self.queues[NEW].bytes > self.bytes_max / YOUNG || self.queues[MAIN].keys.is_empty();
+        let (key, ShadowEntry { queue, cost, reads, .. }) =
+            self.pop(if is_new { NEW } else { MAIN });
+
+        match (queue, reads) {
+            (NEW, 0) => self.push(key, GHOST, cost, 0),
+            (NEW, _) => self.push(key, MAIN, cost, 0),
+            (_, 0) => {}
+            _ => self.push(key, MAIN, cost, reads - 1),
+        }
+    }
+
     fn entries(&self) -> usize {
-        self.keys.len() - self.queues[GHOST].0.len()
+        self.keys.len() - self.queues[GHOST].keys.len()
     }
 
     fn push(&mut self, key: u64, queue: usize, cost: u64, reads: u8) {
@@ -153,22 +181,25 @@ impl Shadow {
 
     fn pop(&mut self, queue: usize) -> (u64, ShadowEntry) {
         let (_, &key) =
-            self.queues[queue].0.first_key_value().expect("an overfull queue is not empty");
+            self.queues[queue].keys.first_key_value().expect("an overfull queue is not empty");
         (key, self.take(key).expect("a queued key is tracked"))
     }
 
     fn put(&mut self, key: u64, entry: ShadowEntry) {
-        let (order, bytes) = &mut self.queues[entry.queue];
-        order.insert(entry.position, key);
-        *bytes += entry.cost;
-        assert!(self.keys.insert(key, entry).is_none(), "a key is in only one queue");
+        let queue = &mut self.queues[entry.queue];
+        queue.keys.insert(entry.position, key);
+        queue.bytes += entry.cost;
+
+        let before = self.keys.insert(key, entry);
+        assert!(before.is_none(), "a key is in only one queue");
     }
 
     fn take(&mut self, key: u64) -> Option<ShadowEntry> {
         let entry = self.keys.remove(&key)?;
-        let (order, bytes) = &mut self.queues[entry.queue];
-        assert_eq!(order.remove(&entry.position), Some(key), "a tracked key is in its queue");
-        *bytes -= entry.cost;
+        let queue = &mut self.queues[entry.queue];
+        let queued = queue.keys.remove(&entry.position);
+        assert_eq!(queued, Some(key), "a tracked key is in its queue");
+        queue.bytes -= entry.cost;
         Some(entry)
     }
 }

@@ -60,12 +60,13 @@ impl Cache {
         let entry = self.entries.find(key).map(|slot| &self.entries[slot]);
         let entry = entry.filter(|entry| entry.deadline > now);
         let owner = self.owners.find(key).map(|slot| &self.owners[slot]);
+
         CacheState {
             version: entry.map_or(0, |entry| entry.version),
             left_ms: entry.map_or(0, |entry| left_ms(entry.deadline, now)),
             owned_ms: owner.map_or(0, |owner| left_ms(owner.deadline, at).max(1)),
             agent: owner.map_or(0, |owner| near_cache_number(owner.near_cache.0)),
-            sharing: self.sharing(key).0,
+            sharing: self.sharing_mode(key),
             waited_ms: 0,
             closed_ms: 0,
             copies: 0,
@@ -85,15 +86,19 @@ impl Cache {
             Err(code) => return View::Refused(code),
         };
         assert!(keys.len() <= READ_KEYS_MAX, "a read is bounded");
+
         let mut entries = Vec::with_capacity(keys.len());
         for key in keys {
-            entries.push(match self.view(registry, self.probe(key), key, at.clock) {
+            let entry = match self.view(registry, self.probe(key), key, at.clock) {
                 View::Entry { version, value } => (version, value),
                 View::Refused(Code::KeyUnknown) => (0, &[][..]),
                 other => return other,
-            });
+            };
+            entries.push(entry);
         }
-        if entries.iter().map(|(_, value)| value.len()).sum::<usize>() > VALUE_BYTES_MAX {
+
+        let value_bytes: usize = entries.iter().map(|(_, value)| value.len()).sum();
+        if value_bytes > VALUE_BYTES_MAX {
             return View::Refused(Code::TooLarge);
         }
         View::Entries { mark: registry.issued(), entries: entries.into() }
@@ -104,21 +109,26 @@ impl Cache {
         if self.holds.is_applying() {
             return View::Refused(Code::Busy);
         }
+
         let now = registry.expiry_time(at.clock);
+        let write_row = |slot: u32, rows: &mut Vec<u8>| {
+            let Some(entry) = self.entries.get(slot) else { return };
+            let is_listed = entry.deadline > now
+                && entry.key().starts_with(list.prefix)
+                && !registry.is_foreign_row(entry.key());
+            if is_listed {
+                let value_bytes =
+                    u32::try_from(entry.value().len()).expect("a value has its limit");
+                let left_ms = left_ms(entry.deadline, now);
+                Row { key: entry.key(), version: entry.version, left_ms, value_bytes }.write(rows);
+            }
+        };
+
         let slots = u32::try_from(CACHE_SCANNED_MAX).expect("the limit fits a u32");
         let limits = PageLimits { slots, rows: list.rows_max, bytes: CACHE_LIST_BYTES_MAX };
         let ListPage { cursor, restarted, rows } =
-            ListPage::read(list.cursor, at.tenure, self.entries.slots(), &limits, |slot, rows| {
-                let entry = self.entries.get(slot).filter(|entry| entry.deadline > now);
-                if let Some(entry) = entry.filter(|entry| entry.key().starts_with(list.prefix))
-                    && !registry.is_foreign_row(entry.key())
-                {
-                    let value_bytes =
-                        u32::try_from(entry.value().len()).expect("a value has its limit");
-                    let (version, left_ms) = (entry.version, left_ms(entry.deadline, now));
-                    Row { key: entry.key(), version, left_ms, value_bytes }.write(rows);
-                }
-            });
+            ListPage::read(list.cursor, at.tenure, self.entries.slots(), &limits, write_row);
+
         let mut body = Vec::new();
         CacheRows { cursor, anew: restarted, rows: &rows }.encode(&mut body);
         View::Answer { kind: CacheRows::KIND, body }
@@ -128,38 +138,66 @@ impl Cache {
     fn watch(&self, registry: &SessionRegistry, watch: &CacheWatch<'_>) -> View<'static> {
         // Every change so far has a number below `end`.
         let end = registry.issued() + 1;
-        let (mut cursor, mut rows) = (end, Vec::new());
+        let mut cursor = end;
+        let mut rows = Vec::new();
+
+        // A watch without a cursor gets no changes, only the cursor from which to continue.
         if watch.cursor > 0 {
             // Refuse a cursor beyond `end`. This shard never issued it; it may come from another
             // cluster.
             let known =
                 self.changes.since(watch.cursor, watch.prefix).filter(|_| watch.cursor <= end);
             let Some(changes) = known else { return View::Refused(Code::ChangesForgotten) };
-            for (inspected, change) in changes.enumerate() {
-                let is_full = inspected >= CACHE_SCANNED_MAX || rows.len() >= CACHE_LIST_BYTES_MAX;
-                // Also skip keys that this shard does not own. After a split, its change log still
-                // has the earlier changes of keys that now belong to the other shard.
-                let is_watched = change.key.starts_with(watch.prefix) && registry.owns(change.key);
-                if is_full || (is_watched && !self.append_change(&change, &mut rows)) {
-                    cursor = change.number;
-                    break;
-                }
-            }
+
+            cursor = self.append_watched(registry, changes, watch.prefix, &mut rows).unwrap_or(end);
             if rows.is_empty() && cursor == end && watch.wait_ms > 0 {
                 return View::Quiet;
             }
         }
         assert!(cursor <= end, "the cursor is not in the future");
+
         let mut body = Vec::new();
         CacheChanges { cursor, rows: &rows }.encode(&mut body);
         View::Answer { kind: CacheChanges::KIND, body }
     }
 
+    /// Appends the changes to keys with `prefix` to `rows`. If a limit of the reply stops it early,
+    /// returns the number of the change at which to continue.
+    fn append_watched<'a>(
+        &self,
+        registry: &SessionRegistry,
+        changes: impl Iterator<Item = LoggedChange<'a>>,
+        prefix: &[u8],
+        rows: &mut Vec<u8>,
+    ) -> Option<u64> {
+        for (inspected, change) in changes.enumerate() {
+            if inspected >= CACHE_SCANNED_MAX || rows.len() >= CACHE_LIST_BYTES_MAX {
+                return Some(change.number);
+            }
+
+            // Skip keys that this shard does not own. After a split, its change log still has
+            // the earlier changes of keys that now belong to the other shard.
+            let is_watched = change.key.starts_with(prefix) && registry.owns(change.key);
+            if !is_watched {
+                continue;
+            }
+
+            let fits = self.append_change(&change, rows);
+            if !fits {
+                return Some(change.number);
+            }
+        }
+        None
+    }
+
     /// Appends a change to `rows`. Returns false if the reply has no room left for the change's
     /// value.
     fn append_change(&self, change: &LoggedChange<'_>, rows: &mut Vec<u8>) -> bool {
-        let &LoggedChange { number, became, key } = change;
-        let (mut became, mut value) = (became, &[][..]);
+        let &LoggedChange { number, mut became, key } = change;
+
+        // The log has no values, so a write's value is known only while the entry still has that
+        // version.
+        let mut value = &[][..];
         if became == ChangeKind::Written {
             let entry = self.entries.find(key).map(|slot| &self.entries[slot]);
             match entry.filter(|entry| entry.version == number) {
@@ -167,6 +205,7 @@ impl Cache {
                 None => became = ChangeKind::Passed,
             }
         }
+
         if !rows.is_empty() && rows.len() + value.len() > CACHE_LIST_BYTES_MAX {
             return false;
         }
@@ -180,11 +219,13 @@ pub(in crate::machine) fn keys_of<'a>(read: &CacheRead<'a>) -> Result<Vec<&'a [u
     if read.more.len() > READ_KEYS_MAX * NAME_BYTES_MAX {
         return Err(Code::BadMessage);
     }
+
     let mut keys = read_keys(read.more).map_err(|_| Code::BadMessage)?;
     keys.insert(0, read.key);
     if keys.len() > READ_KEYS_MAX || !keys.iter().all(|key| name::is_valid(key)) {
         return Err(Code::BadMessage);
     }
+
     let are_together = keys.iter().all(|key| name::tag(key) == name::tag(read.key));
     if are_together { Ok(keys) } else { Err(Code::BatchApart) }
 }

@@ -58,14 +58,21 @@ impl Archive {
         let key = sort_key(key, 0);
         let at = self.ranges.partition_point(|range| range.high < key);
         let Some(range) = self.ranges.get_mut(at).filter(|range| range.low <= key) else {
-            return self.begin_range(at, key, change);
+            self.begin_range(at, key, change);
+            return;
         };
+
         if range.changes.len() + change.len() <= RANGE_BYTES_MAX {
-            return range.changes.extend_from_slice(change);
+            range.changes.extend_from_slice(change);
+            return;
         }
+
         assert!(change.len() <= RANGE_BYTES_MAX / 2, "a key has its limit");
         range.forget_down_to(RANGE_BYTES_MAX / 2);
         range.changes.extend_from_slice(change);
+
+        // The range has discarded changes, so it is busy. Try the next neighbour first, because
+        // merging with the previous one shifts the indices.
         self.join_if_siblings(at + 1);
         self.join_if_siblings(at);
     }
@@ -77,6 +84,7 @@ impl Archive {
         if ranges.iter().any(|range| range.forgotten >= number) {
             return None;
         }
+
         let all = ranges.iter().flat_map(|range| each(&range.changes)).map(|(change, _)| change);
         let wanted = all.filter(|change| change.number >= number && change.key.starts_with(prefix));
         let mut wanted: Vec<_> = wanted.collect();
@@ -95,6 +103,8 @@ impl Archive {
         let range = KeyRange { low: key, high: key, forgotten: 0, changes: change.to_vec() };
         assert!(self.touching(key, key) == (at..at), "ranges are sorted and disjoint");
         self.ranges.insert(at, range);
+
+        // Merge the two neighbours with the longest common prefix.
         if self.ranges.len() > RANGES_MAX {
             let pairs = self.ranges.windows(2);
             let shared = pairs.map(|pair| (common(pair[0].low, pair[1].high), pair[0].low));
@@ -113,11 +123,14 @@ impl Archive {
         else {
             return;
         };
+
         let length = common(left.low, right.high);
-        let is_sibling = |it: &KeyRange| it.forgotten > 0 && common(it.low, it.high) <= length + 1;
+        let is_sibling =
+            |range: &KeyRange| range.forgotten > 0 && common(range.low, range.high) <= length + 1;
         if !is_sibling(left) || !is_sibling(right) {
             return;
         }
+
         let prefix = &bytes_of(left.low)[..length];
         // Choose how wide the merged range is. If the common prefix ends inside an identifier
         // (`log/17`, `log/18`), cover the whole prefix, because `log/19` is likely to follow. If it
@@ -138,13 +151,19 @@ impl Archive {
         let places = self.touching(low, high);
         let parts = &self.ranges[places.clone()];
         assert!(parts.len() > 1, "there is something to join");
-        let (low, high) = (low.min(parts[0].low), high.max(parts[parts.len() - 1].high));
+        let low = low.min(parts[0].low);
+        let high = high.max(parts[parts.len() - 1].high);
+
+        // The merged range is complete only after the newest change that any part has discarded.
         let forgotten = parts.iter().map(|part| part.forgotten).max().unwrap_or(0);
         let all = parts.iter().flat_map(|part| each(&part.changes));
         let mut kept: Vec<_> = all.filter(|(change, _)| change.number > forgotten).collect();
         kept.sort_by_key(|(change, _)| change.number);
+
         let mut joined = KeyRange { low, high, forgotten, changes: Vec::new() };
-        kept.iter().for_each(|(_, bytes)| joined.changes.extend_from_slice(bytes));
+        for (_, bytes) in &kept {
+            joined.changes.extend_from_slice(bytes);
+        }
         joined.forget_down_to(RANGE_BYTES_MAX);
         joined.changes.shrink_to_fit();
         self.ranges.splice(places, [joined]);
@@ -161,8 +180,10 @@ impl KeyRange {
                 break;
             }
             assert!(change.number > self.forgotten, "changes lie in their order");
-            (self.forgotten, cut) = (change.number, cut + bytes.len());
+            self.forgotten = change.number;
+            cut += bytes.len();
         }
+
         self.changes.drain(..cut);
         assert!(self.changes.len() <= bytes_max, "a range is bounded");
     }
@@ -170,20 +191,24 @@ impl KeyRange {
 
 #[inline]
 fn sort_key(key: &[u8], padding: u8) -> SortKey {
-    let (mut halves, length) = ([[padding; 16]; 2], key.len().min(SORTED_BYTES));
+    let mut halves = [[padding; 16]; 2];
+    let length = key.len().min(SORTED_BYTES);
     halves.as_flattened_mut()[..length].copy_from_slice(&key[..length]);
     (u128::from_be_bytes(halves[0]), u128::from_be_bytes(halves[1]))
 }
 
 fn bytes_of(key: SortKey) -> [u8; SORTED_BYTES] {
-    let halves = [key.0.to_be_bytes(), key.1.to_be_bytes()];
+    let (front, back) = key;
+    let halves = [front.to_be_bytes(), back.to_be_bytes()];
     core::array::from_fn(|at| halves.as_flattened()[at])
 }
 
 /// The length of the common prefix of two keys, in bytes.
 fn common(one: SortKey, other: SortKey) -> usize {
-    let bits = match one.0 ^ other.0 {
-        0 => u128::BITS + (one.1 ^ other.1).leading_zeros(),
+    let (one_front, one_back) = one;
+    let (other_front, other_back) = other;
+    let bits = match one_front ^ other_front {
+        0 => u128::BITS + (one_back ^ other_back).leading_zeros(),
         differs => differs.leading_zeros(),
     };
     bits as usize / 8

@@ -77,10 +77,8 @@ impl Class {
     pub(super) fn of_spilled(length: usize) -> Class {
         let bytes = allocated(length);
         let power = bytes.ilog2() as usize;
-        Class {
-            number: INLINE_CAPACITIES.len() + 4 * power + (bytes >> (power - 2) & 3),
-            bytes: bytes as u64,
-        }
+        let quarter = bytes >> (power - 2) & 3;
+        Class { number: INLINE_CAPACITIES.len() + 4 * power + quarter, bytes: bytes as u64 }
     }
 }
 
@@ -102,13 +100,15 @@ impl Idle {
     /// Starts a compaction sweep, and resets the idle byte counts of the size classes that it
     /// covers. Together, those classes have at least half of all idle bytes.
     fn begin_sweep(&mut self) -> Sweep {
-        let (least, mut classes) = (self.bytes / (2 * CLASSES as u64), 0);
+        let least = self.bytes / (2 * CLASSES as u64);
+        let mut classes = 0;
         for (number, idle) in self.by_class.iter_mut().enumerate() {
             if *idle > least {
                 classes |= 1 << number;
                 self.bytes -= core::mem::take(idle);
             }
         }
+
         assert!(classes != 0, "some class has its share of what is idle");
         Sweep { classes, slot: 0, credit: 0, packs: true }
     }
@@ -129,6 +129,7 @@ impl Blocks {
         let reused = idle.by_class[class.number].min(class.bytes);
         idle.by_class[class.number] -= reused;
         idle.bytes -= reused;
+
         if reused < class.bytes && (idle.bytes > idle.bytes_max || idle.sweep.is_some()) {
             self.sweep(class.bytes - reused);
         }
@@ -158,12 +159,14 @@ impl Blocks {
     fn sweep(&mut self, grown: u64) {
         let mut sweep = self.idle.sweep.take().unwrap_or_else(|| self.idle.begin_sweep());
         sweep.credit += (grown * IDLE_PART).cast_signed();
+
         while sweep.slot < self.chunks.len() * CHUNK {
             if sweep.credit <= 0 {
                 self.idle.sweep = Some(sweep);
                 return;
             }
-            sweep.credit -= self.sweep_step(&mut sweep).cast_signed();
+            let work = self.sweep_step(&mut sweep);
+            sweep.credit -= work.cast_signed();
         }
     }
 
@@ -172,22 +175,27 @@ impl Blocks {
     /// the entry's `spilled` key and value. The other is the `EntryChunk` that contains the entry,
     /// which moves when the sweep reaches the chunk's first entry.
     fn sweep_step(&mut self, sweep: &mut Sweep) -> u64 {
-        let (number, from) = (sweep.slot / CHUNK, sweep.slot % CHUNK);
+        let number = sweep.slot / CHUNK;
+        let from = sweep.slot % CHUNK;
         let ahead = self.chunks[number].taken >> from;
         if ahead == 0 {
             sweep.slot = (number + 1) * CHUNK;
             return 1;
         }
+
         let slot = sweep.slot + ahead.trailing_zeros() as usize;
         sweep.slot = slot + 1;
         let slot = u32::try_from(slot).expect("slots have 32 bits");
-        let (size, mut work) = (self[slot].size(), BLOCK_ALIGN as u64);
+
+        let size = self[slot].size();
+        let mut work = BLOCK_ALIGN as u64;
         if from == 0 && sweep.moves(Class::of_block(size)) {
             let taken = self.chunks[number].taken;
             let may_pack = sweep.packs || self.packed[size].contains(&number);
             self.move_chunk(number, size, may_pack && taken.count_zeros() >= PACKED_FROM);
             work += u64::from(taken.count_ones()) * (size * BLOCK_ALIGN) as u64;
         }
+
         if let Some(spilled) = &mut self[slot].spilled
             && sweep.moves(Class::of_spilled(spilled.len()))
         {

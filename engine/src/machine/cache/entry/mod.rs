@@ -108,6 +108,7 @@ impl CacheEntry {
     pub(super) fn set_value(&mut self, kept: usize, value: &[u8]) -> Option<Resized> {
         let from = usize::from(self.key_length) + kept;
         let to = from + value.len();
+
         match &mut self.spilled {
             None if to <= self.inline.len() => self.put_inline(from, value),
             Some(spilled) if to == spilled.len() => spilled[from..].copy_from_slice(value),
@@ -131,6 +132,7 @@ impl CacheEntry {
     fn resize(&mut self, kept: usize, value: &[u8]) {
         assert!(kept == 0 || kept == self.value().len(), "all of the value is kept, or nothing");
         let from = usize::from(self.key_length) + kept;
+
         match self.spilled.take() {
             None => self.spilled = Some([&self.inline[..from], value].concat().into()),
             Some(spilled) if kept == 0 => self.fill(&spilled[..from], value),
@@ -278,6 +280,7 @@ fn blocks_of<const ROOM: usize>(
         blocks.extend((0..CHUNK).filter(is_taken).map(entry));
         return Box::new(PackedBlocks { present: taken, blocks: blocks.into() });
     }
+
     let block = |at| if is_taken(&at) { entry(at) } else { free_block() };
     Box::new(core::array::from_fn::<_, CHUNK, _>(block))
 }
@@ -311,8 +314,14 @@ pub(super) fn size_for(bytes: usize) -> usize {
 impl Blocks {
     /// Creates empty storage for a cache of `budget` bytes.
     pub(super) fn new(budget: u64) -> Blocks {
-        let (chunks, open, packed, unused) = Default::default();
-        Blocks { chunks, open, packed, unused, len: 0, idle: Idle::new(budget) }
+        Blocks {
+            chunks: Vec::new(),
+            open: Default::default(),
+            packed: Default::default(),
+            unused: Vec::new(),
+            len: 0,
+            idle: Idle::new(budget),
+        }
     }
 
     /// Sets the cache budget, which determines when compaction starts.
@@ -335,6 +344,8 @@ impl Blocks {
         if length > INLINE_CAPACITIES[size] {
             self.on_allocated(Class::of_spilled(length));
         }
+
+        // Take the first free block of the lowest open chunk.
         let number = self.open[size].first().copied().unwrap_or_else(|| self.open_chunk(size));
         let taken = &mut self.chunks[number].taken;
         assert!(*taken != u64::MAX, "an open chunk has a free block");
@@ -344,9 +355,12 @@ impl Blocks {
             self.open[size].remove(&number);
         }
         self.len += 1;
+
         let slot = u32::try_from(number * CHUNK + at).expect("limits keep rows under 2^32");
         let entry = &mut self[slot];
-        (entry.version, entry.deadline, entry.reads) = (version, deadline, Cell::new(0));
+        entry.version = version;
+        entry.deadline = deadline;
+        entry.reads = Cell::new(0);
         entry.charge = charge;
         entry.fill(key, value);
         slot
@@ -369,6 +383,7 @@ impl Blocks {
         let blocks = blocks.as_mut().expect("a chunk in use has blocks");
         assert!(!packs || *taken != u64::MAX, "a full chunk is not packed");
         *blocks = blocks.moved(*taken, packs);
+
         self.open[size].remove(&number);
         self.packed[size].remove(&number);
         if *taken != u64::MAX {
@@ -384,11 +399,16 @@ impl Blocks {
             self.move_chunk(number, size, false);
             return number;
         }
-        let number = self.unused.pop().unwrap_or_else(|| {
-            self.chunks.push(EntryChunk::default());
-            self.chunks.len() - 1
-        });
+
+        let number = match self.unused.pop() {
+            Some(number) => number,
+            None => {
+                self.chunks.push(EntryChunk::default());
+                self.chunks.len() - 1
+            }
+        };
         assert!(self.chunks[number].blocks.is_none(), "an unused chunk has no blocks");
+
         let sizes: [fn() -> _; INLINE_CAPACITIES.len()] = [
             free_blocks::<{ INLINE_CAPACITIES[0] }>,
             free_blocks::<{ INLINE_CAPACITIES[1] }>,
@@ -401,17 +421,20 @@ impl Blocks {
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
-        let (entry, number) = (&mut self[slot], slot as usize / CHUNK);
+        let entry = &mut self[slot];
         let size = entry.size();
         if let Some(spilled) = entry.spilled.take() {
             self.idle.on_freed(Class::of_spilled(spilled.len()));
         }
         self.idle.on_freed(Class::of_block(size));
+
+        let number = slot as usize / CHUNK;
         let chunk = &mut self.chunks[number];
         if chunk.taken == u64::MAX {
             self.open[size].insert(number);
         }
         chunk.taken &= !(1 << (slot as usize % CHUNK));
+
         if chunk.taken == 0 {
             chunk.blocks = None;
             let was_listed = self.open[size].remove(&number) || self.packed[size].remove(&number);
@@ -432,10 +455,13 @@ impl Blocks {
                 charge_freed_row(self[slot].cost(), slice);
                 self.remove(slot);
             }
-            if !slice.spend(1, 0) {
+
+            let has_budget = slice.spend(1, 0);
+            if !has_budget {
                 return false;
             }
         }
+
         assert_eq!(self.len, 0, "every entry was in a chunk");
         true
     }

@@ -5,7 +5,7 @@
 //! list:  1 u8 | operations
 //! ```
 
-use super::{Head, Hold, Holds};
+use super::{Added, Head, Hold, Holds};
 use crate::machine::codec::{Corrupt, Part, RowReader, begin_row, end_row, put_bytes};
 use crate::machine::collections::slice::{Slice, SliceProgress, charge_freed_row};
 use alloc::collections::VecDeque;
@@ -33,8 +33,8 @@ impl Row {
                 out.put_u64(until.0);
                 out.put_u64(until_max.0);
                 out.put_u8((*is_committed).into());
-                out.put_u64(growth.0);
-                out.put_u64(growth.1);
+                out.put_u64(growth.entries);
+                out.put_u64(growth.bytes);
                 put_bytes(out, name);
             }
             Row::List(list) => {
@@ -52,14 +52,17 @@ impl Holds {
     }
 
     fn each_row(&self) -> impl Iterator<Item = Row> {
-        self.all.iter().flat_map(|it| {
-            [Row::Hold(it.head.clone())].into_iter().chain(it.lists.iter().cloned().map(Row::List))
+        self.all.iter().flat_map(|hold| {
+            let lists = hold.lists.iter().cloned().map(Row::List);
+            [Row::Hold(hold.head.clone())].into_iter().chain(lists)
         })
     }
 
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine) fn put_all(&self, out: &mut Vec<u8>) {
-        self.each_row().for_each(|row| row.put(out));
+        for row in self.each_row() {
+            row.put(out);
+        }
     }
 
     pub(in crate::machine) fn begin_walk(&mut self) {
@@ -74,7 +77,8 @@ impl Holds {
         while let Some(row) = self.walk.pop_front() {
             let start = out.len();
             row.put(out);
-            if !slice.spend(1, out.len() - start) {
+            let has_budget = slice.spend(1, out.len() - start);
+            if !has_budget {
                 return SliceProgress::More;
             }
         }
@@ -84,15 +88,20 @@ impl Holds {
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
         match from.u8()? {
             HOLD => {
-                let (id, session, until, until_max) =
-                    (from.u64()?, from.session()?, from.time()?, from.time()?);
-                let (is_committed, growth, name) =
-                    (from.u8()? > 0, (from.u64()?, from.u64()?), from.bytes()?.into());
-                let head = Head { id, session, name, until, until_max, is_committed, growth };
+                let head = Head {
+                    id: from.u64()?,
+                    session: from.session()?,
+                    until: from.time()?,
+                    until_max: from.time()?,
+                    is_committed: from.u8()? > 0,
+                    growth: Added { entries: from.u64()?, bytes: from.u64()? },
+                    name: from.bytes()?.into(),
+                };
                 self.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
             }
             LIST => {
-                let (hold, list) = (self.all.last_mut().ok_or(Corrupt::Malformed)?, from.bytes()?);
+                let hold = self.all.last_mut().ok_or(Corrupt::Malformed)?;
+                let list = from.bytes()?;
                 hold.bytes += list.len();
                 hold.lists.push_back(list.into());
             }
@@ -104,12 +113,16 @@ impl Holds {
     /// Frees as many lists as the work budget `slice` allows. Returns true once none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         self.walk.clear();
+
         while let Some(hold) = self.all.last_mut() {
-            match hold.lists.pop_back() {
-                Some(list) => _ = charge_freed_row(list.len() as u64, slice),
-                None => _ = self.all.pop(),
+            if let Some(list) = hold.lists.pop_back() {
+                charge_freed_row(list.len() as u64, slice);
+            } else {
+                self.all.pop();
             }
-            if !slice.spend(1, 0) {
+
+            let has_budget = slice.spend(1, 0);
+            if !has_budget {
                 return false;
             }
         }

@@ -16,7 +16,7 @@
 mod codec;
 
 use super::Cache;
-use super::budget::Growth;
+use super::budget::{Added, Growth};
 use super::ops::decode_list;
 use crate::ids::SessionId;
 use crate::limits::{HOLDS_MAX, STAGED_BYTES_PER_ENTRY_MAX, STAGED_LISTS_PER_ENTRY_MAX};
@@ -60,7 +60,7 @@ struct Head {
     until_max: Elapsed,
     is_committed: bool,
     /// The entries and bytes that the staged writes add to the cache.
-    growth: (u64, u64),
+    growth: Added,
 }
 
 impl Head {
@@ -104,8 +104,8 @@ impl Holds {
     }
 
     /// The entries and bytes that all staged writes add to the cache.
-    pub(super) fn growth(&self) -> (u64, u64) {
-        self.all.iter().fold((0, 0), |sum, it| (sum.0 + it.head.growth.0, sum.1 + it.head.growth.1))
+    pub(super) fn growth(&self) -> Added {
+        self.all.iter().fold(Added::default(), |sum, hold| sum.plus(hold.head.growth))
     }
 }
 
@@ -124,18 +124,23 @@ impl Cache {
         if let Err(code) = self.check_epoch(redis::Epoch(epoch)) {
             return Verdict::refused(code);
         }
+
         let session = SessionId(call.session);
         if step == HoldStep::Begin {
             return self.begin_hold(registry, session, name);
         }
+
         let is_own = |Hold { head, .. }: &Hold| {
             head.id == hold && head.session == session && head.covers(name) && !head.is_committed
         };
         let Some(at) = self.holds.all.iter().position(is_own) else {
             return Verdict::refused(Code::HoldEnded);
         };
+
+        // Every step renews the hold.
         let head = &mut self.holds.all[at].head;
         head.until = head.until_max.min(registry.clock() + millis(HOLD_IDLE_MS));
+
         match step {
             HoldStep::Stage if !ops.is_empty() => return self.stage(registry, at, ops),
             HoldStep::Begin | HoldStep::Stage => {}
@@ -143,7 +148,9 @@ impl Cache {
                 head.is_committed = true;
                 self.advance_holds(registry);
             }
-            HoldStep::Abort => _ = self.holds.all.remove(at),
+            HoldStep::Abort => {
+                self.holds.all.remove(at);
+            }
         }
         results([hold])
     }
@@ -157,42 +164,50 @@ impl Cache {
         if self.is_blocked(name) || self.holds.all.len() == HOLDS_MAX {
             return Verdict::NotYet;
         }
-        let (id, now) = (registry.issue(), registry.clock());
-        let (until, until_max) = (now + millis(HOLD_IDLE_MS), now + millis(HOLD_TOTAL_MS));
+
+        let id = registry.issue();
+        let now = registry.clock();
         let head = Head {
             id,
             session,
             name: name.into(),
-            until,
-            until_max,
+            until: now + millis(HOLD_IDLE_MS),
+            until_max: now + millis(HOLD_TOTAL_MS),
             is_committed: false,
-            growth: (0, 0),
+            growth: Added::default(),
         };
         self.holds.all.push(Hold { head, lists: VecDeque::new(), bytes: 0 });
         results([id])
     }
 
     fn stage(&mut self, registry: &mut SessionRegistry, at: usize, list: &[u8]) -> Verdict {
-        let may_stage = |it: &Keyed<'_>| {
-            matches!(it.op, Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always))
-                && self.holds.all[at].head.covers(it.key)
+        // Only writes whose effect does not depend on the stored value can be staged.
+        let may_stage = |keyed: &Keyed<'_>| {
+            matches!(keyed.op, Op::Delete | Op::Put(_, Ttl::None | Ttl::Ms(_), When::Always))
+                && self.holds.all[at].head.covers(keyed.key)
         };
         let Some(ops) = decode_list(list).filter(|ops| ops.iter().all(may_stage)) else {
             return Verdict::refused(Code::BadMessage);
         };
+
         if self.holds.bytes() + list.len() > STAGED_BYTES_MAX {
             return Verdict::refused(Code::TooLarge);
         }
         if ops.iter().any(|it| self.owner_of(it.key).is_some()) {
             return Verdict::NotYet;
         }
+
+        // Check for room now, together with all that is staged already, so that a commit cannot
+        // fail.
         let drafts = Vec::from_iter(ops.iter().map(|it| self.draft_blind(registry, it)));
         let mut growth = Growth::after(self.holds.growth());
-        if self.find_room(registry, &drafts, Some(&mut growth)).is_err() {
+        let room = self.find_room(registry, &drafts, Some(&mut growth));
+        if room.is_err() {
             return Verdict::refused(Code::StateFull);
         }
-        let (Hold { head, lists, bytes }, added) = (&mut self.holds.all[at], growth.added());
-        head.growth = (head.growth.0 + added.0, head.growth.1 + added.1);
+
+        let Hold { head, lists, bytes } = &mut self.holds.all[at];
+        head.growth = head.growth.plus(growth.added());
         lists.push_back(list.into());
         *bytes += list.len();
         results(drafts.iter().map(|it| it.found.is_some().into()))
@@ -207,18 +222,21 @@ impl Cache {
             let Some(hold) = committed.find(|it| !it.lists.is_empty()) else { break };
             let list = hold.lists.pop_front().expect("it has a list");
             hold.bytes -= list.len();
+
             for keyed in Keyed::each(&list).map_while(Result::ok) {
                 let draft = self.draft_blind(registry, &keyed);
                 self.store(registry, &draft);
             }
+
             bytes += list.len();
             if bytes >= STAGED_BYTES_PER_ENTRY_MAX {
                 break;
             }
         }
+
         let now = registry.clock();
-        self.holds.all.retain(|it| {
-            if it.head.is_committed { !it.lists.is_empty() } else { it.head.until > now }
+        self.holds.all.retain(|hold| {
+            if hold.head.is_committed { !hold.lists.is_empty() } else { hold.head.until > now }
         });
     }
 
