@@ -71,14 +71,19 @@ impl<T> Slab<T> {
     ) -> bool {
         while let Some(last) = self.slots.checked_sub(1) {
             let cell = self.cell_mut(last);
-            if let Cell::Row(row) = cell
-                && !empty(row, slice)
-            {
-                return false;
+            if let Cell::Row(row) = cell {
+                let is_emptied = empty(row, slice);
+                if !is_emptied {
+                    return false;
+                }
             }
-            (*cell, self.slots) = (Cell::Free(NIL), last);
+
+            *cell = Cell::Free(NIL);
+            self.slots = last;
             self.chunks.truncate(last.div_ceil(CHUNK_ROWS) as usize);
-            if !slice.spend(1, 0) {
+
+            let has_budget = slice.spend(1, 0);
+            if !has_budget {
                 return false;
             }
         }
@@ -90,8 +95,10 @@ impl<T> Slab<T> {
         let slot = if self.free == NIL { self.unused() } else { self.free };
         let cell = self.cell_mut(slot);
         let Cell::Free(next) = *cell else { unreachable!("a slot on the free list is free") };
+
         *cell = Cell::Row(row);
-        (self.free, self.len) = (next, self.len + 1);
+        self.free = next;
+        self.len += 1;
         slot
     }
 
@@ -99,11 +106,13 @@ impl<T> Slab<T> {
     fn unused(&mut self) -> u32 {
         assert_eq!(self.len, self.slots, "one that was freed is used first");
         assert!(self.slots < NIL, "limits keep rows under 2^32");
+
         if self.slots.is_multiple_of(CHUNK_ROWS) {
             let cells: Vec<_> = (0..CHUNK_ROWS).map(|_| Cell::Free(NIL)).collect();
             let Ok(chunk) = cells.try_into() else { unreachable!("a chunk has CHUNK_ROWS cells") };
             self.chunks.push(chunk);
         }
+
         self.slots += 1;
         self.slots - 1
     }
@@ -300,6 +309,7 @@ impl List {
     ) {
         assert!(self.len > 0, "the row is in this list");
         let Links { prev, next } = core::mem::replace(rows[slot].links_mut(), Links::NONE);
+
         match prev {
             NIL => self.head = next,
             prev => rows[prev].links_mut().next = next,
@@ -308,6 +318,7 @@ impl List {
             NIL => self.tail = prev,
             next => rows[next].links_mut().prev = prev,
         }
+
         self.len -= 1;
         assert!((self.len == 0) == (self.head == NIL), "an empty list has no first row");
     }

@@ -60,8 +60,10 @@ pub(in crate::machine) fn free_map_slice<K: Ord, V>(
     map: &mut BTreeMap<K, V>,
     slice: &mut Slice,
 ) -> bool {
-    while map.pop_first().is_some() {
-        if !slice.spend(1, 0) {
+    while let Some(entry) = map.pop_first() {
+        drop(entry);
+        let has_budget = slice.spend(1, 0);
+        if !has_budget {
             break;
         }
     }

@@ -78,8 +78,12 @@ impl<T: Ranked> Sorted<T> {
         let at = place(run, rank);
         assert!(run.get(at).is_none_or(|it| it.rank() > rank), "a rank is there once");
         if run.len() < RUN_MAX {
-            return run.insert(at, item);
+            run.insert(at, item);
+            return;
         }
+
+        // Split the full run. An item that goes at its end leaves it whole, so that runs which are
+        // filled in order stay full.
         let lower: VecDeque<T> = match at {
             RUN_MAX => core::mem::replace(run, VecDeque::with_capacity(RUN_MAX)),
             _ => run.drain(..RUN_MAX / 2).collect(),
@@ -100,16 +104,19 @@ impl<T: Ranked> Sorted<T> {
     }
 
     fn remove_within(&mut self, rank: u64) {
+        // The last run is not in the map, and so has no key.
         let found = match self.runs.first_entry().filter(|first| rank <= *first.key()) {
             Some(first) => Some((*first.key(), first.into_mut())),
             None => self.runs.range_mut(rank..).next().map(|(key, run)| (*key, run)),
         };
         let (key, run) = found.map_or((None, &mut self.last), |(key, run)| (Some(key), run));
+
         let gone = match place(run, rank) {
             0 => run.pop_front(),
             at => run.remove(at),
         };
         assert!(gone.is_some_and(|it| it.rank() == rank), "what is removed is there");
+
         match key {
             Some(key) if run.is_empty() => drop(self.runs.remove(&key)),
             Some(_) if run.len() * 3 < run.capacity() => run.shrink_to_fit(),

@@ -238,13 +238,16 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         probe: Probe,
         add: impl FnOnce(&mut S) -> u32,
     ) -> u32 {
-        let entry = probe.entry(add(&mut self.rows));
+        let slot = add(&mut self.rows);
+        let entry = probe.entry(slot);
         #[cfg(any(test, feature = "simulator"))]
         assert!(self.find_at(&probe, self[entry.slot].key()).is_none(), "a key is inserted once");
+
         if let Some(walk) = &mut self.walk {
             // A snapshot must not include rows that were added after it began.
             walk.exclude(entry.slot);
         }
+
         let bucket = &mut self.buckets[probe.bucket()];
         if bucket.is_empty()
             && let Some(spare) = self.spare.pop()
@@ -267,10 +270,12 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
     ) -> T {
         assert!(!self.owes(slot), "a row is saved before it is removed");
         let row = take(&mut self.rows, slot);
+
         let bucket = &mut self.buckets[probe.bucket()];
         let found = bucket.find_entry(probe.spread(), |entry| entry.slot == slot);
         let Ok(found) = found else { panic!("the row at slot {slot} is in its bucket") };
         found.remove();
+
         if bucket.is_empty() {
             let mut room = core::mem::take(bucket);
             if room.allocation_size() <= SPARE_BYTES_MAX {
@@ -371,14 +376,23 @@ impl<R: Row + ?Sized, S: Slots<Output = R>> Table<R, S> {
         slice: &mut Slice,
         free_rows: impl FnOnce(&mut S, &mut Slice) -> bool,
     ) -> bool {
-        let saved = self.walk.as_mut().is_some_and(|walk| !walk.free_slice(slice));
-        if saved || !free_rows(&mut self.rows, slice) {
+        if let Some(walk) = &mut self.walk {
+            let is_walk_freed = walk.free_slice(slice);
+            if !is_walk_freed {
+                return false;
+            }
+        }
+
+        let are_rows_freed = free_rows(&mut self.rows, slice);
+        if !are_rows_freed {
             return false;
         }
+
         let mut buckets = core::mem::take(&mut self.buckets).into_vec();
         while let Some(bucket) = self.spare.pop().or_else(|| buckets.pop()) {
             slice.spend_freed(bucket.allocation_size());
-            if !slice.spend(1, 0) {
+            let has_budget = slice.spend(1, 0);
+            if !has_budget {
                 break;
             }
         }

@@ -105,6 +105,8 @@ impl Walk {
             let at = self.at;
             let slot = u32::try_from(at).expect("slots are numbered by 32 bits");
             self.at += 1;
+
+            // An excluded slot has a row to yield only if its original was saved.
             let excluded = self.is_excluded(at);
             let saved = if excluded { self.saved.remove(&slot) } else { None };
             let is_owed = saved.is_some() || (!excluded && rows.get(slot).is_some());
@@ -112,6 +114,7 @@ impl Walk {
                 return WalkStep::Row(Owed { slot, saved });
             }
         }
+
         match self.at - from {
             0 => WalkStep::End,
             skipped => WalkStep::Skipped(skipped),
@@ -122,7 +125,8 @@ impl Walk {
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
         while let Some((_, bytes)) = self.saved.pop_first() {
             slice.spend_freed(bytes.len());
-            if !slice.spend(1, 0) {
+            let has_budget = slice.spend(1, 0);
+            if !has_budget {
                 return false;
             }
         }

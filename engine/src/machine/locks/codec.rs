@@ -14,7 +14,7 @@
 //! written and read one at a time. If the lock changes while it is partly written, its remaining
 //! grants are saved first.
 
-use super::retained::LockExtras;
+use super::retained::{Closed, LockExtras};
 use super::{Grant, Lock, Locks};
 use crate::level::Level;
 use crate::machine::codec::{
@@ -61,6 +61,14 @@ pub(super) struct PartialLock {
     at: usize,
 }
 
+/// A lock that has been only partly read from a snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct LoadingLock {
+    lock: u32,
+    /// The number of its grants that are still to be read.
+    grants_left: u32,
+}
+
 impl Locks {
     pub(in crate::machine) fn begin_walk(&mut self, registry: &SessionRegistry) {
         self.walk_level = registry.level();
@@ -74,9 +82,11 @@ impl Locks {
         out: &mut Vec<u8>,
     ) -> SliceProgress {
         loop {
-            if self.continue_lock(registry, slice, out) == SliceProgress::More {
+            let progress = self.continue_lock(registry, slice, out);
+            if progress == SliceProgress::More {
                 return SliceProgress::More;
             }
+
             let before = out.len();
             let rows = match self.locks.advance_walk() {
                 WalkStep::End => return SliceProgress::Done,
@@ -86,7 +96,9 @@ impl Locks {
                     1
                 }
             };
-            if !slice.spend(rows, out.len() - before) {
+
+            let has_budget = slice.spend(rows, out.len() - before);
+            if !has_budget {
                 return SliceProgress::More;
             }
         }
@@ -94,7 +106,9 @@ impl Locks {
 
     /// Starts a lock's row: writes its length and the fields before its grants.
     fn begin_lock(&mut self, owed: Owed, out: &mut Vec<u8>) {
-        let (lock, saved) = (owed.slot, owed.saved.unwrap_or_default());
+        let lock = owed.slot;
+        let saved = owed.saved.unwrap_or_default();
+
         let mut next = None;
         if saved.is_empty() {
             let at = begin_row(out);
@@ -106,6 +120,7 @@ impl Locks {
         } else {
             put_count(out, saved.len());
         }
+
         self.open = Some(PartialLock { lock, next, saved, at: 0 });
     }
 
@@ -118,14 +133,21 @@ impl Locks {
     ) -> SliceProgress {
         let level = self.walk_level;
         let Some(open) = &mut self.open else { return SliceProgress::Done };
+
+        // While the lock is unchanged, its grants are written from the table.
         while let Some(grant) = open.next {
-            let (grant, before) = (&self.grants[grant], out.len());
+            let grant = &self.grants[grant];
+            let before = out.len();
             put_grant(out, grant, registry, level);
             open.next = grant.links.next();
-            if !slice.spend(1, out.len() - before) {
+
+            let has_budget = slice.spend(1, out.len() - before);
+            if !has_budget {
                 return SliceProgress::More;
             }
         }
+
+        // If the lock has changed, the rest of its row was saved.
         let rest = &open.saved[open.at..];
         let bytes = rest.len().min(slice.bytes);
         out.put(&rest[..bytes]);
@@ -133,9 +155,11 @@ impl Locks {
         if bytes < rest.len() {
             return SliceProgress::More;
         }
+
         self.open = None;
         self.locks.set_open(None);
-        if slice.spend(0, bytes) { SliceProgress::Done } else { SliceProgress::More }
+        let has_budget = slice.spend(0, bytes);
+        if has_budget { SliceProgress::Done } else { SliceProgress::More }
     }
 
     /// Preserves a lock's current state for the snapshot in progress. Must be called before the
@@ -150,6 +174,8 @@ impl Locks {
     #[cold]
     fn save_for_snapshot(&mut self, registry: &SessionRegistry, slot: u32) {
         let level = self.walk_level;
+
+        // Of a partly written lock, only the grants that are not written yet are saved.
         if let Some(open) = self.open.as_mut().filter(|open| open.lock == slot) {
             let mut rest = Vec::new();
             while let Some(grant) = open.next {
@@ -157,12 +183,14 @@ impl Locks {
                 put_grant(&mut rest, grant, registry, level);
                 open.next = grant.links.next();
             }
+
             if !rest.is_empty() {
                 open.saved = rest.into_boxed_slice();
             }
             self.locks.set_open(None);
             return;
         }
+
         let bytes = saved_row(|out| {
             put_lock_with_grants(out, &self.locks[slot], &self.grants, registry, level)
         });
@@ -175,44 +203,76 @@ impl Locks {
         registry: &mut SessionRegistry,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let Some((lock, grants)) = self.read else {
-            let (name, mode) = (from.bytes()?, from.u8()?);
-            let mode = LockMode::from_number(mode).ok_or(Corrupt::Malformed)?;
-            let probe = self.locks.probe(name);
-            let lock = self.locks.insert_at(probe, Lock::new(name, probe, mode));
-            if from.version > VERSION_TRANSACTIONS {
-                self.read_extras(registry, lock, from)?;
-            }
-            self.read = Some((lock, from.u32()?));
+        let Some(LoadingLock { lock, grants_left }) = self.read else {
+            let loading = self.read_lock_header(registry, from)?;
+            self.read = Some(loading);
             return Ok(Part::More);
         };
-        let Some(grants) = grants.checked_sub(1) else {
+        let Some(grants_left) = grants_left.checked_sub(1) else {
             self.read = None;
             return Ok(Part::Last);
         };
+
+        self.read_grant(registry, lock, from)?;
+        self.read = Some(LoadingLock { lock, grants_left });
+        Ok(Part::More)
+    }
+
+    /// Reads the fields before a lock's grants, and adds the lock to the table.
+    fn read_lock_header(
+        &mut self,
+        registry: &mut SessionRegistry,
+        from: &mut RowReader<'_>,
+    ) -> Result<LoadingLock, Corrupt> {
+        let name = from.bytes()?;
+        let mode = LockMode::from_number(from.u8()?).ok_or(Corrupt::Malformed)?;
+        let probe = self.locks.probe(name);
+        let lock = self.locks.insert_at(probe, Lock::new(name, probe, mode));
+
+        if from.version > VERSION_TRANSACTIONS {
+            self.read_extras(registry, lock, from)?;
+        }
+        Ok(LoadingLock { lock, grants_left: from.u32()? })
+    }
+
+    /// Reads one grant, and links it to `lock` and to its session.
+    fn read_grant(
+        &mut self,
+        registry: &mut SessionRegistry,
+        lock: u32,
+        from: &mut RowReader<'_>,
+    ) -> Result<(), Corrupt> {
         let session = registry.read_owner(from.session()?)?;
         let transaction = match from.version > VERSION_OUTBOX {
             true => Transaction::read(from)?,
             false => Transaction::NONE,
         };
         let owner = Owner { session, transaction };
-        let (fence, count, deadline) = (from.u64()?, from.u32()?, from.time()?);
+
+        let fence = from.u64()?;
+        let count = from.u32()?;
+        let deadline = from.time()?;
         let lacks_count = count == 0 && from.version < VERSION_CLAIMS;
         if fence == 0 || lacks_count || self.grant_of(lock, owner).is_some() {
             return Err(Corrupt::Malformed);
         }
-        let (since, held_until, weight, note) = match from.version > VERSION_TRANSACTIONS {
-            true => (from.time()?, from.time()?, from.u32()?, from.bytes()?),
-            false => (Elapsed::ZERO, Elapsed::ZERO, 0, &[][..]),
-        };
+
+        let is_extended = from.version > VERSION_TRANSACTIONS;
+        let since = if is_extended { from.time()? } else { Elapsed::ZERO };
+        let held_until = if is_extended { from.time()? } else { Elapsed::ZERO };
+        let weight = if is_extended { from.u32()? } else { 0 };
+        let note = if is_extended { from.bytes()? } else { &[] };
+
         let mut grant = Grant::new(lock, owner, fence, held_until, note);
-        (grant.count, grant.weight) = (count, weight);
-        (grant.deadline, grant.since) = (deadline, since);
+        grant.count = count;
+        grant.weight = weight;
+        grant.deadline = deadline;
+        grant.since = since;
+
         let slot = self.grants.insert(grant);
         self.link_grant(registry, slot);
         registry.note_if_ended(session);
-        self.read = Some((lock, grants));
-        Ok(Part::More)
+        Ok(())
     }
 
     /// Reads a lock's permits, value and minimum hold.
@@ -223,15 +283,18 @@ impl Locks {
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
         let flags = from.u8()?;
+
         if flags & PERMITS != 0 {
             self.locks.row_mut(lock).set_permits(from.u32()?);
         }
         if flags & VALUE != 0 {
-            let (fence, value) = (from.u64()?, from.bytes()?);
+            let fence = from.u64()?;
+            let value = from.bytes()?;
             self.store_value(registry, lock, fence, value);
         }
         if flags & CLOSED != 0 {
-            let (until, fence) = (from.time()?, from.u64()?);
+            let until = from.time()?;
+            let fence = from.u64()?;
             self.close(registry, lock, until, fence);
         }
         Ok(())
@@ -252,9 +315,17 @@ impl Locks {
 
     /// Frees as many locks as `slice` allows. Returns true when none is left.
     pub(in crate::machine) fn free_slice(&mut self, slice: &mut Slice) -> bool {
-        self.locks.free_slice(slice, |_, _| true)
-            && self.grants.free_slice(slice, |_, _| true)
-            && free_map_slice(&mut self.grant_index, slice)
+        let are_locks_freed = self.locks.free_slice(slice, |_, _| true);
+        if !are_locks_freed {
+            return false;
+        }
+
+        let are_grants_freed = self.grants.free_slice(slice, |_, _| true);
+        if !are_grants_freed {
+            return false;
+        }
+
+        free_map_slice(&mut self.grant_index, slice)
     }
 }
 
@@ -267,7 +338,9 @@ pub(super) fn put_lock_with_grants(
     level: Level,
 ) {
     put_lock_header(out, lock, level);
-    lock.grants.iter(grants).for_each(|grant| put_grant(out, &grants[grant], registry, level));
+    for grant in lock.grants.iter(grants) {
+        put_grant(out, &grants[grant], registry, level);
+    }
 }
 
 /// Writes the fields before a lock's grants.
@@ -284,13 +357,15 @@ fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
     let extras = lock.extras.as_deref();
     let written = extras.filter(|extras| !extras.value.is_empty());
     let closed = extras.and_then(|extras| extras.closed);
-    let flag = |is: bool, flag| if is { flag } else { 0 };
     let permits = lock.permits().permits;
+
+    let flag = |is: bool, flag| if is { flag } else { 0 };
     out.put_u8(
         flag(permits > 0, PERMITS)
             | flag(written.is_some(), VALUE)
             | flag(closed.is_some(), CLOSED),
     );
+
     if permits > 0 {
         out.put_u32(permits);
     }
@@ -298,7 +373,7 @@ fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
         out.put_u64(*written);
         put_bytes(out, value);
     }
-    if let Some((until, fence)) = closed {
+    if let Some(Closed { until, fence }) = closed {
         out.put_u64(until.0);
         out.put_u64(fence);
     }
@@ -309,9 +384,11 @@ fn put_grant(out: &mut Vec<u8>, grant: &Grant, registry: &SessionRegistry, level
     if level >= Level::TRANSACTIONS {
         grant.owner().transaction.put(out);
     }
+
     out.put_u64(grant.fence());
     out.put_u32(grant.count);
     out.put_u64(grant.deadline.0);
+
     if level >= Level::EXTENDED_LOCKS {
         out.put_u64(grant.since.0);
         out.put_u64(grant.held_until().0);

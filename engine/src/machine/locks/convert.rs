@@ -37,7 +37,9 @@ impl Locks {
                 return Verdict::Now(registry.refused_under(call.session, fence, code));
             }
         };
-        let (owner, &Grant { lock, count, .. }) = (self.grants[slot].owner(), &self.grants[slot]);
+        let owner = self.grants[slot].owner();
+        let Grant { lock, count, .. } = self.grants[slot];
+
         if self.locks[lock].mode == LockMode::Counted {
             return Verdict::Now(Outcome::refused(Code::HeldCounted));
         }
@@ -47,17 +49,12 @@ impl Locks {
         if count > 1 {
             return Verdict::Now(Outcome::refused(Code::HeldAgain));
         }
+
         if mode == LockMode::Shared {
-            self.save_lock(registry, lock);
-            self.locks.row_mut(lock).mode = LockMode::Shared;
-            if registry.level() >= Level::LOCK_FIXES {
-                // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES`
-                // the hold time is kept, and applies again if the grant is later upgraded.
-                self.grants[slot].forget_hold();
-            }
-            self.advance(registry, lock, context);
+            self.downgrade(registry, lock, slot, context);
             return Verdict::Now(Outcome::Done { token: fence });
         }
+
         if self.has_single_grant(lock) {
             let outcome = self.upgrade(registry, lock, owner);
             if registry.level() >= Level::LOCK_FIXES {
@@ -67,6 +64,7 @@ impl Locks {
             }
             return Verdict::Now(outcome);
         }
+
         let first = registry.first_in(&self.locks[lock].waitlist);
         let upgrader = first.filter(|first| matches!(first.wait.ask, WaitRequest::Upgrade { .. }));
         // Refuse if another holder is already waiting to upgrade, because each would wait for the
@@ -80,6 +78,7 @@ impl Locks {
         if wait_ms == 0 {
             return Verdict::Now(self.refusal(registry, lock, Code::LockHeld));
         }
+
         let ask = WaitRequest::Upgrade { transaction: owner.transaction };
         let note = self.grants[slot].note().to_vec();
         let deadline = context.now + millis(wait_ms);
@@ -90,6 +89,26 @@ impl Locks {
             self.update_unserved(registry, lock);
         }
         Verdict::Later(waiter)
+    }
+
+    /// Makes the exclusive grant in `slot` shared, and serves the waiters that can now share the
+    /// lock.
+    fn downgrade(
+        &mut self,
+        registry: &mut SessionRegistry,
+        lock: u32,
+        slot: u32,
+        context: &mut ApplyContext<'_>,
+    ) {
+        self.save_lock(registry, lock);
+        self.locks.row_mut(lock).mode = LockMode::Shared;
+        if registry.level() >= Level::LOCK_FIXES {
+            // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES`
+            // the hold time is kept, and applies again if the grant is later upgraded.
+            self.grants[slot].forget_hold();
+        }
+
+        self.advance(registry, lock, context);
     }
 
     /// True if a lock has exactly one grant.
@@ -122,10 +141,15 @@ impl Locks {
             return Outcome::refused(Code::NotHolder);
         };
         assert!(self.has_single_grant(lock), "an exclusive grant is the only grant");
+
+        // The grant's timer and its session's index are keyed by the fence, so the grant is linked
+        // anew.
         let mut grant = self.take_grant(registry, slot, EndReason::Upgraded);
         self.locks.row_mut(lock).mode = LockMode::Exclusive;
         grant.set_fence(registry.issue());
-        let (fence, slot) = (grant.fence(), self.grants.insert(grant));
+
+        let fence = grant.fence();
+        let slot = self.grants.insert(grant);
         self.link_grant(registry, slot);
         Outcome::Done { token: fence }
     }

@@ -48,9 +48,17 @@ use wire::message::LockMode;
 /// or transitively.
 struct Reached {
     owner: Owner,
-    /// The edge by which the search reached this owner: a wait's slot, and the index of that wait's
-    /// owner in the list of reached owners.
-    by: Option<(u32, usize)>,
+    /// The edge by which the search reached this owner; `None` for the starting owner.
+    by: Option<Edge>,
+}
+
+/// A wait that the cycle search has followed.
+#[derive(Clone, Copy)]
+struct Edge {
+    /// The wait's slot.
+    wait: u32,
+    /// The index of the wait's owner in the list of reached owners.
+    from: usize,
 }
 
 impl Locks {
@@ -97,6 +105,8 @@ impl Locks {
     ) -> Option<Vec<u32>> {
         let mut seen = BTreeSet::from([start.key()]);
         let mut reached = Vec::from([Reached { owner: start, by: None }]);
+
+        // `reached` is also the queue of the breadth-first search, and `at` is its front.
         let mut at = 0;
         while at < reached.len() {
             let owner = reached[at].owner;
@@ -106,8 +116,14 @@ impl Locks {
                     if holder.is(start) {
                         return Some(path_to(&reached, at, wait));
                     }
-                    if !registry.waits_in(holder).is_empty() && seen.insert(holder.key()) {
-                        reached.push(Reached { owner: holder, by: Some((wait, at)) });
+
+                    // A holder that waits for nothing cannot be in a cycle.
+                    if registry.waits_in(holder).is_empty() {
+                        continue;
+                    }
+                    let is_new = seen.insert(holder.key());
+                    if is_new {
+                        reached.push(Reached { owner: holder, by: Some(Edge { wait, from: at }) });
                     }
                 }
             }
@@ -118,8 +134,8 @@ impl Locks {
 
     /// Returns the holders that block a wait, excluding the owner that is waiting.
     fn waited_for(&self, registry: &SessionRegistry, wait: u32) -> impl Iterator<Item = Owner> {
-        let (own, for_all) =
-            (owner_of(registry.waiter(wait)), self.is_blocked_by_all_holders(registry, wait));
+        let own = owner_of(registry.waiter(wait));
+        let for_all = self.is_blocked_by_all_holders(registry, wait);
         let first = self.locks[lock_of(registry, wait)].grants.first().filter(|_| for_all);
         let holders = List::iter_from(first, &self.grants).map(|grant| self.grants[grant].owner());
         holders.filter(move |holder| !holder.is(own))
@@ -137,6 +153,7 @@ impl Locks {
         if moves && registry.level() >= Level::LOCK_FIXES {
             return false;
         }
+
         let ask = registry.waiter(wait).wait.ask;
         let counted =
             matches!(ask, WaitRequest::Lock { claim, .. } if claim.mode == LockMode::Counted);
@@ -165,6 +182,7 @@ impl Locks {
     ) {
         registry.note_deadlock(&cycle);
         let outcome = registry.refused_for(Code::Deadlock, cycle);
+
         let lock = lock_of(registry, wait);
         registry.end_wait(self.waitlist(lock), wait, outcome, context);
         self.deadlocks += 1;
@@ -211,18 +229,23 @@ impl Locks {
         if !self.is_blocked_by_all_holders(registry, wait) {
             return Vec::new();
         }
-        let (lock, own) = (lock_of(registry, wait), owner_of(registry.waiter(wait)));
+
+        let lock = lock_of(registry, wait);
+        let own = owner_of(registry.waiter(wait));
         let grants = &self.locks[lock].grants;
         let slots: Vec<u32> = if grants.len() <= most.max(FEW_GRANTS) {
             grants.iter(&self.grants).collect()
         } else {
-            let (first, last) = ((lock, (0, 0)), (lock, (u32::MAX, u64::MAX)));
+            // Continue after the cursor, and wrap around to the lock's first owner.
+            let first = (lock, (0, 0));
+            let last = (lock, (u32::MAX, u64::MAX));
             let behind = self.grant_index.range((Excluded((lock, *cursor)), Included(last)));
             let before = self.grant_index.range(first..=(lock, *cursor));
             let slots: Vec<u32> = behind.chain(before).map(|(_, slot)| *slot).take(most).collect();
             *cursor = slots.last().map_or(*cursor, |slot| self.grants[*slot].owner().key());
             slots
         };
+
         let holders =
             slots.iter().map(|slot| (self.grants[*slot].owner(), self.grants[*slot].fence()));
         holders.filter(|(owner, _)| !owner.is(own)).collect()
@@ -234,7 +257,7 @@ impl Locks {
 fn path_to(reached: &[Reached], last: usize, wait: u32) -> Vec<u32> {
     let mut path = Vec::from([wait]);
     let mut at = last;
-    while let Some((wait, from)) = reached[at].by {
+    while let Some(Edge { wait, from }) = reached[at].by {
         path.push(wait);
         at = from;
     }

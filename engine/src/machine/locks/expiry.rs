@@ -23,6 +23,7 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) -> LockLookup {
         let Some(lock) = self.locks.find_at(probe, name) else { return LockLookup::Free };
+
         let is_nothing_due = !registry.is_overdue(context.now) && !registry.has_unfinished();
         // Below feature level `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that
         // was due.
@@ -44,25 +45,30 @@ impl Locks {
     ) -> LockLookup {
         loop {
             let row = &self.locks[lock];
-            let first = self.first_expired_grant(registry, lock);
-            let gone = registry.first_is_over(&row.waitlist, context.now);
+            let expired = self.first_expired_grant(registry, lock);
+            let is_wait_over = registry.first_is_over(&row.waitlist, context.now);
             let opens = self.opens_at(lock).is_some_and(|until| until <= context.now);
-            if first.is_none() && !gone && row.waitlist.unserved() == 0 && !opens {
+            let has_work =
+                expired.is_some() || is_wait_over || row.waitlist.unserved() != 0 || opens;
+            if !has_work {
                 return LockLookup::Held(lock);
             }
             if context.steps == 0 {
                 return LockLookup::Unfinished(lock);
             }
+
             if opens {
                 context.step();
                 self.open(registry, lock);
             }
-            if let Some(grant) = first {
+            if let Some(grant) = expired {
                 context.step();
                 let lapses = self.grants[grant].deadline <= context.now;
                 let end = if lapses { EndReason::Lapsed } else { EndReason::Orphaned };
                 self.drop_grant(registry, grant, end);
             }
+
+            // `advance` removes the lock's row if it is no longer used.
             self.advance(registry, lock, context);
             if self.locks.find(name) != Some(lock) {
                 return LockLookup::Free;
@@ -97,6 +103,7 @@ impl Locks {
         if registry.level() < Level::BOUNDED_WORK || !registry.is_overdue(context.now) {
             return;
         }
+
         let grant = self.locks.find(name).and_then(|lock| self.grant_of(lock, owner));
         if let Some(grant) = grant.filter(|grant| self.grants[*grant].deadline <= context.now) {
             context.step();

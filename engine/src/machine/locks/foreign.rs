@@ -40,6 +40,7 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) {
         let Some(lock) = self.locks.find(name) else { return };
+
         while let Some(grant) = self.locks[lock].grants.first() {
             if context.steps == 0 {
                 return;
@@ -47,11 +48,14 @@ impl Locks {
             context.step();
             self.take_grant(registry, grant, EndReason::Released);
         }
+
         if self.is_closed(lock) {
             self.force_open(registry, lock);
         }
         self.save_lock(registry, lock);
         self.locks.row_mut(lock).extras = None;
+
+        // Without grants and retained state, `advance` removes the row.
         self.advance(registry, lock, &mut context.without_steps());
     }
 }

@@ -58,6 +58,7 @@ impl Grant {
         let Owner { session, transaction: Transaction { begun_ms, id } } = owner;
         let plain = begun_ms == 0 && held_until == Elapsed::ZERO && note.is_empty();
         let extras = || Box::new(Extras { begun_ms, held_until, note: note.into() });
+
         Grant {
             lock,
             session,
@@ -110,8 +111,8 @@ impl Grant {
     /// Extends the minimum hold time to `until`. Never shortens it.
     pub(super) fn hold_until(&mut self, until: Elapsed) {
         if until > self.held_until() {
-            let (begun_ms, note) = (0, SmallBytes::EMPTY);
-            let none = || Box::new(Extras { begun_ms, held_until: until, note });
+            let none =
+                || Box::new(Extras { begun_ms: 0, held_until: until, note: SmallBytes::EMPTY });
             self.extras.get_or_insert_with(none).held_until = until;
         }
     }

@@ -16,6 +16,13 @@ use wire::locks::history::EndReason;
 use wire::message::LockHandOver;
 use wire::{Code, detail};
 
+/// The wait to which a lock is handed over.
+struct Recipient {
+    waiter: u32,
+    owner: Owner,
+    claim: Claim,
+}
+
 impl Locks {
     pub(super) fn hand_over(
         &mut self,
@@ -29,6 +36,7 @@ impl Locks {
             Ok(slot) => slot,
             Err(code) => return registry.refused_under(call.session, fence, code),
         };
+
         let Grant { lock, count, .. } = self.grants[slot];
         if let Some(code) = refusal_unless_exclusive(self.locks[lock].mode) {
             return Outcome::refused(code);
@@ -36,9 +44,11 @@ impl Locks {
         if count > 1 {
             return Outcome::refused(Code::HeldAgain);
         }
-        let Some((waiter, owner, claim)) = self.find_recipient(registry, lock, to, context) else {
+        let recipient = self.find_recipient(registry, lock, to, context);
+        let Some(Recipient { waiter, owner, claim }) = recipient else {
             return Outcome::refused(Code::NotWaiting);
         };
+
         context.step();
         self.take_grant(registry, slot, EndReason::HandedOver);
         assert!(self.locks[lock].grants.is_empty(), "it was held by nobody else");
@@ -55,17 +65,19 @@ impl Locks {
         lock: u32,
         to: u64,
         context: &ApplyContext<'_>,
-    ) -> Option<(u32, Owner, Claim)> {
+    ) -> Option<Recipient> {
         let row = &self.locks[lock];
-        let waiting = registry.waitlist_slots(&row.waitlist).take(LOCK_PARTIES_SHOWN_MAX);
-        let mut recipients = waiting.filter_map(|slot| {
+        for slot in registry.waitlist_slots(&row.waitlist).take(LOCK_PARTIES_SHOWN_MAX) {
             let waiter = registry.waiter(slot);
-            let WaitRequest::Lock { claim, .. } = waiter.wait.ask else { return None };
-            let served =
+            let WaitRequest::Lock { claim, .. } = waiter.wait.ask else { continue };
+
+            let can_be_served =
                 registry.wait_is_over(slot, context.now).is_none() && row.has_enough(&claim);
-            let named = detail::owner(registry.session_id(waiter.wait.session).0) == to;
-            (served && named).then(|| (slot, owner_of(waiter), claim))
-        });
-        recipients.next()
+            let is_named = detail::owner(registry.session_id(waiter.wait.session).0) == to;
+            if can_be_served && is_named {
+                return Some(Recipient { waiter: slot, owner: owner_of(waiter), claim });
+            }
+        }
+        None
     }
 }

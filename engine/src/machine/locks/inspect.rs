@@ -3,7 +3,7 @@
 
 use super::codec::put_lock_with_grants;
 use super::permits::Permits;
-use super::{FEW_GRANTS, Locks, owner_of};
+use super::{FEW_GRANTS, Lock, Locks, owner_of};
 use crate::machine::codec::{put_sorted, row};
 use crate::machine::sessions::{Census, Owned, Resource, SessionRegistry, WaitRequest};
 use crate::status::MachineStatus;
@@ -21,41 +21,22 @@ impl Locks {
         for (slot, lock) in self.locks.iter() {
             let next = self.admitted(registry, slot);
             registry.verify_waitlist(&lock.waitlist, Resource::Lock(slot), next, census);
-            let extras = lock.extras.as_deref();
+
             let free = next == 0 && lock.grants.is_empty();
             assert!(!free || lock.has_retained_state(), "a free lock has no record");
             let is_exclusive = lock.mode == LockMode::Exclusive;
             assert!(!is_exclusive || lock.grants.len() < 2, "an exclusive grant is the only grant");
-            if let Some(extras) = extras {
+
+            if let Some(extras) = &lock.extras {
                 let closed = extras.closed.is_some();
                 census.timers += usize::from(closed);
                 let permits = lock.permits() != Permits::default();
                 assert!(lock.has_retained_state() || permits, "empty extras are freed");
                 assert!(!closed || lock.grants.is_empty(), "a closed lock is not held");
             }
-            let (mut last, mut taken, mut note_bytes) = (0, 0, 0);
-            for grant_slot in lock.grants.iter(&self.grants) {
-                let grant = &self.grants[grant_slot];
-                grants += 1;
-                census.timers += usize::from(grant.deadline != Elapsed::MAX);
-                census.tracked += usize::from(grant.owner().transaction.is_tracked());
-                assert!(grant.fence() > last, "grants are in the order of their fences");
-                assert!(grant.lock == slot);
-                assert!(
-                    grant.is_claimed() || grant.deadline != Elapsed::MAX,
-                    "a provisional grant has a deadline"
-                );
-                let owned = registry.owned(grant.session(), grant.fence());
-                assert_eq!(owned, Some(Owned::Grant(grant_slot)), "a session knows its grants");
-                assert_eq!(self.grant_of(slot, grant.owner()), Some(grant_slot));
-                last = grant.fence();
-                taken += grant.weight;
-                note_bytes += grant.note().len();
-                let counted = lock.mode == LockMode::Counted;
-                assert_eq!(counted, grant.weight > 0, "only counted grants have permits");
-            }
-            assert_eq!(lock.permits().taken, taken, "taken permits match the grants");
-            assert_eq!(lock.note_bytes as usize, note_bytes, "the notes are counted");
+
+            grants += self.verify_grants(registry, slot, lock, census);
+
             for waiter in registry.waiters_in(&lock.waitlist) {
                 assert_eq!(*waiter.wait.name, *lock.name, "a waiter stores its lock's name");
                 let holds = self.grant_of(slot, owner_of(waiter)).is_some();
@@ -63,12 +44,55 @@ impl Locks {
                 assert_eq!(holds, upgrades, "a holder waits only to upgrade");
             }
         }
+
         assert_eq!(grants, self.grants.len(), "every grant is in its lock's list");
         census.grants += grants;
         assert!(self.suspects.is_empty(), "an entry checks all its suspects");
+
         let grant_counts = self.locks.iter().map(|(_, lock)| lock.grants.len());
         let grant_index: usize = grant_counts.filter(|grants| *grants > FEW_GRANTS).sum();
         assert_eq!(self.grant_index.len(), grant_index, "only locks with many grants are indexed");
+    }
+
+    /// Checks the grants of the lock in `slot`, and returns their number.
+    fn verify_grants(
+        &self,
+        registry: &SessionRegistry,
+        slot: u32,
+        lock: &Lock,
+        census: &mut Census,
+    ) -> usize {
+        let mut grants = 0;
+        let mut last_fence = 0;
+        let mut taken = 0;
+        let mut note_bytes = 0;
+        for grant_slot in lock.grants.iter(&self.grants) {
+            let grant = &self.grants[grant_slot];
+            census.timers += usize::from(grant.deadline != Elapsed::MAX);
+            census.tracked += usize::from(grant.owner().transaction.is_tracked());
+
+            assert!(grant.fence() > last_fence, "grants are in the order of their fences");
+            assert!(grant.lock == slot);
+            assert!(
+                grant.is_claimed() || grant.deadline != Elapsed::MAX,
+                "a provisional grant has a deadline"
+            );
+
+            let owned = registry.owned(grant.session(), grant.fence());
+            assert_eq!(owned, Some(Owned::Grant(grant_slot)), "a session knows its grants");
+            assert_eq!(self.grant_of(slot, grant.owner()), Some(grant_slot));
+            let counted = lock.mode == LockMode::Counted;
+            assert_eq!(counted, grant.weight > 0, "only counted grants have permits");
+
+            grants += 1;
+            last_fence = grant.fence();
+            taken += grant.weight;
+            note_bytes += grant.note().len();
+        }
+
+        assert_eq!(lock.permits().taken, taken, "taken permits match the grants");
+        assert_eq!(lock.note_bytes as usize, note_bytes, "the notes are counted");
+        grants
     }
 
     /// See [`Machine::holdings`](crate::machine::Machine::holdings).

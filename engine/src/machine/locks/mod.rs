@@ -67,7 +67,7 @@ mod compat;
 #[cfg(any(test, feature = "simulator"))]
 mod inspect;
 
-use self::codec::PartialLock;
+use self::codec::{LoadingLock, PartialLock};
 use self::grant::Grant;
 use self::permits::Permits;
 use self::retained::{LockExtras, held_until};
@@ -95,7 +95,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::locks::history::EndReason;
-use wire::message::{LockAcquireFor, LockMode, LockRequest};
+use wire::message::{LockAcquireFor, LockMode, LockRelease, LockReleaseWith, LockRequest};
 use wire::{Code, Detail};
 
 /// The maximum number of a lock's grants that are searched linearly. A lock with more grants uses
@@ -125,9 +125,8 @@ pub(super) struct Locks {
     walk_level: Level,
     /// The lock that the snapshot in progress has only partly written, if any.
     open: Option<PartialLock>,
-    /// The slot of a lock that is partly read from a snapshot, and the number of its grants still
-    /// to read.
-    read: Option<(u32, u32)>,
+    /// The lock that is partly read from a snapshot, if any.
+    read: Option<LoadingLock>,
 }
 
 /// The row of a lock that has holders or retained state.
@@ -155,10 +154,15 @@ impl Row for Lock {
 
 impl Lock {
     fn new(name: &[u8], probe: Probe, mode: LockMode) -> Lock {
-        let (grants, waitlist) = (List::EMPTY, Waitlist::EMPTY);
-        let (note_bytes, extras) = (0, None);
-        let name = name.into();
-        Lock { name, probe, mode, note_bytes, extras, grants, waitlist }
+        Lock {
+            name: name.into(),
+            probe,
+            mode,
+            note_bytes: 0,
+            extras: None,
+            grants: List::EMPTY,
+            waitlist: Waitlist::EMPTY,
+        }
     }
 
     /// True if `claim` is compatible with the current grants.
@@ -192,7 +196,8 @@ impl Locks {
 
     /// Sets the maximum number of locks, and of waiters per lock.
     pub(super) fn set_limits(&mut self, locks_max: usize, waiters_max: usize) {
-        (self.locks_max, self.waiters_max) = (locks_max, waiters_max);
+        self.locks_max = locks_max;
+        self.waiters_max = waiters_max;
         self.claims_max = GRANTS_MAX.max(GRANTS_MAX / LOCKS_MAX * locks_max);
     }
 
@@ -238,19 +243,13 @@ impl Locks {
                 self.acquire(registry, call, &with_default_options(*it), context)
             }
             LockRequest::LockAcquireFor(it) => self.acquire(registry, call, it, context),
-            LockRequest::LockRelease(it) => {
-                Verdict::Now(self.release(registry, call.session, it.name, it.fence, None, context))
+            LockRequest::LockRelease(LockRelease { name, fence, .. }) => {
+                Verdict::Now(self.release(registry, call.session, name, *fence, None, context))
             }
-            LockRequest::LockReleaseWith(it) => {
-                let value = Some(it.value);
-                Verdict::Now(self.release(
-                    registry,
-                    call.session,
-                    it.name,
-                    it.fence,
-                    value,
-                    context,
-                ))
+            LockRequest::LockReleaseWith(LockReleaseWith { name, fence, value, .. }) => {
+                let outcome =
+                    self.release(registry, call.session, name, *fence, Some(value), context);
+                Verdict::Now(outcome)
             }
             LockRequest::LockConvert(it) => self.convert(registry, call, it, context),
             LockRequest::LockTake(it) => self.take(registry, call, it, context),
@@ -289,17 +288,21 @@ impl Locks {
         }
         let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
         let owner = Owner { session: call.session, transaction };
+
+        // Bring the lock up to date first, because timers may be late.
         self.end_own_lease(registry, name, owner, context);
         if mode == LockMode::Counted {
             self.set_permits(registry, name, permits, context);
         }
         let probe = self.locks.probe(name);
         let lookup = self.find_and_expire(registry, &probe, name, context);
+
         let claims = self.grants.len() + registry.lock_waiters() as usize;
-        let full = (claims >= self.claims_max && registry.level() >= Level::BOUNDED_WORK)
-            || registry.shortage.has(Shortage::LOCKS);
+        let has_too_many = claims >= self.claims_max && registry.level() >= Level::BOUNDED_WORK;
+        let is_state_full = has_too_many || registry.shortage.has(Shortage::LOCKS);
+
         let Some(lock) = lookup.lock() else {
-            if self.locks.len() >= self.locks_max || full {
+            if self.locks.len() >= self.locks_max || is_state_full {
                 return Verdict::Now(Outcome::refused(Code::StateFull));
             }
             let mut row = Lock::new(name, probe, mode);
@@ -307,35 +310,34 @@ impl Locks {
             let lock = self.locks.insert_at(probe, row);
             return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         };
+
+        // A re-entrant acquire adds no grant, so it needs no room.
         if let Some(grant) = self.grant_of(lock, owner) {
             return Verdict::Now(self.grant_again(registry, grant, claim));
         }
-        if full {
+        if is_state_full {
             return Verdict::Now(Outcome::refused(Code::StateFull));
         }
         if self.admits_newcomer(lock, &claim) {
             return Verdict::Now(self.grant(registry, lock, owner, claim, note));
         }
+
         if wait_ms == 0 {
             return match lookup {
                 LockLookup::Unfinished(_) => Verdict::NotYet,
                 _ => Verdict::Now(self.refusal(registry, lock, Code::LockHeld)),
             };
         }
-        let is_full = self.locks[lock].waitlist.len()
-            >= self.waiters_max.min((ahead_max as usize).saturating_add(1));
-        if is_full || registry.is_at_wait_limit(owner) {
+
+        let waiters_max = self.waiters_max.min((ahead_max as usize).saturating_add(1));
+        if self.locks[lock].waitlist.len() >= waiters_max || registry.is_at_wait_limit(owner) {
             return Verdict::Now(Outcome::refused(Code::WaitersFull));
         }
+
         let ask = WaitRequest::Lock { claim, transaction };
-        Verdict::Later(self.start_wait(
-            registry,
-            lock,
-            call,
-            ask,
-            context.now + millis(wait_ms),
-            note,
-        ))
+        let deadline = context.now + millis(wait_ms);
+        let waiter = self.start_wait(registry, lock, call, ask, deadline, note);
+        Verdict::Later(waiter)
     }
 
     /// True if nobody waits for a lock, and it can grant `claim` now.
@@ -358,9 +360,11 @@ impl Locks {
     ) -> u32 {
         let SessionCall { session, sequence } = call;
         let name = self.locks[lock].name.clone();
-        let (since, note) = (registry.since(), note.into());
+        let since = registry.since();
+        let note = note.into();
         let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
         let waiter = registry.start_wait(self.waitlist(lock), Resource::Lock(lock), wait);
+
         if let Some(owner) = ask.owner(session) {
             self.suspect(registry, owner);
         }
@@ -382,17 +386,18 @@ impl Locks {
         // grant.
         let slot = match self.grant_with_fence(registry, session, name, fence, context) {
             Ok(slot) => slot,
-            Err(code) => {
-                return registry.refused_under(session, fence, code);
-            }
+            Err(code) => return registry.refused_under(session, fence, code),
         };
-        let (fence, &Grant { lock, count, .. }) = (self.grants[slot].fence(), &self.grants[slot]);
+        let fence = self.grants[slot].fence();
+        let Grant { lock, count, .. } = self.grants[slot];
+
         if let Some(value) = value {
             if let Some(code) = refusal_unless_exclusive(self.locks[lock].mode) {
                 return Outcome::refused(code);
             }
             self.store_value(registry, lock, fence, value);
         }
+
         assert!(count > 0, "a claimed grant counts at least one acquire");
         let left = count - 1;
         if left > 0 {
@@ -420,6 +425,7 @@ impl Locks {
             let other = other.filter(|slot| self.grants[*slot].deadline > context.now);
             return Err(if other.is_some() { Code::StaleFence } else { Code::NotHolder });
         };
+
         if self.grants[slot].deadline <= context.now {
             context.step();
             self.lease_ended(registry, slot, context);
@@ -469,12 +475,15 @@ impl Locks {
         assert!(self.locks[lock].admits(&claim), "an exclusive grant is the only grant");
         self.save_lock(registry, lock);
         self.locks.row_mut(lock).mode = claim.mode;
-        let (fence, now) = (registry.issue(), registry.clock());
+
+        let fence = registry.issue();
+        let now = registry.clock();
         let held_until = held_until(claim.hold_min_ms, now);
         let mut grant = Grant::new(lock, owner, fence, held_until, note);
         grant.weight = claim.weight;
         grant.deadline = lease_deadline(claim.lease_ms, now);
         grant.since = registry.since();
+
         let slot = self.grants.insert(grant);
         self.link_grant(registry, slot);
         Outcome::Done { token: fence }
@@ -484,12 +493,16 @@ impl Locks {
     #[inline]
     fn link_grant(&mut self, registry: &mut SessionRegistry, slot: u32) {
         let grant = &self.grants[slot];
-        let (owner, note_bytes) = (grant.owner(), note_length(grant.note()));
-        let (fence, &Grant { lock, deadline, weight, .. }) = (grant.fence(), grant);
+        let owner = grant.owner();
+        let note_bytes = note_length(grant.note());
+        let fence = grant.fence();
+        let &Grant { lock, deadline, weight, .. } = grant;
+
         let row = self.locks.row_mut(lock);
         row.take_permits(weight);
         row.note_bytes += note_bytes;
         row.grants.push(&mut self.grants, slot);
+
         registry.arm(deadline, fence, Timer::LockLease(slot));
         self.index_grant(lock, slot);
         registry.own(owner.session, fence, Owned::Grant(slot));
@@ -502,9 +515,10 @@ impl Locks {
     /// Applies a re-entrant acquire: raises the count of the grant in `slot`. A provisional grant
     /// becomes claimed.
     fn grant_again(&mut self, registry: &mut SessionRegistry, slot: u32, claim: Claim) -> Outcome {
-        let (owner, &Grant { lock, count, weight, .. }) =
-            (self.grants[slot].owner(), &self.grants[slot]);
+        let owner = self.grants[slot].owner();
+        let Grant { lock, count, weight, .. } = self.grants[slot];
         let held = self.locks[lock].mode;
+
         if let Some(code) = permits::reentry_refusal(held, weight, &claim) {
             return Outcome::refused(code);
         }
@@ -516,12 +530,16 @@ impl Locks {
         if self.upgrades(registry, lock, owner) {
             return Outcome::refused(Code::HeldAgain);
         }
+
         self.save_lock(registry, lock);
-        let (grant, now) = (&mut self.grants[slot], registry.clock());
+        let grant = &mut self.grants[slot];
+        let now = registry.clock();
         let is_claim = !grant.is_claimed();
         grant.count += 1;
         grant.hold_until(held_until(claim.hold_min_ms, now));
-        let (fence, before) = (grant.fence(), grant.deadline);
+
+        let fence = grant.fence();
+        let before = grant.deadline;
         let requested = lease_deadline(claim.lease_ms, now);
         // If this acquire claims a provisional grant (one made between two polls), `before` was
         // only the time limit for claiming it, so the requested lease replaces it. For a re-entrant
@@ -543,8 +561,12 @@ impl Locks {
         end: EndReason,
     ) -> u32 {
         let grant = self.take_grant(registry, slot, end);
-        let (lock, held_until) = (grant.lock, grant.held_until());
-        self.leases_expired += u64::from(grant.deadline <= registry.clock());
+        let lock = grant.lock;
+        if grant.deadline <= registry.clock() {
+            self.leases_expired += 1;
+        }
+
+        let held_until = grant.held_until();
         if held_until > registry.clock() && self.locks[lock].mode == LockMode::Exclusive {
             self.close(registry, lock, held_until, grant.fence());
         }
@@ -559,9 +581,12 @@ impl Locks {
         self.save_lock(registry, lock);
         self.locks.row_mut(lock).grants.unlink(&mut self.grants, slot);
         let grant = self.grants.remove(slot);
-        let (row, owner) = (self.locks.row_mut(lock), grant.owner());
+
+        let row = self.locks.row_mut(lock);
+        let owner = grant.owner();
         row.give_back_permits(grant.weight);
         row.note_bytes -= note_length(grant.note());
+
         registry.record_history(&HistoryEvent {
             lock: &row.name,
             probe: Some(row.probe),
@@ -573,6 +598,7 @@ impl Locks {
             end,
             note: grant.note(),
         });
+
         registry.disarm(grant.deadline, grant.fence());
         registry.disown(owner.session, grant.fence(), Owned::Grant(slot));
         registry.note_grant_over(owner);
@@ -586,10 +612,13 @@ impl Locks {
     /// Updates the grant index after the grant in `slot` was added to a lock.
     #[inline]
     fn index_grant(&mut self, lock: u32, slot: u32) {
-        let (grants, rows) = (&self.locks[lock].grants, &self.grants);
+        let grants = &self.locks[lock].grants;
+        let rows = &self.grants;
         if grants.len() <= FEW_GRANTS {
             return;
         }
+
+        // A lock that has just exceeded the threshold needs all its grants indexed.
         let fresh = if grants.len() == FEW_GRANTS + 1 { grants.first() } else { Some(slot) };
         for slot in List::iter_from(fresh, rows) {
             let before = self.grant_index.insert((lock, rows[slot].owner().key()), slot);
@@ -604,8 +633,11 @@ impl Locks {
         if grants.len() < FEW_GRANTS {
             return;
         }
+
         let held = self.grant_index.remove(&(lock, owner.key()));
         assert!(held.is_some(), "a lock with many grants has them all indexed");
+
+        // The lock is back at the threshold, so its other grants leave the index too.
         if grants.len() == FEW_GRANTS {
             for slot in grants.iter(&self.grants) {
                 self.grant_index.remove(&(lock, self.grants[slot].owner().key()));
@@ -626,20 +658,24 @@ impl Locks {
             if !self.admits_next(lock, row) {
                 break;
             }
+
             let owner = owner_of(row);
             let WaitRequest::Lock { claim, .. } = row.wait.ask else {
                 let outcome = self.upgrade(registry, lock, owner);
                 registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
             };
+
             if !self.locks[lock].has_enough(&claim) {
                 let outcome = Outcome::refused(Code::WeightTooLarge);
                 registry.end_wait(self.waitlist(lock), waiter, outcome, context);
                 continue;
             }
+
             self.serve(registry, lock, waiter, owner, claim, context);
         }
         self.update_unserved(registry, lock);
+
         let row = &self.locks[lock];
         if row.grants.is_empty() && row.waitlist.unserved() == 0 && !row.has_retained_state() {
             assert!(row.waitlist.is_empty(), "a free lock has no waiters");
@@ -666,6 +702,7 @@ impl Locks {
             self.make_provisional(registry, lock, owner, until);
         }
         registry.end_wait(self.waitlist(lock), waiter, outcome, context);
+
         // The new holder may have other waiting calls. Answer any that wait for this same lock.
         // Those that wait for other locks may now form a cycle, so queue the holder for the
         // deadlock check.
@@ -701,6 +738,7 @@ impl Locks {
             if row.resource != Resource::Lock(lock) || !owner_of(row).is(owner) {
                 continue;
             }
+
             let outcome = match registry.wait_is_over(waiter, context.now) {
                 Some(code) => Outcome::refused(code),
                 None => {
@@ -725,7 +763,9 @@ impl Locks {
         let Some(lock) = self.locks.find(name).map(|lock| &self.locks[lock]) else { return false };
         let grant = lock.grants.first().filter(|_| lock.mode == LockMode::Exclusive);
         let grant = grant.filter(|grant| self.grants[*grant].fence() == fence);
-        grant.is_some_and(|it| self.grants[it].is_claimed() && !self.is_grant_expired(registry, it))
+        grant.is_some_and(|slot| {
+            self.grants[slot].is_claimed() && !self.is_grant_expired(registry, slot)
+        })
     }
 
     /// The slot of an owner's grant on a lock, if it has one.

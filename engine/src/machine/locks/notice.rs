@@ -29,15 +29,17 @@ impl Locks {
         let Some(session) = registry.find_session(SessionId(session)) else {
             return View::Refused(Code::SessionUnknown);
         };
+
         let lock = self.locks.find(name);
         let held = self.numbered_grant(registry, name, session, fence);
-        let (Some(lock), Some(grant)) = (lock, held) else {
+        let Some((lock, grant)) = lock.zip(held) else {
             return match registry.refused_under(session, fence, Code::NotHolder) {
                 Outcome::Refused { code, detail: Some(detail) } => View::RefusedFor(code, detail),
                 _ => View::Refused(Code::NotHolder),
             };
         };
         assert!(self.grants[grant].lock == lock, "it is a grant of this lock");
+
         // Do not count the holder's own pending upgrade as a waiter. If there is one, it is first
         // in the waitlist.
         let upgrades = self.upgrades(registry, lock, self.grants[grant].owner());
@@ -45,20 +47,15 @@ impl Locks {
         let waitlist = &self.locks[lock].waitlist;
         assert!(waitlist.len() >= own, "the upgrade is in the waitlist");
         let waiters = count(waitlist.len() - own);
-        match registry.waitlist_slots(waitlist).nth(own) {
-            Some(next) if waiters >= waiters_min => {
-                let next = registry.waiter(next);
-                let notice = LockNotice {
-                    waiters,
-                    since_ms: since_ms(next.wait.since, at.clock),
-                    mode: wanted_by(next),
-                };
-                let mut body = Vec::new();
-                notice.encode(&mut body);
-                View::Answer { kind: LockNotice::KIND, body }
-            }
-            _ => View::Quiet,
-        }
+
+        let next = registry.waitlist_slots(waitlist).nth(own);
+        let Some(next) = next.filter(|_| waiters >= waiters_min) else { return View::Quiet };
+        let next = registry.waiter(next);
+
+        let since_ms = since_ms(next.wait.since, at.clock);
+        let mut body = Vec::new();
+        LockNotice { waiters, since_ms, mode: wanted_by(next) }.encode(&mut body);
+        View::Answer { kind: LockNotice::KIND, body }
     }
 
     /// Returns the fencing token of the shared grant that is waiting to upgrade to exclusive mode,

@@ -20,16 +20,19 @@ impl Claim {
     /// Returns an error code if the claim's fields are inconsistent with each other or with
     /// `permits`, the semaphore's total.
     pub(super) fn validate(&self, permits: u32) -> Option<Code> {
-        let counted = self.mode == LockMode::Counted;
-        if counted && (self.weight == 0 || self.hold_min_ms > 0) {
-            return Some(Code::BadMessage);
+        let has_minimum_hold = self.hold_min_ms > 0;
+        if self.mode == LockMode::Counted {
+            if self.weight == 0 || has_minimum_hold {
+                return Some(Code::BadMessage);
+            }
+            return (self.weight > permits).then_some(Code::WeightTooLarge);
         }
+
+        // Only a semaphore has permits, and only an exclusive grant has a minimum hold time.
+        let has_permits = self.weight != 0 || permits != 0;
         let is_exclusive = self.mode == LockMode::Exclusive;
-        if !counted && ((self.weight, permits) != (0, 0) || (self.hold_min_ms > 0 && !is_exclusive))
-        {
-            return Some(Code::BadMessage);
-        }
-        (counted && self.weight > permits).then_some(Code::WeightTooLarge)
+        let is_invalid = has_permits || (has_minimum_hold && !is_exclusive);
+        is_invalid.then_some(Code::BadMessage)
     }
 }
 

@@ -32,11 +32,13 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let verdict = self.acquire(registry, call, acquire, context);
+
         if matches!(verdict, Verdict::Now(Outcome::Done { .. })) {
             let transaction = Transaction { id: acquire.transaction, begun_ms: acquire.begun_ms };
             let owner = Owner { session: call.session, transaction };
             let grant = self.locks.find(acquire.name).and_then(|lock| self.grant_of(lock, owner));
             let grant = &mut self.grants[grant.expect("it was just granted")];
+
             // If this call was a retry, `acquire` counted it as re-entrant. Undo that, so that one
             // release frees the grant however often the acquire was retried.
             grant.count = (grant.count - 1).max(1);
@@ -104,11 +106,13 @@ impl Locks {
     ) -> Option<u64> {
         let grant = &self.grants[slot];
         if grant.is_claimed() {
-            let (Owner { session, transaction }, token) = (grant.owner(), grant.fence());
+            let Owner { session, transaction } = grant.owner();
+            let token = grant.fence();
             let recorded = registry.recorded(registry.principal(session), key);
             let counts = !transaction.is_tracked() || recorded == Some(Outcome::Done { token });
             return counts.then_some(token);
         }
+
         context.step();
         let lock = self.drop_grant(registry, slot, EndReason::Released);
         self.advance(registry, lock, context);
@@ -125,8 +129,10 @@ impl Locks {
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
         let &LockReleaseAs { fence, scope, stores, name, value, .. } = release;
-        let outcome =
-            self.release(registry, owner, name, fence, (stores > 0).then_some(value), context);
+        let value = (stores > 0).then_some(value);
+        let outcome = self.release(registry, owner, name, fence, value, context);
+
+        // To end the whole grant, release its remaining acquires as if they were one.
         let is_whole = scope != ReleaseScope::Acquire && matches!(outcome, Outcome::Done { .. });
         match self.numbered_grant(registry, name, owner, fence).filter(|_| is_whole) {
             Some(grant) => {

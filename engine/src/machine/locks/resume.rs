@@ -31,6 +31,7 @@ impl Locks {
         let &LockResume { fence, transaction, begun_ms, lease_ms, name, note, .. } = resume;
         let transaction = Transaction { id: transaction, begun_ms };
         let owner = Owner { session: call.session, transaction };
+
         let from = registry.find_session(SessionId(resume.from));
         let Some(from) = from.filter(|from| !registry.is_session_over(*from, registry.clock()))
         else {
@@ -40,15 +41,18 @@ impl Locks {
             Ok(slot) => slot,
             Err(code) => return registry.refused_under(from, fence, code),
         };
+
         let Grant { lock, weight, .. } = self.grants[slot];
         let held_until = self.grants[slot].held_until();
         assert!(self.grants[slot].session() == from, "the named session holds the grant");
         if self.grant_of(lock, owner).is_some() {
             return Outcome::refused(Code::HeldAgain);
         }
+
         context.step();
         self.take_grant(registry, slot, EndReason::Resumed);
         registry.note_revoked(from, fence, RESUMED);
+
         // The previous process may still believe that it holds the lock, so the fence must change.
         let mut grant = Grant::new(lock, owner, registry.issue(), held_until, note);
         grant.weight = weight;
@@ -57,10 +61,12 @@ impl Locks {
         let token = grant.fence();
         let slot = self.grants.insert(grant);
         self.link_grant(registry, slot);
+
         if registry.session_waits(owner.session) {
             self.grant_other_waits(registry, lock, owner, context);
             self.suspect(registry, owner);
         }
+
         // If the previous owner was waiting to upgrade, `advance` refuses that wait, because that
         // owner no longer holds the lock.
         self.advance(registry, lock, context);

@@ -29,9 +29,17 @@ pub(super) struct LockExtras {
     pub(super) value: Box<[u8]>,
     /// The fencing token of the grant that stored `value`; 0 if no value was stored.
     pub(super) written: u64,
-    /// Set if a grant ended before its minimum hold time: the end of that time, and the grant's
-    /// fencing token.
-    pub(super) closed: Option<(Elapsed, u64)>,
+    /// Set if a grant ended before its minimum hold time.
+    pub(super) closed: Option<Closed>,
+}
+
+/// The rest of an ended grant's minimum hold time.
+#[derive(Clone, Copy)]
+pub(super) struct Closed {
+    /// The end of the minimum hold time.
+    pub(super) until: Elapsed,
+    /// The fencing token of the ended grant.
+    pub(super) fence: u64,
 }
 
 impl Lock {
@@ -51,13 +59,13 @@ impl Locks {
     /// If an ended grant's minimum hold time is blocking the lock, returns the time at which the
     /// lock becomes available.
     pub(super) fn opens_at(&self, lock: u32) -> Option<Elapsed> {
-        self.locks[lock].extras.as_ref()?.closed.map(|(until, _)| until)
+        self.locks[lock].extras.as_ref()?.closed.map(|closed| closed.until)
     }
 
     /// Returns the fencing token of the ended grant whose minimum hold time still blocks new grants
     /// of a lock.
     pub(super) fn closed_by(&self, lock: u32) -> Option<u64> {
-        self.locks[lock].extras.as_ref()?.closed.map(|(_, fence)| fence)
+        self.locks[lock].extras.as_ref()?.closed.map(|closed| closed.fence)
     }
 
     /// Blocks new grants of a lock after an exclusive grant has ended, until that grant's minimum
@@ -71,7 +79,7 @@ impl Locks {
     ) {
         assert!(!self.is_closed(lock), "a closed lock is not granted");
         let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
-        extras.closed = Some((until, fence));
+        extras.closed = Some(Closed { until, fence });
         registry.arm(until, fence, Timer::LockOpens(lock));
     }
 
@@ -96,7 +104,8 @@ impl Locks {
 
         let closed =
             self.locks.iter().filter_map(|(lock, row)| Some((lock, row.extras.as_ref()?.closed?)));
-        for (lock, (until, fence)) in Vec::from_iter(closed.filter(|(_, it)| it.0 > now)) {
+        let running = closed.filter(|(_, closed)| closed.until > now);
+        for (lock, Closed { until, fence }) in Vec::from_iter(running) {
             self.force_open(registry, lock);
             self.close(registry, lock, shortened(until), fence);
         }
@@ -129,7 +138,8 @@ impl Locks {
     pub(super) fn force_open(&mut self, registry: &mut SessionRegistry, lock: u32) {
         self.save_lock(registry, lock);
         let extras = self.locks.row_mut(lock).extras.as_mut();
-        let (until, fence) = extras.and_then(|it| it.closed.take()).expect("it was closed");
+        let Closed { until, fence } =
+            extras.and_then(|it| it.closed.take()).expect("it was closed");
         registry.disarm(until, fence);
         self.drop_extras(lock);
     }
@@ -144,7 +154,8 @@ impl Locks {
     ) {
         self.save_lock(registry, lock);
         let extras = self.locks.row_mut(lock).extras.get_or_insert_default();
-        (extras.value, extras.written) = (value.into(), fence);
+        extras.value = value.into();
+        extras.written = fence;
         self.drop_extras(lock);
     }
 

@@ -29,9 +29,16 @@ pub(super) fn lease_deadline(lease_ms: u32, now: Elapsed) -> Elapsed {
 pub(super) fn without_transaction(
     LockAcquire { call, wait_ms, lease_ms, mode, name }: LockAcquire<'_>,
 ) -> LockAcquireFor<'_> {
-    let (transaction, begun_ms, ahead_max) = (0, 0, u32::MAX);
-    #[rustfmt::skip]
-    let acquire = LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, ahead_max, mode, name };
+    let acquire = LockAcquireIn {
+        call,
+        transaction: 0,
+        begun_ms: 0,
+        wait_ms,
+        lease_ms,
+        ahead_max: u32::MAX,
+        mode,
+        name,
+    };
     with_default_options(acquire)
 }
 

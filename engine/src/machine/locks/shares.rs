@@ -17,10 +17,11 @@ impl Locks {
 
     /// The estimated memory of the locks and their grants, in bytes.
     pub(in crate::machine) fn footprint(&self) -> u64 {
-        let texts = self.locks.estimate(|it| {
-            let extras = it.extras.as_deref().map_or(0, |it| size_of_val(it) + it.value.len());
-            it.name.len() + it.note_bytes as usize + extras
+        let texts = self.locks.estimate(|lock| {
+            let extras = lock.extras.as_deref().map_or(0, |it| size_of_val(it) + it.value.len());
+            lock.name.len() + lock.note_bytes as usize + extras
         });
+
         texts
             + self.locks.len() as u64 * SharedTable::Locks.row_bytes()
             + self.grants.len() as u64 * SharedTable::Grants.row_bytes()

@@ -14,6 +14,7 @@
 //! - Session ids are never shown, because anyone who knows an id can act for that session.
 
 use super::permits::Permits;
+use super::retained::Closed;
 use super::{Grant, Lock, Locks, owner_of};
 use crate::ids::SessionId;
 use crate::limits::{LOCK_LIST_BYTES_MAX, LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
@@ -66,41 +67,41 @@ impl Locks {
 
     /// The state of one lock, with its holders and waiters.
     fn show(&self, registry: &SessionRegistry, name: &[u8], now: Elapsed) -> View<'static> {
-        let (mut held, mut waiting) = (Vec::new(), Vec::new());
-        let mut state = FREE;
-        if let Some(slot) = self.locks.find(name) {
-            let lock = &self.locks[slot];
-            let Lock { mode, grants, waitlist, extras, .. } = lock;
-            if waitlist.unserved() > 0 || self.opens_at(slot).is_some_and(|opens| opens <= now) {
+        let Some(lock_slot) = self.locks.find(name) else { return state_answer(&FREE) };
+        let lock = &self.locks[lock_slot];
+        let Lock { mode, grants, waitlist, extras, .. } = lock;
+        if waitlist.unserved() > 0 || self.opens_at(lock_slot).is_some_and(|opens| opens <= now) {
+            return View::Due;
+        }
+
+        let mut held = Vec::new();
+        for slot in grants.iter(&self.grants).take(LOCK_PARTIES_SHOWN_MAX) {
+            let grant = &self.grants[slot];
+            if grant.deadline <= now || registry.is_session_over(grant.session(), now) {
                 return View::Due;
             }
-            for slot in grants.iter(&self.grants).take(LOCK_PARTIES_SHOWN_MAX) {
-                let grant = &self.grants[slot];
-                if grant.deadline <= now || registry.is_session_over(grant.session(), now) {
-                    return View::Due;
-                }
-                held_by(registry, grant, *mode, now).write(&mut held);
-            }
-            for slot in registry.waitlist_slots(waitlist).take(LOCK_PARTIES_SHOWN_MAX) {
-                if registry.wait_is_over(slot, now).is_some() {
-                    return View::Due;
-                }
-                awaited_by(registry, registry.waiter(slot), now).write(&mut waiting);
-            }
-            let Permits { taken, permits } = lock.permits();
-            state = LockState {
-                holders: count(grants.len()),
-                waiters: count(waitlist.len()),
-                permits: if taken > 0 { permits } else { 0 },
-                taken,
-                closed_ms: self.opens_at(slot).map_or(0, |opens| left_ms(opens, now)),
-                value: extras.as_ref().map_or(&[], |extras| &extras.value),
-                ..FREE
-            };
+            held_by(registry, grant, *mode, now).write(&mut held);
         }
-        let mut body = Vec::new();
-        LockState { held: &held, line: &waiting, ..state }.encode(&mut body);
-        View::Answer { kind: LockState::KIND, body }
+
+        let mut waiting = Vec::new();
+        for slot in registry.waitlist_slots(waitlist).take(LOCK_PARTIES_SHOWN_MAX) {
+            if registry.wait_is_over(slot, now).is_some() {
+                return View::Due;
+            }
+            awaited_by(registry, registry.waiter(slot), now).write(&mut waiting);
+        }
+
+        let Permits { taken, permits } = lock.permits();
+        state_answer(&LockState {
+            holders: count(grants.len()),
+            waiters: count(waitlist.len()),
+            permits: if taken > 0 { permits } else { 0 },
+            taken,
+            closed_ms: self.opens_at(lock_slot).map_or(0, |opens| left_ms(opens, now)),
+            value: extras.as_ref().map_or(&[], |extras| &extras.value),
+            held: &held,
+            line: &waiting,
+        })
     }
 
     /// Lists one page of locks or of waiters.
@@ -109,14 +110,19 @@ impl Locks {
             LockFilter::Held | LockFilter::Awaited => self.locks.slots(),
             LockFilter::Waits => registry.waiter_slots(),
         };
-        let (rows, bytes) = (list.rows_max, LOCK_LIST_BYTES_MAX);
-        let limits = PageLimits { slots: LOCK_LIST_SLOTS_MAX, rows, bytes };
+        let limits = PageLimits {
+            slots: LOCK_LIST_SLOTS_MAX,
+            rows: list.rows_max,
+            bytes: LOCK_LIST_BYTES_MAX,
+        };
+
         let ListPage { cursor, restarted, rows } =
             ListPage::read(list.cursor, at.tenure, slots, &limits, |slot, rows| {
                 if let Some(row) = self.row_at(registry, list, slot, at.clock) {
                     row.write(rows);
                 }
             });
+
         let mut body = Vec::new();
         LockRows { cursor, anew: restarted, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockRows::KIND, body }
@@ -138,11 +144,14 @@ impl Locks {
         let Some(owner) = registry.find_session(SessionId(list.owner)) else {
             return View::Refused(Code::OwnerUnknown);
         };
-        let (owned, mut rows) =
-            (registry.owned_after(owner, list.cursor, OWNED_ROWS_MAX), Vec::new());
+        let owned = registry.owned_after(owner, list.cursor, OWNED_ROWS_MAX);
+
+        let mut rows = Vec::new();
         for (_, object) in &owned {
             let Owned::Grant(slot) = *object else { continue };
-            let (grant, lock) = (&self.grants[slot], &self.locks[self.grants[slot].lock]);
+            let grant = &self.grants[slot];
+            let lock = &self.locks[grant.lock];
+
             // Skip locks that a split has moved to another shard. Also skip a grant that no acquire
             // call has returned yet. The caller would conclude that it holds the lock, but the
             // grant lapses unless an acquire claims it.
@@ -152,10 +161,14 @@ impl Locks {
             if grant.deadline <= now || registry.is_session_over(owner, now) {
                 return View::Due;
             }
-            let (holders, waiters) = (count(lock.grants.len()), count(lock.waitlist.len()));
+
+            let holders = count(lock.grants.len());
+            let waiters = count(lock.waitlist.len());
             let party = held_by(registry, grant, lock.mode, now);
             Row { name: &lock.name, holders, waiters, party }.write(&mut rows);
         }
+
+        // Only a full page has a cursor.
         let cursor = owned.get(OWNED_ROWS_MAX - 1).map_or(0, |(number, _)| *number);
         let mut body = Vec::new();
         LockRows { cursor, anew: 0, rows: &rows }.encode(&mut body);
@@ -185,20 +198,29 @@ impl Locks {
                     // blocks it. Skip a row that exists only for its stored value, or for a waiter
                     // that has yet to be served.
                     None => {
-                        let (opens, fence) = lock.extras.as_ref()?.closed?;
-                        closed_placeholder(opens, fence, now)
+                        let Closed { until, fence } = lock.extras.as_ref()?.closed?;
+                        closed_placeholder(until, fence, now)
                     }
                 };
                 (lock, party)
             }
         };
+
         let is_wanted = lock.name.starts_with(list.prefix)
             && !registry.is_foreign_row(&lock.name)
             && (list.owner == 0 || list.owner == party.owner)
             && (list.listed != LockFilter::Awaited || !lock.waitlist.is_empty());
-        let (holders, waiters) = (count(lock.grants.len()), count(lock.waitlist.len()));
+
+        let holders = count(lock.grants.len());
+        let waiters = count(lock.waitlist.len());
         is_wanted.then_some(Row { name: &lock.name, holders, waiters, party })
     }
+}
+
+fn state_answer(state: &LockState<'_>) -> View<'static> {
+    let mut body = Vec::new();
+    state.encode(&mut body);
+    View::Answer { kind: LockState::KIND, body }
 }
 
 /// Describes the holder of a grant.
@@ -250,6 +272,7 @@ fn awaited_by<'a>(registry: &SessionRegistry, waiter: &'a Waiter, now: Elapsed) 
             unreachable!("a lock's waiters ask for the lock")
         }
     };
+
     Party {
         owner,
         transaction,

@@ -34,12 +34,17 @@ impl Locks {
             LockLookup::Held(lock) => lock,
             LockLookup::Free => return Verdict::Now(Outcome::refused(Code::NotHolder)),
         };
+
         let Some(slot) = self.shown_grant(registry, lock, fence) else {
             return Verdict::Now(self.reopen(registry, lock, call.session, take, context));
         };
-        let (session, fence) = (self.grants[slot].session(), self.grants[slot].fence());
+
+        // The request's fence may be 0, which selects the oldest grant.
+        let fence = self.grants[slot].fence();
+        let session = self.grants[slot].session();
         registry.note_revoked(session, fence, reason);
         registry.note_forced(name, fence, Some(session), call.session, reason);
+
         context.step();
         if ends_minimum_hold(registry) {
             self.save_lock(registry, lock);
@@ -65,6 +70,7 @@ impl Locks {
             return Outcome::refused(Code::NotHolder);
         };
         assert!(self.locks[lock].grants.is_empty(), "a closed lock is not held");
+
         registry.note_forced(take.name, fence, None, by, take.reason);
         context.step();
         self.force_open(registry, lock);
