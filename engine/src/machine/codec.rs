@@ -254,7 +254,9 @@ pub(super) fn walk<R: Row + ?Sized, S: Slots<Output = R>>(
                 1
             }
         };
-        if !slice.spend(rows, out.len() - before) {
+
+        let may_continue = slice.spend(rows, out.len() - before);
+        if !may_continue {
             return SliceProgress::More;
         }
     }
@@ -280,5 +282,7 @@ pub(super) fn row(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 pub(super) fn put_sorted(out: &mut Vec<u8>, rows: impl Iterator<Item = Vec<u8>>) {
     let mut rows: Vec<Vec<u8>> = rows.collect();
     rows.sort_unstable();
-    rows.iter().for_each(|row| out.put(row));
+    for row in &rows {
+        out.put(row);
+    }
 }

@@ -11,6 +11,7 @@ impl Machine {
     /// has a message. It examines at most `most` things of each kind.
     pub fn holdings_of(&self, session: SessionId, most: usize) -> Vec<Holding<'_>> {
         let Some(slot) = self.registry.find_session(session) else { return Vec::new() };
+
         let mut locks = Vec::new();
         let mut waiters = self.registry.waits_of(slot);
         waiters.truncate(most);
@@ -23,7 +24,7 @@ impl Machine {
         }
 
         let awaited =
-            waiters.into_iter().filter_map(|it| match self.registry.waiter(it).resource {
+            waiters.into_iter().filter_map(|waiter| match self.registry.waiter(waiter).resource {
                 Resource::Queue(queue) => Some(self.queues.name_of(queue)),
                 Resource::Lock(_) => None,
             });

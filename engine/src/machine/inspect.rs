@@ -39,6 +39,7 @@ impl Machine {
         if kind == crate::entry::kind::NOOP {
             self.apply_noop(payload);
         }
+
         if self.is_paused() {
             // A shard that is paused for a split has no due work. But `SPLIT_RESUME` must be
             // applied here, because it needs `time`, which `apply_rest` does not get. That entry
@@ -48,6 +49,7 @@ impl Machine {
             }
             return;
         }
+
         let now = self.registry.advance_clock(time);
         self.begin_entry(kind, &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes });
     }
@@ -136,7 +138,10 @@ impl Machine {
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
         self.put_head(&[], out);
-        SORTED.iter().for_each(|put_sorted| put_sorted(self, out));
+        for put_sorted in SORTED {
+            put_sorted(self, out);
+        }
+
         let sum = wire::crc::sum(&out[start..]);
         out.put_u32(sum);
     }

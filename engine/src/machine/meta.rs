@@ -248,6 +248,7 @@ impl Meta {
             }
             _ => return None,
         };
+
         if changed == Ok(MetaChange::Made) {
             self.epoch += 1;
         }
@@ -260,14 +261,19 @@ impl Meta {
     fn replace_policy(&mut self, payload: &[u8]) -> Result<u64, Code> {
         let new = AuthWrite::view(payload).and_then(|write| Policy::decode(write.policy));
         let new = new.map_err(|_| Code::BadMessage)?;
-        let (replaced, current) = (new.version, self.policy.version);
+        let replaced = new.version;
+        let current = self.policy.version;
+
+        // In the request, the policy has the version that it replaces.
         let new = Policy { version: replaced.wrapping_add(1), ..new };
         if new.version > 0 && new == *self.policy {
             return Ok(current);
         }
+
         if replaced != current {
             return Err(Code::VersionMismatch);
         }
+
         self.policy = Arc::new(Policy { version: current + 1, ..new });
         self.epoch += 1;
         Ok(current + 1)
@@ -280,11 +286,14 @@ impl Meta {
             true => (1..=ENGINES_MAX).contains(&add.engines),
             false => self.nodes().all(|known| known.engines == add.engines),
         };
-        let named = node.0 > 0 && !address.is_empty() && address.len() <= ADDRESS_BYTES_MAX;
-        if !named || !has_engines || add.replaces > 1 || self.cluster == ClusterId::NONE {
+        let is_named = node.0 > 0 && !address.is_empty() && address.len() <= ADDRESS_BYTES_MAX;
+        let is_valid = is_named && has_engines && add.replaces <= 1;
+        if !is_valid || self.cluster == ClusterId::NONE {
             return Err(Code::BadMessage);
         }
-        let (incarnation, engines) = (Incarnation(add.incarnation), add.engines);
+
+        let incarnation = Incarnation(add.incarnation);
+        let engines = add.engines;
         let new =
             Node { node, incarnation, engines, standing: Standing::In, address: address.into() };
         match self.nodes.get(&node) {
@@ -296,7 +305,9 @@ impl Meta {
             None if self.nodes.len() >= NODES_MAX => return Err(Code::NodesFull),
             _ => {}
         }
-        if self.nodes.insert(node, new).is_some_and(|known| known.standing == Standing::Drained) {
+
+        let before = self.nodes.insert(node, new);
+        if before.is_some_and(|known| known.standing == Standing::Drained) {
             self.rebalance_unless_splitting();
         }
         Ok(MetaChange::Made)
@@ -312,10 +323,12 @@ impl Meta {
     }
 
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
+        // Only a voting node can take over from a voting node.
         let votes = |node: &NodeId| self.profile(*node).is_none_or(|profile| profile.is_voting);
         let others = || self.members().filter(|it| *it != node && (votes(it) || !votes(&node)));
         let is_last = others().next().is_none();
         let has_successor = !self.has_settings() || others().any(|it| self.profile(it).is_some());
+
         let known = self.nodes.get_mut(&node).ok_or(Code::NodeUnknown)?;
         match known.standing {
             Standing::Drained => Ok(MetaChange::None),
@@ -349,23 +362,28 @@ impl Meta {
 
     fn bootstrap(&mut self, payload: &[u8]) -> Option<()> {
         let mut from = Reader::new(payload);
-        let (cluster, shards) = (ClusterId(from.array().ok()?), from.u32().ok()?);
+        let cluster = ClusterId(from.array().ok()?);
+        let shards = from.u32().ok()?;
         let valid = from.is_empty() && cluster != ClusterId::NONE && shards > 0;
         if !valid || self.cluster != ClusterId::NONE {
             return None;
         }
-        (self.cluster, self.shards) = (cluster, shards);
+
+        self.cluster = cluster;
+        self.shards = shards;
         Some(())
     }
 
     fn record_node(&mut self, payload: &[u8]) -> Option<()> {
         let mut from = Reader::new(payload);
         let node = take_node(&mut from).ok()?;
+
         let full = self.nodes.len() >= NODES_MAX && !self.nodes.contains_key(&node.node);
         let is_known = self.nodes.get(&node.node) == Some(&node);
         if !from.is_empty() || full || is_known || self.has_settings() {
             return None;
         }
+
         self.nodes.insert(node.node, node);
         Some(())
     }
@@ -374,6 +392,7 @@ impl Meta {
     pub fn snapshot(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.put(&MAGIC);
+
         let version = match self.level {
             level if level >= Level::LAYOUTS => VERSION,
             level if level >= Level::LENDING => VERSION_PAUSE,
@@ -386,11 +405,15 @@ impl Meta {
         if version >= VERSION_LEVELS {
             out.put(&self.level.encode());
         }
+
         out.put_u64(self.epoch);
         write_bootstrap(self.cluster, self.shards, out);
         let count = u32::try_from(self.nodes.len()).expect("nodes are limited");
         out.put_u32(count);
-        self.nodes.values().for_each(|node| write_node(node, out));
+        for node in self.nodes.values() {
+            write_node(node, out);
+        }
+
         if version >= VERSION_POLICY {
             let policy = self.policy.to_bytes();
             out.put_u32(u32::try_from(policy.len()).expect("a policy is limited"));
@@ -402,6 +425,7 @@ impl Meta {
         if version >= VERSION {
             self.resp_layout.write(out);
         }
+
         let sum = wire::crc::sum(&out[start..]);
         out.put_u32(sum);
     }
@@ -429,9 +453,11 @@ impl Meta {
         if !(VERSION_OLDEST..=VERSION).contains(&got) {
             return Err(Corrupt::Version { got });
         }
+
         if wire::crc::sum(content) != u32_at(sum, 0) {
             return Err(Corrupt::Checksum);
         }
+
         let meta = Meta::read(got, &mut from)?;
         if from.is_empty() { Ok(meta) } else { Err(Corrupt::Malformed) }
     }
@@ -440,17 +466,21 @@ impl Meta {
         let has_level = version > VERSION_OLDEST;
         let level = if has_level { Level(from.u32()?) } else { Level::OLDEST };
         let epoch = from.u64()?;
-        let (cluster, shards) = (ClusterId(from.array()?), from.u32()?);
+        let cluster = ClusterId(from.array()?);
+        let shards = from.u32()?;
+
         let mut nodes = BTreeMap::new();
         for _ in 0..from.u32()? {
             let node = take_node(from)?;
             nodes.insert(node.node, node);
         }
+
         let mut policy = Policy::default();
         if version >= VERSION_POLICY {
             let length = from.u32()? as usize;
             policy = Policy::decode(from.take(length)?).map_err(|_| Corrupt::Malformed)?;
         }
+
         let policy = Arc::new(policy);
         let mut meta = Meta { cluster, shards, epoch, level, nodes, policy, ..Meta::new() };
         if version >= VERSION_GROWTH {
@@ -491,13 +521,15 @@ pub fn write_node(node: &Node, out: &mut Vec<u8>) {
 }
 
 fn take_node(from: &mut Reader<'_>) -> Result<Node, Corrupt> {
-    let (node, incarnation) = (NodeId(from.u32()?), Incarnation(from.array()?));
+    let node = NodeId(from.u32()?);
+    let incarnation = Incarnation(from.array()?);
     let engines = from.u32()?;
     let standing = match from.u32()? {
         1 => Standing::In,
         2 => Standing::Drained,
         _ => return Err(Corrupt::Malformed),
     };
+
     let length = usize::from(from.u16()?);
     let address = core::str::from_utf8(from.take(length)?).map_err(|_| Corrupt::Malformed)?;
     Ok(Node { node, incarnation, engines, standing, address: address.into() })

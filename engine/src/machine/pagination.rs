@@ -37,16 +37,23 @@ impl ListPage {
         mut write: impl FnMut(u32, &mut Vec<u8>),
     ) -> ListPage {
         assert!(limits.rows > 0, "the request was validated");
+
         let begins = slot_of(cursor, tenure);
-        let (mut slot, restarted) = (begins.unwrap_or(0), u8::from(begins.is_none()));
+        let mut slot = begins.unwrap_or(0);
+        let restarted = u8::from(begins.is_none());
         let end = slots.min(slot.saturating_add(limits.slots));
-        let (mut rows, mut left) = (Vec::new(), limits.rows);
+
+        let mut rows = Vec::new();
+        let mut left = limits.rows;
         while slot < end && left > 0 && rows.len() < limits.bytes {
             let before = rows.len();
             write(slot, &mut rows);
-            left -= u32::from(rows.len() > before);
+            if rows.len() > before {
+                left -= 1;
+            }
             slot += 1;
         }
+
         assert!(slot > 0 || slots == 0, "a page makes progress");
         let cursor = if slot < slots { (tenure << 32) | u64::from(slot) } else { 0 };
         ListPage { cursor, restarted, rows }

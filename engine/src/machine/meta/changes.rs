@@ -54,12 +54,15 @@ impl Meta {
         if self.splitting().is_none() {
             return Ok(());
         }
-        let (count, target) = (self.layout().count(), self.target_shards());
+
+        let count = self.layout().count();
+        let target = self.target_shards();
         let advice = if self.is_split_paused() {
             "Continue it with tercet cluster split --resume".into()
         } else {
             format!("Follow it with tercet cluster split --shards {target}")
         };
+
         let text = format!(
             "{what} must wait for the split to {target} shards, which has reached {count}. {advice}"
         );
@@ -75,11 +78,17 @@ impl Meta {
     /// [`Code::Busy`].
     pub fn check_drain(&self, node: NodeId) -> Result<(), Refusal> {
         let candidates = self.candidates();
-        let remaining = candidates.iter().filter(|it| it.0 != node && it.1.is_voting).count();
+        let others = candidates.iter().filter(|(id, profile)| *id != node && profile.is_voting);
+        let remaining = others.count();
         let shrinks = self.placement().unwrap_or(&[]).iter().any(|it| it.nodes.len() > remaining);
-        let Some(new) = self.members().find(|it| shrinks && self.profile(*it).is_none()) else {
+        if !shrinks {
+            return Ok(());
+        }
+
+        let Some(new) = self.members().find(|it| self.profile(*it).is_none()) else {
             return Ok(());
         };
+
         let text = format!(
             "node {new} is still being added, and is to take over from node {node}. Start it, or remove it first"
         );
@@ -96,9 +105,13 @@ impl Meta {
         if shards == count {
             return Ok(false);
         }
+
         self.check_not_splitting("another split")?;
         self.check_not_converting()?;
-        if !Layout::new(shards, 0).is_some_and(|target| self.layout().leads_to(target)) {
+
+        let is_reachable =
+            Layout::new(shards, 0).is_some_and(|target| self.layout().leads_to(target));
+        if !is_reachable {
             let text = format!(
                 "{count} shards cannot become {shards}: a split doubles the count, once or several times ({}, {}, ..., at most {SHARDS_MAX}), and shards never merge. For another multiple, restore a backup with tercetd restore --shards",
                 2 * count,
@@ -106,6 +119,7 @@ impl Meta {
             );
             return Err(Refusal::new(Code::SettingInvalid, text));
         }
+
         let has_cache =
             |shards: u32| self.settings.cache_total_bytes / u64::from(shards) >= CACHE_BYTES_MIN;
         if has_cache(count) && !has_cache(shards) {
@@ -114,10 +128,12 @@ impl Meta {
             );
             return Err(Refusal::new(Code::SettingInvalid, text));
         }
+
         if let Some(node) = self.members().find(|node| self.profile(*node).is_none()) {
             let text = format!("node {node} is still being added. Start it, or remove it");
             return Err(Refusal::new(Code::ChangeInProgress, text));
         }
+
         Ok(true)
     }
 
@@ -130,22 +146,27 @@ impl Meta {
         let changes = Change::decode_all(changes).map_err(|_| {
             Refusal::new(Code::BadMessage, "a setting is malformed, or unknown to this node".into())
         })?;
-        let (old, mut new) = (&self.settings, self.settings.clone());
+
+        let old = &self.settings;
+        let mut new = self.settings.clone();
         let mut resp_layout = self.resp_layout.clone();
         for change in &changes {
-            if self.change_resp_layout(&mut resp_layout, change)? {
+            let is_handled = self.change_resp_layout(&mut resp_layout, change)?;
+            if is_handled {
                 continue;
             }
             let set = set(&mut new, change, self.target_shards().into());
             set.map_err(|text| Refusal::new(Code::SettingInvalid, text))?;
         }
         assert_eq!(new.version, old.version, "only applying a change sets the version");
+
         let mut placement = before.to_vec();
-        if (new.replicas, &new.leader_zone) != (old.replicas, &old.leader_zone) {
+        if new.replicas != old.replicas || new.leader_zone != old.leader_zone {
             self.check_not_splitting("a change of replicas or leader-zone")?;
             self.check_zones(&new)?;
             placement = placement::rebalance(before, &self.candidates(), &new);
         }
+
         let configured = Configured { settings: new, placement, resp_layout };
         self.check_cache(before, &configured)?;
         Ok(configured)
@@ -157,11 +178,14 @@ impl Meta {
         let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
             return Ok(MetaChange::None);
         };
+
         assert_eq!(growth.layout.count(), growth.target, "the previous splits have ended");
         assert!(shards > growth.target, "shards never merge");
+
         let mut placement = growth.placement.to_vec();
         placement::inherit(&mut placement, shards);
-        (growth.target, growth.placement) = (shards, placement.into());
+        growth.target = shards;
+        growth.placement = placement.into();
         Ok(MetaChange::Made)
     }
 
@@ -173,6 +197,7 @@ impl Meta {
         let Some(growth) = self.growth.as_mut().filter(|_| is_new) else {
             return Ok(MetaChange::None);
         };
+
         assert_eq!(placement.len(), growth.placement.len(), "no setting adds or removes a group");
         growth.placement = placement.into();
         self.settings = Settings { version: self.epoch + 1, ..settings };
@@ -189,11 +214,16 @@ impl Meta {
     /// voting node for each replica, and no zone may get a majority of the replicas. A lower factor
     /// is always allowed.
     fn check_zones(&self, new: &Settings) -> Result<(), Refusal> {
-        let (nodes, wanted, zone) = (self.candidates(), new.replicas as usize, &new.leader_zone);
+        let nodes = self.candidates();
+        let wanted = new.replicas as usize;
+        let zone = &new.leader_zone;
         let voting = || nodes.iter().filter(|(_, profile)| profile.is_voting);
-        let (count, zones) = (voting().count(), placement::zone_count(&nodes));
+        let count = voting().count();
+        let zones = placement::zone_count(&nodes);
+
         let grows = new.replicas > self.settings.replicas;
         let is_new_zone = !zone.is_empty() && *zone != self.settings.leader_zone;
+
         let text = if grows && count < wanted {
             format!(
                 "{wanted} replicas need {wanted} voting nodes, and the cluster has {count}. Add nodes first"
@@ -213,6 +243,7 @@ impl Meta {
         } else {
             return Ok(());
         };
+
         Err(Refusal::new(Code::TooFewZones, text))
     }
 
@@ -220,10 +251,12 @@ impl Meta {
     fn check_cache(&self, before: &[Replicas], after: &Configured) -> Result<(), Refusal> {
         let per_shard = |it: &Settings| it.cache_total_bytes / u64::from(self.target_shards());
         let had = sum_by_node(before, |_| per_shard(&self.settings));
+
         for (node, needs) in sum_by_node(&after.placement, |_| per_shard(&after.settings)) {
             let memory = self.profile(node).map_or(0, |profile| profile.memory_bytes);
             let allowed = memory / 100 * CACHE_MEMORY_PERCENT_MAX;
-            if memory > 0 && needs > allowed && Some(&needs) > had.get(&node) {
+            let grows = had.get(&node).is_none_or(|had| needs > *had);
+            if memory > 0 && needs > allowed && grows {
                 let text = format!(
                     "node {node} would need {} MiB for its share of the cache, and may use {} MiB ({CACHE_MEMORY_PERCENT_MAX} % of its memory). Choose a smaller cache, or add memory or nodes",
                     needs >> 20,
@@ -262,6 +295,7 @@ fn set(settings: &mut Settings, change: &Change, shards: u64) -> Result<(), Stri
             "{name} must give each of the {shards} shards from 1MiB to 1TiB; it gives {bytes} bytes"
         )),
     };
+
     match change {
         Change::CacheTotal(bytes) => settings.cache_total_bytes = cache(*bytes)?,
         Change::CacheSize(bytes) => {

@@ -76,6 +76,7 @@ impl Meta {
     pub(super) fn pause_split(&mut self, pauses: bool) -> MetaChange {
         let Some(growth) = &mut self.growth else { return MetaChange::None };
         let next = growth.layout.count() + 1;
+
         growth.pause_at = match (pauses, growth.pause_at) {
             (true, 0) if next < growth.target => next,
             (false, 1..) => 0,
@@ -154,13 +155,23 @@ impl Meta {
         let settings = whole(payload, |from| Settings::read(from).ok())?;
         let members: Vec<_> = self.members().collect();
         let is_due = self.level >= Level::SCALING && !self.has_settings() && !members.is_empty();
-        let layout = Layout::new(self.shards, 0).filter(|_| is_due && settings.replicas > 0)?;
+        if !is_due || settings.replicas == 0 {
+            return None;
+        }
+
+        let layout = Layout::new(self.shards, 0)?;
         let placement =
             placement::place(self.groups(), &members, settings.replicas as usize, self.level);
         assert_eq!(placement.len(), self.shards as usize + 1, "every group is placed");
+
         let profiles = self.nodes().map(|it| (it.node, Profile::plain(it.engines))).collect();
-        let (target, placement) = (self.shards, placement.into());
-        self.growth = Some(Growth { layout, target, pause_at: 0, profiles, placement });
+        self.growth = Some(Growth {
+            layout,
+            target: self.shards,
+            pause_at: 0,
+            profiles,
+            placement: placement.into(),
+        });
         self.settings = settings;
         Some(MetaChange::Made)
     }
@@ -181,11 +192,14 @@ impl Meta {
         if !self.takes_profile(id, &profile) {
             return None;
         }
+
         let node = self.nodes.get_mut(&id)?;
         node.engines = profile.engines;
         let before = self.growth.as_mut()?.profiles.insert(id, profile.clone());
+
         let shape = |it: Profile| (it.engines, it.is_voting, it.zone);
-        if node.standing == Standing::In && before.map(shape) != Some(shape(profile)) {
+        let is_reshaped = before.map(shape) != Some(shape(profile));
+        if node.standing == Standing::In && is_reshaped {
             self.rebalance_unless_splitting();
         }
         Some(MetaChange::Made)
@@ -195,10 +209,12 @@ impl Meta {
     pub(super) fn record_split(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let layout = whole(payload, take_layout)?;
         let next = self.splitting()?.layout_after_split();
+
         // A split may be reported repeatedly. Only the first report counts.
         if layout != next {
             return None;
         }
+
         assert_eq!(next.count(), self.layout().count() + 1, "a split adds one shard");
         assert!(next.count() <= self.target_shards(), "splits stop at the target");
         self.growth.as_mut()?.layout = next;
@@ -210,14 +226,21 @@ impl Meta {
     pub(super) fn write_growth(&self, out: &mut Vec<u8>) {
         self.settings.encode(out);
         let Some(Growth { layout, target, pause_at, profiles, placement }) = &self.growth else {
-            return out.put_u32(0);
+            out.put_u32(0);
+            return;
         };
+
         assert!(layout.count() <= *target, "the layout is not past its target");
         assert_eq!(placement.len(), *target as usize + 1, "the target encodes the group count");
+
         write_split(*layout, out);
         out.put_u32(*target);
         out.put_u32(u32::try_from(profiles.len()).expect("nodes are limited"));
-        profiles.iter().for_each(|(node, profile)| write_profile(*node, profile, out));
+        for (node, profile) in profiles {
+            write_profile(*node, profile, out);
+        }
+
+        // The placement refers to a node by its position among the profiles.
         let ids: Vec<_> = profiles.keys().collect();
         let position = |node: &NodeId| {
             let at = ids.binary_search(&node).ok().and_then(|at| u16::try_from(at).ok());
@@ -227,9 +250,12 @@ impl Meta {
             out.put_u16(position(&group.preferred));
             for nodes in [&group.nodes, &group.observers] {
                 out.put_u8(u8::try_from(nodes.len()).expect("a group has few replicas"));
-                nodes.iter().for_each(|node| out.put_u16(position(node)));
+                for node in nodes {
+                    out.put_u16(position(node));
+                }
             }
         }
+
         if self.level >= Level::LENDING {
             out.put_u32(*pause_at);
         }
@@ -275,18 +301,23 @@ fn take_layout(from: &mut Reader<'_>) -> Option<Layout> {
 }
 
 fn take_growth(base: u32, from: &mut Reader<'_>) -> Option<Growth> {
-    let (layout, target) = (Layout::new(base, from.u32().ok()?)?, from.u32().ok()?);
+    let layout = Layout::new(base, from.u32().ok()?)?;
+    let target = from.u32().ok()?;
     let profiles: BTreeMap<_, _> =
         (0..from.u32().ok()?).map(|_| take_profile(from)).collect::<Option<_>>()?;
+
+    // The placement refers to a node by its position among the profiles.
     let ids: Vec<_> = profiles.keys().copied().collect();
     let node = |from: &mut Reader<'_>| ids.get(usize::from(from.u16().ok()?)).copied();
     let group = |_| {
         let preferred = node(from)?;
         let mut list = || (0..from.u8().ok()?).map(|_| node(from)).collect::<Option<Vec<_>>>();
-        let (nodes, observers) = (list()?, list()?);
+        let nodes = list()?;
+        let observers = list()?;
         nodes.contains(&preferred).then_some(Replicas { nodes, observers, preferred })
     };
     let placement = (0..=target).map(group).collect::<Option<_>>()?;
+
     let is_valid = layout.leads_to(Layout::new(target, 0)?);
     is_valid.then_some(Growth { layout, target, pause_at: 0, profiles, placement })
 }

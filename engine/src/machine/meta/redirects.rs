@@ -30,8 +30,14 @@ impl Meta {
     /// redirect has changed.
     pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
         let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
-        let (before, nodes) = (self.placement().filter(|_| is_allowed)?, self.candidates());
+        if !is_allowed {
+            return None;
+        }
+
+        let before = self.placement()?;
+        let nodes = self.candidates();
         let after = placement::rebalance(before, &nodes, &self.settings);
+
         let ring = || {
             let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
             placement::place(self.groups(), &ids, self.settings.replicas as usize, self.level)
@@ -43,10 +49,12 @@ impl Meta {
     /// is blocked.
     pub(super) fn record_redirect(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let mut from = Reader::new(payload);
-        let (group, count) = (GroupId(from.u32().ok()?), from.u32().ok()?);
+        let group = GroupId(from.u32().ok()?);
+        let count = from.u32().ok()?;
         let ids = read_node_ids(from.rest())?;
         let (voters, down) = ids.split_at_checked(count as usize)?;
         let blocked = Blocked { group, voters: voters.to_vec(), down: down.to_vec() };
+
         let replicas = self.redirected(&blocked)?;
         let growth = self.growth.as_mut()?;
         let mut after = growth.placement.to_vec();
@@ -67,12 +75,15 @@ impl Meta {
 pub fn write_redirect(blocked: &Blocked, out: &mut Vec<u8>) {
     out.put_u32(blocked.group.0);
     out.put_u32(u32::try_from(blocked.voters.len()).expect("a group has few voters"));
-    blocked.voters.iter().chain(&blocked.down).for_each(|node| out.put_u32(node.0));
+    for node in blocked.voters.iter().chain(&blocked.down) {
+        out.put_u32(node.0);
+    }
 }
 
 /// Decodes a sequence of u32 node ids.
 pub fn read_node_ids(bytes: &[u8]) -> Option<Vec<NodeId>> {
-    let (mut from, mut ids) = (Reader::new(bytes), Vec::new());
+    let mut from = Reader::new(bytes);
+    let mut ids = Vec::new();
     while !from.is_empty() {
         ids.push(NodeId(from.u32().ok()?));
     }

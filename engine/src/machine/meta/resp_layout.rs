@@ -62,6 +62,7 @@ impl Meta {
         if self.resp_layout.is_settled() {
             return Ok(());
         }
+
         let wanted = self.resp_layout.wanted;
         let text = format!(
             "a split must wait until the Redis databases are converted. Follow that with tercet cluster resp-layout {wanted}"
@@ -77,6 +78,7 @@ impl Meta {
     ) -> Result<bool, Refusal> {
         let overtaken =
             || Err(Refusal::new(Code::VersionMismatch, "the conversion is at another step".into()));
+
         match *change {
             Change::RespLayout(_) | Change::RespEpoch(_) | Change::RespRefusal(_)
                 if self.level < Level::LAYOUTS =>
@@ -92,7 +94,8 @@ impl Meta {
                 if wanted != state.wanted {
                     self.check_not_splitting("a change of resp-layout")?;
                 }
-                (state.wanted, state.refusal) = (wanted, String::new());
+                state.wanted = wanted;
+                state.refusal = String::new();
             }
             Change::RespEpoch(epoch) if epoch == state.epoch => {}
             // A server that has missed the withdrawal of a request must not begin the conversion.
@@ -101,12 +104,14 @@ impl Meta {
             }
             Change::RespRefusal(ref why) if state.epoch.is_serving() => {
                 if !state.is_settled() {
-                    (state.wanted, state.refusal) = (state.epoch.layout(), why.clone());
+                    state.wanted = state.epoch.layout();
+                    state.refusal = why.clone();
                 }
             }
             Change::RespEpoch(_) | Change::RespRefusal(_) => return overtaken(),
             _ => return Ok(false),
         }
+
         Ok(true)
     }
 }

@@ -39,6 +39,7 @@ impl OutboxRow {
             OutboxRow::Message(group, number, _) => (MESSAGE, group, number),
             OutboxRow::Accepted(group, last) => (ACCEPTED, group, last),
         };
+
         out.push(tag);
         out.put_u32(group.0);
         out.put_u64(*number);
@@ -74,24 +75,33 @@ impl Outbox {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        while let Some(next) = self.walk.as_mut().and_then(VecDeque::pop_front) {
+        while let Some(rows) = &mut self.walk
+            && let Some(next) = rows.pop_front()
+        {
             let at = begin_row(out);
             next.put(out);
             end_row(out, at);
-            if !slice.spend(1, out.len() - at) {
+
+            let may_continue = slice.spend(1, out.len() - at);
+            if !may_continue {
                 return SliceProgress::More;
             }
         }
+
         self.walk = None;
         SliceProgress::Done
     }
 
     pub(in crate::machine) fn read(&mut self, from: &mut RowReader<'_>) -> Result<Part, Corrupt> {
-        let (tag, group, number) = (from.u8()?, GroupId(from.u32()?), from.u64()?);
-        let again = match tag {
+        let tag = from.u8()?;
+        let group = GroupId(from.u32()?);
+        let number = from.u64()?;
+
+        let is_duplicate = match tag {
             SENT => {
                 let sent: &mut Sent = self.sent.entry(group).or_default();
-                core::mem::replace(&mut sent.last, number) != 0
+                let before = core::mem::replace(&mut sent.last, number);
+                before != 0
             }
             MESSAGE => {
                 let message = from.bytes()?;
@@ -103,17 +113,16 @@ impl Outbox {
             ACCEPTED => self.accepted.insert(group, number).is_some(),
             _ => return Err(Corrupt::Malformed),
         };
-        if again { Err(Corrupt::Malformed) } else { Ok(Part::Last) }
+
+        if is_duplicate { Err(Corrupt::Malformed) } else { Ok(Part::Last) }
     }
 
     /// Checks, after all rows are loaded, that the sequence numbers have no gap.
     pub(in crate::machine) fn check_read(&mut self) -> Result<SliceProgress, Corrupt> {
         let whole = self.sent.values().all(|sent| {
-            let first = sent.waiting.first_key_value().map(|(number, _)| *number);
-            let last = sent.waiting.last_key_value().map(|(number, _)| *number);
-            let ends = last.is_none_or(|last| last == sent.last);
-            ends && first
-                .is_none_or(|first| first > 0 && sent.last - first + 1 == sent.waiting.len() as u64)
+            let Some((&first, _)) = sent.waiting.first_key_value() else { return true };
+            let Some((&last, _)) = sent.waiting.last_key_value() else { return true };
+            last == sent.last && first > 0 && last - first + 1 == sent.waiting.len() as u64
         });
         if whole { Ok(SliceProgress::Done) } else { Err(Corrupt::Malformed) }
     }
@@ -126,7 +135,9 @@ impl Outbox {
                 Some((_, message)) => _ = charge_freed_row(message.len() as u64, slice),
                 None => _ = sent.remove(),
             }
-            if !slice.spend(1, 0) {
+
+            let may_continue = slice.spend(1, 0);
+            if !may_continue {
                 return false;
             }
         }

@@ -19,7 +19,8 @@ impl Outbox {
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, level: Level, children: usize) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for sent in self.sent.values() {
             let first = sent.last + 1 - sent.waiting.len() as u64;
             assert!(sent.waiting.keys().copied().eq(first..=sent.last), "no number is left out");
@@ -27,12 +28,14 @@ impl Outbox {
             bytes += sent.waiting.values().map(|message| message.len()).sum::<usize>();
         }
         assert_eq!((count, bytes), (self.count, self.bytes), "waiting messages are counted");
+
         let forwarded = children * OUTBOX_BATCH_MAX;
         assert!(count <= OUTBOX_MESSAGES_MAX + forwarded, "the outbox is bounded");
         assert!(
             bytes <= OUTBOX_BYTES_MAX + forwarded * OUTBOX_MESSAGE_BYTES_MAX,
             "the outbox is bounded"
         );
+
         let none = self.sent.is_empty() && self.accepted.is_empty();
         assert!(none || level >= Level::OUTBOX, "the outbox is empty below its level");
     }

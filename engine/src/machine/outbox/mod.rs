@@ -140,7 +140,10 @@ impl Outbox {
     /// Each destination shard that has unacknowledged messages, with the sequence number of its
     /// first such message.
     pub(super) fn waiting(&self) -> impl Iterator<Item = (GroupId, u64)> {
-        self.sent.iter().filter_map(|(to, sent)| Some((*to, *sent.waiting.first_key_value()?.0)))
+        self.sent.iter().filter_map(|(to, sent)| {
+            let (first, _) = sent.waiting.first_key_value()?;
+            Some((*to, *first))
+        })
     }
 
     /// The unacknowledged messages for shard `to`, in order.

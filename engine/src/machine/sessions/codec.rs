@@ -67,6 +67,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn put_head(&self, out: &mut Vec<u8>) {
         out.put_u64(self.clock.0);
         out.put_u64(self.issued);
+
         if self.level >= Level::NEAR_CACHES {
             out.put_u64(self.near_cache_lease_until.0);
         }
@@ -94,6 +95,7 @@ impl SessionRegistry {
     ) -> Result<(), Corrupt> {
         self.clock = from.time()?;
         self.issued = from.u64()?;
+
         if from.version >= VERSION_COPIES {
             self.near_cache_lease_until = from.time()?;
         }
@@ -125,7 +127,8 @@ impl SessionRegistry {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        let (level, waiters) = (self.sessions.walk_level, &self.waiters);
+        let level = self.sessions.walk_level;
+        let waiters = &self.waiters;
         walk(&mut self.sessions.table, slice, out, |table, owed, out| {
             put_owed(out, owed, |out| {
                 put_session(out, owed.slot, &table[owed.slot], waiters, level)
@@ -138,7 +141,8 @@ impl SessionRegistry {
     #[inline]
     pub(in crate::machine) fn save_session(&mut self, slot: u32) {
         if self.sessions.table.owes(slot) {
-            let (level, waiters) = (self.sessions.walk_level, &self.waiters);
+            let level = self.sessions.walk_level;
+            let waiters = &self.waiters;
             let session = &self.sessions.table[slot];
             let bytes = saved_row(|out| put_session(out, slot, session, waiters, level));
             self.sessions.table.save(slot, bytes);
@@ -149,19 +153,16 @@ impl SessionRegistry {
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (id, number, ttl_ms) = (from.session()?, from.u64()?, from.u32()?);
-        let flags = if from.version < VERSION_ENDED { 0 } else { from.u8()? };
-        let state = if flags & 1 == 0 { SessionState::Live } else { SessionState::Ended };
-        let lease = match flags & !1 {
-            0 => None,
-            2 => Some(Lease::Plain),
-            4 => Some(Lease::Keyed),
-            _ => return Err(Corrupt::Malformed),
-        };
+        let id = from.session()?;
+        let number = from.u64()?;
+        let ttl_ms = from.u32()?;
+        let (state, lease) = read_state(from)?;
         let principal = read_principal(from)?;
         let deadline = from.time()?;
         let window = Window { answered_below: from.u64()?, ..Window::default() };
-        let (mut separate_below, mut taken) = (0, Vec::new());
+
+        let mut separate_below = 0;
+        let mut taken = Vec::new();
         if from.version > VERSION_TRANSACTIONS {
             separate_below = from.u64()?;
             for _ in 0..from.u32()? {
@@ -170,6 +171,7 @@ impl SessionRegistry {
         }
         let separate = Window { answered_below: separate_below, ..Window::default() };
         let separate = (separate_below > 0).then(|| separate.into());
+
         let row = Session {
             state,
             lease,
@@ -180,6 +182,7 @@ impl SessionRegistry {
             ..Session::new(id, number, ttl_ms, deadline)
         };
         let slot = self.sessions.table.insert(row);
+
         let timer = match state {
             SessionState::Live => Timer::SessionEnd(slot),
             SessionState::Ended => Timer::SessionForget(slot),
@@ -187,6 +190,16 @@ impl SessionRegistry {
         self.sessions.ended_count += usize::from(state == SessionState::Ended && lease.is_none());
         self.sessions.leases += usize::from(lease.is_some());
         self.timers.arm(deadline, number, timer);
+
+        self.read_calls(from, slot)?;
+        if from.version >= VERSION_GATEWAYS {
+            self.read_proxied_waits(from, slot)?;
+        }
+        Ok(Part::Last)
+    }
+
+    /// Reads a session's calls. Waiting calls are set aside for `take_read_wait`.
+    fn read_calls(&mut self, from: &mut RowReader<'_>, slot: u32) -> Result<(), Corrupt> {
         for _ in 0..from.u32()? {
             let sequence = from.u64()?;
             match read_call(from, slot, sequence)? {
@@ -196,14 +209,19 @@ impl SessionRegistry {
                 Call::Waits { ticket, wait } => _ = self.waiters.read.insert(ticket, wait),
             }
         }
-        for _ in 0..if from.version < VERSION_GATEWAYS { 0 } else { from.u32()? } {
+        Ok(())
+    }
+
+    /// Reads the waits that gateways began for a session, and sets them aside for `take_read_wait`.
+    fn read_proxied_waits(&mut self, from: &mut RowReader<'_>, slot: u32) -> Result<(), Corrupt> {
+        for _ in 0..from.u32()? {
             let Call::Waits { ticket, wait } = read_call(from, slot, 0)? else {
                 return Err(Corrupt::Malformed);
             };
             let proxy = Some(Box::new(read_proxy(from)?));
             self.waiters.read.insert(ticket, Wait { sequence: ticket, proxy, ..wait });
         }
-        Ok(Part::Last)
+        Ok(())
     }
 
     /// Finishes loading a wait from a snapshot. If a gateway's call is attached to the wait, the
@@ -230,12 +248,16 @@ impl SessionRegistry {
         ticket: u64,
         wait: Wait,
     ) {
-        let (session, sequence) = (wait.session, wait.sequence);
+        let session = wait.session;
+        let sequence = wait.sequence;
         let slot = self.link_wait(waitlist, resource, ticket, wait);
         self.note_if_ended(session);
+
         let Some(proxy) = &self.waiters.rows[slot].wait.proxy else {
-            return self.remember(session, sequence, CallState::Waiting(slot));
+            self.remember(session, sequence, CallState::Waiting(slot));
+            return;
         };
+
         self.waiters.proxied.insert((session, proxy.key), slot);
         if let Some(Caller { session, sequence, .. }) = proxy.caller {
             self.list_with_caller(slot, session);
@@ -277,9 +299,11 @@ pub(super) fn put_session(
     if level >= Level::BOUNDED_WORK {
         out.put_u8(session.state as u8 | session.lease.map_or(0, |lease| lease as u8));
     }
+
     put_principal(out, session.principal, level);
     out.put_u64(session.deadline.0);
     out.put_u64(session.window.answered_below);
+
     let separate = session.separate.as_deref();
     if level >= Level::EXTENDED_LOCKS {
         out.put_u64(separate.map_or(0, |separate| separate.answered_below));
@@ -289,11 +313,16 @@ pub(super) fn put_session(
             put_bytes(out, reason);
         }
     }
-    let calls = session.window.calls.iter().chain(separate.into_iter().flat_map(|it| &it.calls));
+
     // If this session is a gateway's, skip the waiting calls that it makes for other sessions or
     // leases. Each of those waits is written in the row of the session or lease that it is for.
-    let is_proxied = |call_state: &CallState| matches!(call_state, CallState::Waiting(it) if waiters.rows[*it].wait.proxy.is_some());
+    let is_proxied = |call_state: &CallState| match call_state {
+        CallState::Waiting(waiter) => waiters.rows[*waiter].wait.proxy.is_some(),
+        CallState::Outcome(_) => false,
+    };
+    let calls = session.window.calls.iter().chain(separate.into_iter().flat_map(|it| &it.calls));
     let calls = calls.filter(|(_, call_state)| !is_proxied(call_state));
+
     put_count(out, calls.clone().count());
     for (sequence, call_state) in calls {
         out.put_u64(*sequence);
@@ -302,6 +331,7 @@ pub(super) fn put_session(
             CallState::Waiting(waiter) => put_waiter(out, &waiters.rows[*waiter], level),
         }
     }
+
     if level >= Level::GATEWAYS {
         put_count(out, waiters.proxied_of(slot).count());
         for waiter in waiters.proxied_of(slot) {
@@ -309,6 +339,20 @@ pub(super) fn put_session(
             put_proxy(out, waiter.wait.proxy.as_ref().expect("only proxied waits are listed"));
         }
     }
+}
+
+/// Reads the byte that encodes a session's state and its kind of lease.
+fn read_state(from: &mut RowReader<'_>) -> Result<(SessionState, Option<Lease>), Corrupt> {
+    let flags = if from.version < VERSION_ENDED { 0 } else { from.u8()? };
+
+    let state = if flags & 1 == 0 { SessionState::Live } else { SessionState::Ended };
+    let lease = match flags & !1 {
+        0 => None,
+        2 => Some(Lease::Plain),
+        4 => Some(Lease::Keyed),
+        _ => return Err(Corrupt::Malformed),
+    };
+    Ok((state, lease))
 }
 
 pub(super) fn put_principal(out: &mut Vec<u8>, principal: PrincipalId, level: Level) {
@@ -331,9 +375,14 @@ fn put_proxy(out: &mut Vec<u8>, proxy: &Proxy) {
 }
 
 fn read_proxy(from: &mut RowReader<'_>) -> Result<Proxy, Corrupt> {
-    let (key, is_recorded, keep_ms) = (from.session()?.0, from.row()?, from.u32()?);
-    let (id, sequence) = (from.session()?, from.u64()?);
+    let key = from.session()?.0;
+    let is_recorded = from.row()?;
+    let keep_ms = from.u32()?;
+
+    let id = from.session()?;
+    let sequence = from.u64()?;
     let caller = (sequence > 0).then_some(Caller { id, session: NIL, sequence });
+
     Ok(Proxy { key, is_recorded, keep_ms, caller })
 }
 
@@ -346,6 +395,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
         WaitRequest::Pop { .. } => 4,
         WaitRequest::Receive(_) => 9,
     });
+
     out.put_u64(waiter.ticket);
     out.put_u64(waiter.wait.deadline.0);
     put_bytes(out, &waiter.wait.name);
@@ -353,6 +403,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
         out.put_u64(waiter.wait.since.0);
         put_bytes(out, &waiter.wait.note);
     }
+
     match waiter.wait.ask {
         WaitRequest::Lock { claim, transaction } => {
             out.put_u8(claim.mode as u8);
@@ -396,7 +447,9 @@ pub(super) fn put_outcome(out: &mut Vec<u8>, outcome: &Outcome) {
         Outcome::Deliveries(rows) | Outcome::Receipts(rows) => {
             out.put_u8(if matches!(outcome, Outcome::Deliveries(_)) { 10 } else { 11 });
             put_count(out, rows.iter().len() * Receipt::BYTES);
-            rows.iter().for_each(|row| row.write(out));
+            for row in rows.iter() {
+                row.write(out);
+            }
         }
         Outcome::Refused { code, detail } => {
             out.put_u8(if detail.is_some() { 5 } else { 2 });
@@ -431,9 +484,11 @@ fn read_receipts(from: &mut RowReader<'_>) -> Result<Vec<Receipt>, Corrupt> {
 }
 
 fn read_receive_options(from: &mut RowReader<'_>) -> Result<ReceiveOptions, Corrupt> {
-    let (visibility_ms, most) = (from.u32()?, from.u16()?);
+    let visibility_ms = from.u32()?;
+    let most = from.u16()?;
     let choices = SubQueue::from_number(from.u8()?).zip(Fill::from_number(from.u8()?));
     let (side, fill) = choices.ok_or(Corrupt::Malformed)?;
+
     Ok(ReceiveOptions {
         visibility_ms,
         most,
@@ -459,46 +514,63 @@ pub(super) fn read_outcome(from: &mut RowReader<'_>) -> Result<Outcome, Corrupt>
 }
 
 fn read_call(from: &mut RowReader<'_>, session: u32, sequence: u64) -> Result<Call, Corrupt> {
-    Ok(Call::Done(match from.u8()? {
+    let outcome = match from.u8()? {
         0 => Outcome::Done { token: from.u64()? },
         1 => Outcome::Delivered { id: from.u64()?, delivery: from.u32()? },
         2 => Outcome::refused(read_code(from)?),
         5 => {
-            let (code, detail) = (read_code(from)?, Detail::decode(from.bytes()?));
+            let code = read_code(from)?;
+            let detail = Detail::decode(from.bytes()?);
             let detail = detail.map_err(|_| Corrupt::Malformed)?.ok_or(Corrupt::Malformed)?;
             Outcome::Refused { code, detail: Some(Box::new(detail.into_owned())) }
         }
         10 => Outcome::Deliveries(read_receipts(from)?[..].into()),
         11 => Outcome::Receipts(read_receipts(from)?[..].into()),
         tag @ (3 | 4 | 6..=9) => {
-            let (ticket, deadline) = (from.u64()?, from.time()?);
-            let name = from.bytes()?.into();
-            let (since, note) = match from.version > VERSION_TRANSACTIONS {
-                true => (from.time()?, from.bytes()?),
-                false => (Elapsed::ZERO, &[][..]),
-            };
-            let note = note.into();
-            let ask = match tag {
-                4 => WaitRequest::Pop { visibility_ms: from.u32()? },
-                9 => WaitRequest::Receive(read_receive_options(from)?),
-                7 => WaitRequest::Upgrade { transaction: Transaction::read(from)? },
-                _ => {
-                    let mode = LockMode::from_number(from.u8()?).ok_or(Corrupt::Malformed)?;
-                    let lease_ms = from.u32()?;
-                    let none = || Ok(Transaction::NONE);
-                    let transaction = if tag == 3 { none() } else { Transaction::read(from) };
-                    let transaction = transaction?;
-                    let more = if tag == 8 { (from.u32()?, from.u32()?) } else { (0, 0) };
-                    let (hold_min_ms, weight) = more;
-                    let claim = Claim { mode, lease_ms, hold_min_ms, weight };
-                    WaitRequest::Lock { claim, transaction }
-                }
-            };
-            return Ok(Call::Waits {
-                ticket,
-                wait: Wait { session, sequence, deadline, ask, name, note, since, proxy: None },
-            });
+            return read_waiting_call(from, tag, session, sequence);
         }
         _ => return Err(Corrupt::Malformed),
-    }))
+    };
+
+    Ok(Call::Done(outcome))
+}
+
+/// Reads the rest of a call whose `tag` says that it is waiting.
+fn read_waiting_call(
+    from: &mut RowReader<'_>,
+    tag: u8,
+    session: u32,
+    sequence: u64,
+) -> Result<Call, Corrupt> {
+    let ticket = from.u64()?;
+    let deadline = from.time()?;
+    let name = from.bytes()?.into();
+
+    let has_details = from.version > VERSION_TRANSACTIONS;
+    let since = if has_details { from.time()? } else { Elapsed::ZERO };
+    let note = if has_details { from.bytes()? } else { &[] };
+    let note = note.into();
+
+    let ask = match tag {
+        4 => WaitRequest::Pop { visibility_ms: from.u32()? },
+        9 => WaitRequest::Receive(read_receive_options(from)?),
+        7 => WaitRequest::Upgrade { transaction: Transaction::read(from)? },
+        _ => read_lock_request(from, tag)?,
+    };
+
+    let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
+    Ok(Call::Waits { ticket, wait })
+}
+
+/// Reads a waiting acquire. Tag 3 has the mode and the lease, tag 6 adds the transaction, and tag 8
+/// adds the minimum hold time and the permits too.
+fn read_lock_request(from: &mut RowReader<'_>, tag: u8) -> Result<WaitRequest, Corrupt> {
+    let mode = LockMode::from_number(from.u8()?).ok_or(Corrupt::Malformed)?;
+    let lease_ms = from.u32()?;
+    let transaction = if tag == 3 { Transaction::NONE } else { Transaction::read(from)? };
+    let hold_min_ms = if tag == 8 { from.u32()? } else { 0 };
+    let weight = if tag == 8 { from.u32()? } else { 0 };
+
+    let claim = Claim { mode, lease_ms, hold_min_ms, weight };
+    Ok(WaitRequest::Lock { claim, transaction })
 }

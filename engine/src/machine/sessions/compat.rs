@@ -26,13 +26,16 @@ impl EndedIds {
     }
 
     fn remember(&mut self, id: SessionId) {
-        if !self.set.insert(id) {
+        let is_new = self.set.insert(id);
+        if !is_new {
             return;
         }
+
         if self.order.len() == SESSIONS_ENDED_MAX {
             let forgotten = self.order.pop_front().expect("the limit is above zero");
             self.set.remove(&forgotten);
         }
+
         self.order.push_back(id);
         assert!(self.order.len() == self.set.len(), "an id is remembered once");
     }
@@ -50,9 +53,11 @@ impl SessionRegistry {
     #[cold]
     pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
         assert!(self.level < Level::BOUNDED_WORK, "at newer levels an ended session keeps its row");
+
         let session = self.sessions.table.remove(slot);
         assert!(session.owned.is_empty(), "an ended session has nothing");
         assert!(session.waits == 0, "an ended session waits for nothing");
+
         self.timers.disarm_session(session.deadline, session.number);
         self.sessions.ended.remember(session.id);
     }
@@ -62,9 +67,11 @@ impl SessionRegistry {
     #[cold]
     pub(super) fn remember_by_time(&mut self) {
         for id in core::mem::take(&mut self.sessions.ended).order {
-            let (number, deadline) = (self.issue(), retention_deadline(self.clock));
+            let number = self.issue();
+            let deadline = retention_deadline(self.clock);
             let ended = SessionState::Ended;
             let row = Session { state: ended, ..Session::new(id, number, 0, deadline) };
+
             let slot = self.sessions.table.insert(row);
             self.sessions.ended_count += 1;
             self.timers.arm(deadline, number, Timer::SessionForget(slot));
@@ -75,7 +82,9 @@ impl SessionRegistry {
     /// have no such ids.
     #[cold]
     pub(in crate::machine) fn put_ended(&self, out: &mut Vec<u8>) {
-        self.sessions.ended.order.iter().for_each(|id| out.put(&id.0));
+        for id in &self.sessions.ended.order {
+            out.put(&id.0);
+        }
     }
 
     /// Reads the id of one ended session from a snapshot's header.

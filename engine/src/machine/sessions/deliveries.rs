@@ -26,14 +26,17 @@ impl SessionRegistry {
         is_in_flight: impl Fn(Receipt) -> bool,
     ) {
         let Some(window) = &mut self.sessions.table.row_mut(session).separate else { return };
+
         let mut age = FIRST_CHECK_AGE;
         while let Some(at) = window.calls.len().checked_sub(age) {
-            if let CallState::Outcome(Outcome::Deliveries(rows)) = &mut window.calls[at].1
+            let (_, call_state) = &mut window.calls[at];
+            if let CallState::Outcome(Outcome::Deliveries(rows)) = call_state
                 && rows.is_listed()
                 && !rows.iter().any(&is_in_flight)
             {
                 *rows = [][..].into();
             }
+
             age *= 2;
         }
     }

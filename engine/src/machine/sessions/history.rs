@@ -141,6 +141,7 @@ impl LockHistory {
             self.rows = alloc::vec![HistoryRow::NOTHING; LOCK_HISTORY_RINGS * LOCK_HISTORY_ROWS];
         }
         assert!(now >= self.begun, "rows are written in time order");
+
         let ring = ring_of(lock);
         let at = ring * LOCK_HISTORY_ROWS + place(self.written[ring]);
         self.written[ring] += 1;
@@ -169,18 +170,51 @@ impl LockHistory {
         }
     }
 
+    /// Encodes the rows of a report. Only `HistoryReport::Lock` uses `lock`, the hash of a name.
+    fn report(&self, report: HistoryReport, lock: u64, now: Elapsed) -> Vec<u8> {
+        let mut rows = Vec::new();
+        match report {
+            HistoryReport::Lock => {
+                for row in self.ring(ring_of(lock)).filter(|row| row.lock == lock) {
+                    row.as_wire(now).write(&mut rows);
+                }
+            }
+            HistoryReport::Busiest => {
+                for busy in &self.busiest(now) {
+                    busy.write(&mut rows);
+                }
+            }
+            HistoryReport::Deadlocks => {
+                for (at, cycle) in self.deadlocks.iter().rev() {
+                    let ended_ms = millis_since(*at, now);
+                    Deadlock { ended_ms, circle: cycle.clone() }.write(&mut rows);
+                }
+            }
+            HistoryReport::Taken => {
+                for revocation in self.taken.iter().rev() {
+                    revocation.as_wire(now).write(&mut rows);
+                }
+            }
+        }
+        rows
+    }
+
     /// The locks with the highest rate of grants and waits in the recorded history.
     fn busiest(&self, now: Elapsed) -> Vec<Activity<'_>> {
         let mut all = Vec::new();
         for ring in 0..LOCK_HISTORY_RINGS {
             let within_ms = millis_since(self.complete_since(ring), now);
+
+            // All rows of a lock are in one ring. `locks[i]` is the hash of the lock that
+            // `all[first + i]` describes.
             let first = all.len();
             let mut locks: Vec<u64> = Vec::new();
             for row in self.ring(ring) {
                 let known = locks.iter().position(|lock| *lock == row.lock);
                 let at = known.unwrap_or(locks.len());
                 if known.is_none() {
-                    let (name, is_cut) = (row.name.get(), u8::from(row.name.is_cut()));
+                    let name = row.name.get();
+                    let is_cut = u8::from(row.name.is_cut());
                     locks.push(row.lock);
                     all.push(Activity {
                         grants: 0,
@@ -191,6 +225,7 @@ impl LockHistory {
                         name,
                     });
                 }
+
                 let busy = &mut all[first + at];
                 if row.end.is_of_wait() {
                     busy.waits += 1;
@@ -200,6 +235,7 @@ impl LockHistory {
                 }
             }
         }
+
         let rate = |it: &Activity<'_>| u64::from(it.grants + it.waits) * 1_000_000 / it.within_ms;
         all.sort_by_key(|busy| core::cmp::Reverse((rate(busy), busy.name)));
         all.truncate(LOCK_BUSY_SHOWN_MAX);
@@ -241,27 +277,52 @@ impl HistoryRow {
     }
 }
 
+impl Revocation {
+    fn as_wire(&self, now: Elapsed) -> history::Revocation<'_> {
+        history::Revocation {
+            ended_ms: millis_since(self.at, now),
+            fence: self.fence,
+            owner: self.from.map_or(0, |session| detail::owner(session.0)),
+            by: detail::owner(self.by.0),
+            name: &self.name,
+            reason: &self.reason,
+        }
+    }
+}
+
 impl SessionRegistry {
     /// Records a finished grant or wait.
     #[inline(never)]
-    pub(in crate::machine) fn record_history(&mut self, it: &HistoryEvent<'_>) {
-        assert!(it.since <= self.clock, "a grant or wait starts before it ends");
-        if self.is_foreign_row(it.lock) {
+    pub(in crate::machine) fn record_history(&mut self, event: &HistoryEvent<'_>) {
+        assert!(event.since <= self.clock, "a grant or wait starts before it ends");
+        if self.is_foreign_row(event.lock) {
             return;
         }
-        let (session, until) = (self.session_id(it.owner.session), self.clock);
-        let lock =
-            it.probe.as_ref().map_or_else(|| self.history.lock(it.lock), |probe| probe.number());
-        let all =
-            if it.end.is_of_wait() { &mut self.history.waited } else { &mut self.history.held };
-        all.add(it.since, until);
+
+        let session = self.session_id(event.owner.session);
+        let until = self.clock;
+        let lock = match &event.probe {
+            Some(probe) => probe.number(),
+            None => self.history.lock(event.lock),
+        };
+
+        let totals =
+            if event.end.is_of_wait() { &mut self.history.waited } else { &mut self.history.held };
+        totals.add(event.since, until);
+
         // Update the row in place, because it is large and every release writes one.
         let row = self.history.next_row(lock, until);
-        (row.lock, row.since, row.until, row.session) = (lock, it.since, until, session);
-        (row.transaction, row.number) = (it.owner.transaction.id, it.number);
-        (row.weight, row.mode, row.end) = (it.weight, it.mode, it.end);
-        row.name.set(it.lock);
-        row.note.set(it.note);
+        row.lock = lock;
+        row.since = event.since;
+        row.until = until;
+        row.session = session;
+        row.transaction = event.owner.transaction.id;
+        row.number = event.number;
+        row.weight = event.weight;
+        row.mode = event.mode;
+        row.end = event.end;
+        row.name.set(event.lock);
+        row.note.set(event.note);
     }
 
     /// Duration statistics of finished grants and of finished waits, since this replica started.
@@ -272,23 +333,24 @@ impl SessionRegistry {
     /// Records a finished wait, if it was for a lock.
     pub(super) fn note_waited(&mut self, number: u64, wait: &Wait, outcome: &Outcome) {
         let Some(owner) = wait.ask.owner(wait.session) else { return };
+
         let (mode, weight) = match wait.ask {
             WaitRequest::Lock { claim, .. } => (claim.mode, claim.weight),
             WaitRequest::Upgrade { .. } | WaitRequest::Pop { .. } | WaitRequest::Receive(_) => {
                 (LockMode::Exclusive, 0)
             }
         };
-        let (lock, note, since, end) = (&wait.name, &wait.note, wait.since, end_of(outcome));
+
         self.record_history(&HistoryEvent {
-            lock,
+            lock: &wait.name,
             probe: None,
             owner,
             number,
-            since,
+            since: wait.since,
             mode,
             weight,
-            end,
-            note,
+            end: end_of(outcome),
+            note: &wait.note,
         });
     }
 
@@ -308,9 +370,15 @@ impl SessionRegistry {
         reason: &[u8],
     ) {
         assert!(fence <= self.issued, "a fence was issued");
-        let (from, by) = (from.map(|from| self.session_id(from)), self.session_id(by));
-        let (at, name, reason) = (self.clock, name.into(), reason.into());
-        let taken = Revocation { at, fence, from, by, name, reason };
+
+        let taken = Revocation {
+            at: self.clock,
+            fence,
+            from: from.map(|from| self.session_id(from)),
+            by: self.session_id(by),
+            name: name.into(),
+            reason: reason.into(),
+        };
         push_bounded(&mut self.history.taken, taken, LOCK_HISTORY_REVOCATIONS_MAX);
     }
 
@@ -320,42 +388,26 @@ impl SessionRegistry {
         asked: &LockJournal<'_>,
         now: Elapsed,
     ) -> View<'static> {
-        let (history, mut rows) = (&self.history, Vec::new());
+        let history = &self.history;
         let lock = history.lock(asked.lock);
-        match asked.told {
-            HistoryReport::Lock => {
-                let of_lock = history.ring(ring_of(lock)).filter(|row| row.lock == lock);
-                of_lock.for_each(|row| row.as_wire(now).write(&mut rows));
-            }
-            HistoryReport::Busiest => {
-                history.busiest(now).iter().for_each(|busy| busy.write(&mut rows))
-            }
-            HistoryReport::Deadlocks => history.deadlocks.iter().rev().for_each(|(at, cycle)| {
-                let (ended_ms, cycle) = (millis_since(*at, now), cycle.clone());
-                Deadlock { ended_ms, circle: cycle }.write(&mut rows);
-            }),
-            HistoryReport::Taken => history.taken.iter().rev().for_each(|it| {
-                let (ended_ms, fence) = (millis_since(it.at, now), it.fence);
-                let [owner, by] = [it.from, Some(it.by)]
-                    .map(|it| it.map_or(0, |session| detail::owner(session.0)));
-                let (name, reason) = (&it.name[..], &it.reason[..]);
-                history::Revocation { ended_ms, fence, owner, by, name, reason }.write(&mut rows);
-            }),
-        }
+        let rows = history.report(asked.told, lock, now);
+        assert!(rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
+
         // Find how far back the report reaches. A full ring buffer covers only the time since its
         // oldest row.
         let since = match asked.told {
             HistoryReport::Lock => history.complete_since(ring_of(lock)),
             HistoryReport::Deadlocks if history.deadlocks.len() == LOCK_HISTORY_DEADLOCKS_MAX => {
-                history.deadlocks[0].0
+                let (oldest_at, _) = history.deadlocks[0];
+                oldest_at
             }
             HistoryReport::Taken if history.taken.len() == LOCK_HISTORY_REVOCATIONS_MAX => {
                 history.taken[0].at
             }
             _ => history.begun,
         };
-        assert!(rows.len() <= LOCK_LIST_BYTES_MAX, "the reply is bounded");
         let reaches_ms = if history.rows.is_empty() { 0 } else { millis_since(since, now) };
+
         let mut body = Vec::new();
         LockPast { told: asked.told, reaches_ms, rows: &rows }.encode(&mut body);
         View::Answer { kind: LockPast::KIND, body }

@@ -60,7 +60,10 @@ impl Holdings {
         match object {
             Owned::Grant(slot) => self.insert_slot(number, pack(slot, 0)),
             Owned::Waiter(slot) => self.insert_slot(number, pack(slot, WAITER)),
-            Owned::Message => assert!(self.messages.insert((), number), "a message is owned once"),
+            Owned::Message => {
+                let is_new = self.messages.insert((), number);
+                assert!(is_new, "a message is owned once");
+            }
         }
     }
 
@@ -85,13 +88,9 @@ impl Holdings {
     }
 
     pub(super) fn get(&self, number: u64) -> Option<Owned> {
+        let packed = self.newer.get(&number).or_else(|| self.older.get(&number));
         let message = || self.messages.contains((), number).then_some(Owned::Message);
-        self.newer
-            .get(&number)
-            .or_else(|| self.older.get(&number))
-            .copied()
-            .map(unpack)
-            .or_else(message)
+        packed.copied().map(unpack).or_else(message)
     }
 
     /// Returns the owned object with the lowest fence, ticket or message id.
@@ -107,6 +106,7 @@ impl Holdings {
         let later = (Bound::Excluded(number), Bound::Unbounded);
         let slots = self.older.range(later).take(most).chain(self.newer.range(later));
         let mut found: Vec<_> = slots.map(|(number, it)| (*number, unpack(*it))).collect();
+
         found.sort_unstable_by_key(|(number, _)| *number);
         found.truncate(most);
         found

@@ -119,23 +119,35 @@ fn table_of(hash: u64) -> usize {
 
 impl Records {
     pub(super) fn new(secret: Secret) -> Records {
-        let (batches, newest) = (Table::new(secret), BTreeMap::new());
-        Records { batches, newest, index: Vec::new(), len: 0, secret }
+        Records {
+            batches: Table::new(secret),
+            newest: BTreeMap::new(),
+            index: Vec::new(),
+            len: 0,
+            secret,
+        }
     }
 
     /// The location of the principal's record for a key, or else of the anonymous principal's
     /// record.
     fn find(&self, principal: PrincipalId, key: &Key) -> Option<u32> {
-        let hash = (!self.index.is_empty()).then(|| self.secret.hash(key))?;
+        if self.index.is_empty() {
+            return None;
+        }
+
+        let hash = self.secret.hash(key);
         let find = |principal| {
-            let is_it = |place: &u32| {
+            let is_match = |place: &u32| {
                 record_at(&self.batches, *place).key == *key
                     && self.batches[place / BATCH_RECORDS].principal == principal
             };
-            self.index[table_of(hash)].find(hash, is_it).copied()
+            self.index[table_of(hash)].find(hash, is_match).copied()
         };
-        let is_named = principal != PrincipalId::ANONYMOUS;
-        find(principal).or_else(|| is_named.then(|| find(PrincipalId::ANONYMOUS))?)
+
+        match find(principal) {
+            None if principal != PrincipalId::ANONYMOUS => find(PrincipalId::ANONYMOUS),
+            found => found,
+        }
     }
 
     fn push(&mut self, slot: u32, key: Key, outcome: &Outcome) {
@@ -149,11 +161,12 @@ impl Records {
                 Record { key, is_other: true, value: others.len() as u64 - 1 }
             }
         });
+
         let Records { batches, index, secret, len, .. } = self;
         index.resize_with(INDEX_TABLES, HashTable::new);
         let hash = secret.hash(&key);
-        index[table_of(hash)]
-            .insert_unique(hash, place, |it| secret.hash(&record_at(batches, *it).key));
+        let rehash = |place: &u32| secret.hash(&record_at(batches, *place).key);
+        index[table_of(hash)].insert_unique(hash, place, rehash);
         *len += 1;
     }
 
@@ -174,8 +187,8 @@ impl SessionRegistry {
         principal: PrincipalId,
         key: [u8; 16],
     ) -> Option<Outcome> {
-        let (place, batches) =
-            (self.records.find(principal, &array_at(&key, 0))?, &self.records.batches);
+        let place = self.records.find(principal, &array_at(&key, 0))?;
+        let batches = &self.records.batches;
         Some(batches[place / BATCH_RECORDS].outcome(record_at(batches, place)))
     }
 
@@ -215,6 +228,8 @@ impl SessionRegistry {
         if self.records.find(principal, &key).is_some() {
             return;
         }
+
+        // A batch is dropped as a whole, so it accepts the record only if it will last long enough.
         let until = self.clock + millis(IDEMPOTENCY_MS);
         let is_open =
             |batch: &Batch| batch.records.len() < BATCH_RECORDS as usize && batch.deadline >= until;
@@ -226,18 +241,21 @@ impl SessionRegistry {
                 self.add_batch(number, until + millis(BATCH_OPEN_MS), principal)
             }
         };
+
         self.records.save_batch(slot, self.sessions.walk_level);
         self.records.push(slot, key, outcome);
     }
 
     fn add_batch(&mut self, number: u64, deadline: Elapsed, principal: PrincipalId) -> u32 {
         let Records { batches, newest, .. } = &mut self.records;
-        let (records, others) = (Vec::new(), Vec::new());
-        let slot = batches.insert(Batch { number, deadline, principal, records, others });
+        let batch = Batch { number, deadline, principal, records: Vec::new(), others: Vec::new() };
+        let slot = batches.insert(batch);
         assert!(slot < u32::MAX / BATCH_RECORDS, "the limit keeps batches few");
+
         if newest.get(&principal).is_none_or(|newest| batches[*newest].number < number) {
             newest.insert(principal, slot);
         }
+
         self.timers.arm(deadline, number, Timer::Records(slot));
         slot
     }
@@ -248,13 +266,19 @@ impl SessionRegistry {
         records.save_batch(slot, self.sessions.walk_level);
         let batch = records.batches.remove(slot);
         assert!(batch.deadline <= context.now, "no record is dropped early");
+
         for (place, record) in (slot * BATCH_RECORDS..).zip(&batch.records) {
             let hash = records.secret.hash(&record.key);
             let table = &mut records.index[table_of(hash)];
             table.find_entry(hash, |it| *it == place).expect("each record is indexed").remove();
         }
-        (0..batch.records.len() / RECORDS_PER_STEP).for_each(|_| context.step());
+
+        for _ in 0..batch.records.len() / RECORDS_PER_STEP {
+            context.step();
+        }
+
         records.len -= batch.records.len();
+
         if records.newest.get(&batch.principal) == Some(&slot) {
             records.newest.remove(&batch.principal);
         }
@@ -288,11 +312,14 @@ impl SessionRegistry {
         &mut self,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (number, deadline) = (from.u64()?, from.time()?);
-        let (principal, count) = (read_principal(from)?, from.u32()?);
+        let number = from.u64()?;
+        let deadline = from.time()?;
+        let principal = read_principal(from)?;
+        let count = from.u32()?;
         if count > BATCH_RECORDS || self.records.batches.find(&number).is_some() {
             return Err(Corrupt::Malformed);
         }
+
         let slot = self.add_batch(number, deadline, principal);
         for _ in 0..count {
             let key = from.array()?;

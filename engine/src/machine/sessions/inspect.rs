@@ -2,7 +2,7 @@
 //! simulator.
 
 use super::codec::put_session;
-use super::rows::SessionState;
+use super::rows::{Session, SessionState};
 use super::timers::Timers;
 use super::waiters::{WaitRequest, Waiter};
 use super::{CallState, DeferredJob, Owned, Resource, SessionRegistry, Waitlist};
@@ -33,12 +33,17 @@ impl SessionRegistry {
     /// # Panics
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, census: &Census) {
-        let (mut grants, mut waiters, mut messages) = (0, 0, 0);
-        let (mut over, mut unfinished, mut separate) = (0, 0, 0);
+        let mut owned = Census::default();
+        let mut over = 0;
+        let mut unfinished = 0;
+        let mut separate = 0;
+
         for (slot, session) in self.sessions.table.iter() {
             assert_eq!(self.sessions.table.find(&session.id), Some(slot));
+
             let ended = session.state == SessionState::Ended;
             over += usize::from(ended && session.lease.is_none());
+
             let is_listed = self.unfinished.contains_key(&session.number);
             assert_eq!(
                 is_listed,
@@ -46,33 +51,17 @@ impl SessionRegistry {
                 "pending releases have a deferred job"
             );
             unfinished += usize::from(is_listed);
+
             assert!(!ended || session.window.calls.is_empty(), "an ended one has no calls");
-            let mut waits = 0;
-            for (number, object) in session.owned.all() {
-                assert!(number <= self.issued, "a number was issued");
-                match object {
-                    Owned::Grant(_) => grants += 1,
-                    Owned::Message => messages += 1,
-                    Owned::Waiter(waiter) => {
-                        waits += 1;
-                        waiters += usize::from(self.verify_waiter(slot, number, waiter));
-                    }
-                }
-            }
-            assert_eq!(waits, session.waits, "a session's waits are counted");
+            self.verify_owned(slot, session, &mut owned);
             assert!(!session.is_unused_lease(), "an unused lease is removed");
             assert!(session.taken.len() <= REVOKED_GRANTS_REMEMBERED_MAX, "few are remembered");
             assert!(session.taken.iter().all(|taken| session.owned.get(taken.fence).is_none()));
-            let calls = &session.window.calls;
-            assert!(calls.len() as u64 <= WINDOW_REPLIES_MAX, "a window is bounded");
-            assert!(calls.iter().is_sorted_by(|a, b| a.0 < b.0), "a window is in order");
-            assert!(calls.iter().all(|(s, _)| *s >= session.window.answered_below));
-            let windows = [Some(&session.window), session.separate.as_deref()];
-            let waiting = windows.into_iter().flatten().flat_map(|window| window.waiting());
-            let waiting = waiting.count() + self.waiters.proxied_of(slot).count();
-            assert_eq!(waiting, waits as usize, "a call that waits has a waiter");
+
+            self.verify_calls(slot, session);
             separate += session.separate_count();
         }
+
         assert_eq!(over, self.sessions.ended_count, "ended sessions are counted");
         assert_eq!(separate, self.sessions.separate, "separately numbered calls are counted");
         assert_eq!(
@@ -80,19 +69,25 @@ impl SessionRegistry {
             unfinished + census.unserved,
             "each deferred job has pending work"
         );
-        assert_eq!(grants, census.grants, "every grant has an owner");
-        assert_eq!(messages, census.messages, "every message in flight has an owner");
+
+        let waiters = owned.waiters;
+        assert_eq!(owned.grants, census.grants, "every grant has an owner");
+        assert_eq!(owned.messages, census.messages, "every message in flight has an owner");
         assert_eq!(waiters, self.waiters.rows.len(), "every waiter has an owner");
         assert_eq!(waiters, census.waiters, "every waiter is in a waitlist");
+
         let for_locks = self.waiters.rows.iter();
         let for_locks =
             for_locks.filter(|(_, waiter)| matches!(waiter.resource, Resource::Lock(_))).count();
         assert_eq!(for_locks as u64, self.waiters.for_locks, "lock waiters are counted");
+
         assert!(self.waiters.read.is_empty(), "every loaded wait is in a waitlist");
         self.verify_transactions(census.tracked);
         self.verify_usage();
+
         let leases = self.sessions.table.iter().filter(|(_, it)| it.lease.is_some());
         assert_eq!(leases.count(), self.sessions.leases, "leases are counted");
+
         let timers = self.sessions.table.len() + waiters + census.timers + self.verify_records();
         assert_eq!(timers, self.timers.len(), "every timer belongs to something");
     }
@@ -105,12 +100,45 @@ impl SessionRegistry {
         self.sessions.table[slot].lease.is_some()
     }
 
+    /// Checks the objects that a session owns, and counts them in `owned`.
+    fn verify_owned(&self, slot: u32, session: &Session, owned: &mut Census) {
+        let mut waits = 0;
+        for (number, object) in session.owned.all() {
+            assert!(number <= self.issued, "a number was issued");
+            match object {
+                Owned::Grant(_) => owned.grants += 1,
+                Owned::Message => owned.messages += 1,
+                Owned::Waiter(waiter) => {
+                    waits += 1;
+                    let is_owner = self.verify_waiter(slot, number, waiter);
+                    owned.waiters += usize::from(is_owner);
+                }
+            }
+        }
+
+        assert_eq!(waits, session.waits, "a session's waits are counted");
+    }
+
+    /// Checks a session's call window, and that its waiting calls match its waiters.
+    fn verify_calls(&self, slot: u32, session: &Session) {
+        let calls = &session.window.calls;
+        assert!(calls.len() as u64 <= WINDOW_REPLIES_MAX, "a window is bounded");
+        assert!(calls.iter().is_sorted_by(|(a, _), (b, _)| a < b), "a window is in order");
+        assert!(calls.iter().all(|(s, _)| *s >= session.window.answered_below));
+
+        let windows = [Some(&session.window), session.separate.as_deref()];
+        let waiting = windows.into_iter().flatten().flat_map(|window| window.waiting());
+        let waiting = waiting.count() + self.waiters.proxied_of(slot).count();
+        assert_eq!(waiting, session.waits as usize, "a call that waits has a waiter");
+    }
+
     /// Checks a waiter that `session` lists under `ticket`. Returns false if `session` belongs to a
     /// gateway that waits on another session's behalf.
     fn verify_waiter(&self, session: u32, ticket: u64, waiter: u32) -> bool {
         let row = &self.waiters.rows[waiter];
         assert_eq!(row.ticket, ticket);
-        let call = match &row.wait.proxy {
+
+        let (caller, sequence) = match &row.wait.proxy {
             None => (row.wait.session, row.wait.sequence),
             Some(proxy) if row.wait.session == session => {
                 assert_eq!(self.waiters.proxied.get(&(session, proxy.key)), Some(&waiter));
@@ -119,15 +147,18 @@ impl SessionRegistry {
             }
             Some(proxy) => proxy.caller.map(|it| (it.session, it.sequence)).expect("it has a call"),
         };
-        assert_eq!(call.0, session);
-        let window = self.sessions.table[session].window_of(call.1).expect("it waits");
-        assert_eq!(window.get(call.1), Some(&CallState::Waiting(waiter)));
+
+        assert_eq!(caller, session);
+        let window = self.sessions.table[session].window_of(sequence).expect("it waits");
+        assert_eq!(window.get(sequence), Some(&CallState::Waiting(waiter)));
+
         row.wait.proxy.is_none()
     }
 
     fn verify_transactions(&self, tracked: usize) {
         let grants: u32 = self.transactions.values().map(|activity| activity.grants).sum();
         assert_eq!(grants as usize, tracked, "what a transaction has is counted");
+
         for (key, activity) in &self.transactions {
             assert!(
                 activity.grants > 0 || !activity.waits.is_empty(),
@@ -139,10 +170,12 @@ impl SessionRegistry {
                 assert_eq!(owner.key(), *key, "a transaction knows its waits");
             }
         }
+
         let waits: usize = self.transactions.values().map(|activity| activity.waits.len()).sum();
         let by_ticket = |(ticket, wait): (&u64, &u32)| self.waiters.rows[*wait].ticket == *ticket;
         assert!(self.tracked_waits.iter().all(by_ticket), "a wait is found by its ticket");
         assert_eq!(waits, self.tracked_waits.len(), "every tracked wait is indexed");
+
         let tracked = self.waiters.rows.iter().filter(|(_, waiter)| {
             let owner = waiter.wait.ask.owner(waiter.wait.session);
             owner.is_some_and(|owner| owner.transaction.is_tracked())
@@ -166,6 +199,7 @@ impl SessionRegistry {
         let is_listed = self.is_unfinished(unserved, DeferredJob::Next(resource));
         assert_eq!(is_listed, unserved > 0, "a servable waiter has a deferred job");
         census.unserved += usize::from(is_listed);
+
         let mut last = 0;
         for (at, waiter) in self.waiters_in(waitlist).enumerate() {
             census.waiters += 1;
@@ -173,6 +207,7 @@ impl SessionRegistry {
             assert!(!ahead || at == 0, "an upgrade is the first waiter");
             assert!(ahead || waiter.ticket > last, "waiters are in the order of their tickets");
             assert!(waiter.resource == resource, "a waiter is in its resource's waitlist");
+
             last = if ahead { 0 } else { waiter.ticket };
         }
     }

@@ -34,7 +34,11 @@ impl Session {
     /// True if this is a lease that owns nothing and can be removed. A live lease with a revoked
     /// grant is kept, so that its holder can learn the reason.
     pub(super) fn is_unused_lease(&self) -> bool {
-        let Some(lease) = self.lease.filter(|_| self.owned.is_empty()) else { return false };
+        let Some(lease) = self.lease else { return false };
+        if !self.owned.is_empty() {
+            return false;
+        }
+
         self.state == SessionState::Ended || (lease == Lease::Plain && self.taken.is_empty())
     }
 }
@@ -55,18 +59,23 @@ impl SessionRegistry {
         if is_used || self.sessions.table.find(&id).is_some() {
             return Err(if lease == Lease::Keyed { Code::KeyUsed } else { Code::OwnerUnknown });
         }
-        if self.sessions.leases >= LEASES_MAX || (lease == Lease::Keyed && self.are_records_short())
-        {
+
+        let is_full = self.sessions.leases >= LEASES_MAX;
+        if is_full || (lease == Lease::Keyed && self.are_records_short()) {
             return Err(Code::StateFull);
         }
+
         if lease == Lease::Keyed {
             self.record(principal, id.0, &Outcome::refused(Code::KeyUsed));
         }
-        let (number, deadline) = (self.issue(), self.clock + session_time(ttl_ms));
+
+        let number = self.issue();
+        let deadline = self.clock + session_time(ttl_ms);
         let row =
             Session { lease: Some(lease), principal, ..Session::new(id, number, ttl_ms, deadline) };
         let slot = self.sessions.table.insert(row);
         self.timers.arm(deadline, number, Timer::SessionEnd(slot));
+
         self.sessions.leases += 1;
         self.sessions.idle.push(slot);
         Ok(slot)
@@ -100,10 +109,12 @@ impl SessionRegistry {
         };
         let Session { deadline, number, state, .. } = *row;
         assert!(!self.unfinished.contains_key(&number), "it has nothing to give back");
+
         match state {
             SessionState::Live => self.timers.disarm_session(deadline, number),
             SessionState::Ended => self.timers.disarm(deadline, number),
         }
+
         self.save_session(slot);
         self.remove_row(slot);
     }

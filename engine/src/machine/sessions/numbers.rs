@@ -41,15 +41,18 @@ impl<K: Ord + Copy> Numbers<K> {
     #[inline]
     pub(super) fn insert(&mut self, key: K, number: u64) -> bool {
         let (at, bit) = place(key, number);
+
         // Try the last bitmap before searching, because new numbers usually belong there.
         let word = match self.words.last_entry() {
             Some(last) if *last.key() == at => last.into_mut(),
             _ => self.words.entry(at).or_default(),
         };
+
         let is_new = *word & bit == 0;
         *word |= bit;
         self.len += usize::from(is_new);
         assert!(self.len >= self.words.len(), "each word has a number");
+
         is_new
     }
 
@@ -59,10 +62,12 @@ impl<K: Ord + Copy> Numbers<K> {
         let (at, bit) = place(key, number);
         let Entry::Occupied(mut word) = self.words.entry(at) else { return false };
         let was_there = word.get() & bit != 0;
+
         *word.get_mut() &= !bit;
         if *word.get() == 0 {
             word.remove();
         }
+
         self.len -= usize::from(was_there);
         was_there
     }

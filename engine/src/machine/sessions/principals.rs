@@ -94,7 +94,8 @@ impl SessionRegistry {
     /// Returns the current usage and the capacity of `table`, one of the tables that all sessions
     /// share.
     pub(in crate::machine) fn fill_of(&self, table: SharedTable) -> Fill {
-        let (rows, leases) = (self.sessions.table.len(), self.sessions.leases);
+        let rows = self.sessions.table.len();
+        let leases = self.sessions.leases;
         match table {
             SharedTable::Sessions => Fill::of(self.live_count(), SESSIONS_MAX),
             SharedTable::RecentSessions => Fill::of(rows - leases, SESSIONS_REMEMBERED_MAX),
@@ -108,6 +109,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn footprint(&self) -> Footprint {
         let bytes = |table: SharedTable| self.fill_of(table).used * table.row_bytes();
         let replies = self.sessions.table.estimate(|it| it.window.calls.capacity());
+
         Footprint {
             sessions: bytes(SharedTable::RecentSessions)
                 + bytes(SharedTable::WaitingCalls)
@@ -165,12 +167,16 @@ impl SessionRegistry {
         for row in rows.filter(|row| row.principal != PrincipalId::ANONYMOUS) {
             let owned = row.owned.all().into_iter();
             let grants = owned.filter(|(_, object)| matches!(object, super::Owned::Grant(_)));
-            grants.for_each(|_| counted.entry(row.principal).or_default().add(Usage::GRANT));
+            for _ in grants {
+                counted.entry(row.principal).or_default().add(Usage::GRANT);
+            }
         }
+
         for (_, waiter) in self.waiters.rows.iter() {
             let principal = self.principal(waiter.wait.session);
             counted.entry(principal).or_default().add(Usage::of_wait(waiter.wait.ask));
         }
+
         counted.remove(&PrincipalId::ANONYMOUS);
         let kept = self.usage.iter().filter(|(_, usage)| **usage != Usage::default());
         assert!(kept.eq(&counted), "each principal's locks and waits are counted");

@@ -84,7 +84,8 @@ impl SessionRegistry {
         let Waiter { ticket, wait, .. } = &mut self.waiters.rows[waiter];
         let before = self.waiters.proxied.insert((wait.session, proxy.key), waiter);
         assert!(before.is_none(), "a key has one wait");
-        (wait.sequence, wait.proxy) = (*ticket, Some(Box::new(proxy)));
+        wait.sequence = *ticket;
+        wait.proxy = Some(Box::new(proxy));
     }
 
     /// Attaches a gateway's call to a wait for up to `wait_ms`. A previously attached call is
@@ -98,7 +99,9 @@ impl SessionRegistry {
     ) {
         assert!(self.waiters.rows[waiter].wait.session != call.session, "a gateway is no owner");
         self.detach_call(waiter, Outcome::refused(Code::LockTimeout), context);
-        let (id, SessionCall { session, sequence }) = (self.session_id(call.session), call);
+
+        let SessionCall { session, sequence } = call;
+        let id = self.session_id(session);
         self.proxy_mut(waiter).caller = Some(Caller { id, session, sequence });
         self.list_with_caller(waiter, session);
         self.move_deadline(waiter, context.now + millis(wait_ms));
@@ -140,7 +143,9 @@ impl SessionRegistry {
     ) {
         self.save_sessions_of(waiter);
         let proxy = self.proxy_mut(waiter);
-        let (Some(caller), keep_ms) = (proxy.caller.take(), proxy.keep_ms) else { return };
+        let keep_ms = proxy.keep_ms;
+        let Some(caller) = proxy.caller.take() else { return };
+
         context.step();
         let ticket = self.waiters.rows[waiter].ticket;
         self.answer_wait(caller.session, caller.sequence, ticket, waiter, outcome, context);
@@ -150,8 +155,10 @@ impl SessionRegistry {
     fn move_deadline(&mut self, waiter: u32, deadline: Elapsed) {
         let keep_ms = self.proxy_mut(waiter).keep_ms;
         let Waiter { ticket, wait, .. } = &mut self.waiters.rows[waiter];
-        self.timers.disarm(core::mem::replace(&mut wait.deadline, deadline), *ticket);
+        let before = core::mem::replace(&mut wait.deadline, deadline);
+        self.timers.disarm(before, *ticket);
         self.timers.arm(deadline, *ticket, Timer::Wait(waiter));
+
         let owner = wait.session;
         self.outlast_wait(owner, deadline + millis(keep_ms));
     }
@@ -165,7 +172,8 @@ impl SessionRegistry {
     #[inline]
     pub(super) fn save_sessions_of(&mut self, waiter: u32) {
         let wait = &self.waiters.rows[waiter].wait;
-        let (owner, caller) = (wait.session, wait.proxy.as_ref().and_then(|proxy| proxy.caller));
+        let owner = wait.session;
+        let caller = wait.proxy.as_ref().and_then(|proxy| proxy.caller);
         self.save_session(owner);
         if let Some(caller) = caller {
             self.save_session(caller.session);
@@ -207,6 +215,7 @@ impl SessionRegistry {
         assert!(listed == Some(waiter), "a proxied wait is found by its key");
         self.sessions.table.row_mut(owner).waits -= 1;
         self.disown(owner, ticket, Owned::Waiter(waiter));
+
         // A grant is provisional if no gateway call is attached to receive it. The owner's lease
         // must then last until the gateway's next poll. So skip `renew` below, which would replace
         // the later deadline that `outlast_wait` gave the lease.
@@ -218,11 +227,13 @@ impl SessionRegistry {
         } else if self.sessions.table[owner].lease.is_some() && !is_provisional {
             self.renew(owner);
         }
+
         // A provisional grant gets its idempotency record later, from the poll that claims it.
         let is_granted = matches!(outcome, Outcome::Done { .. }) && !is_provisional;
         if is_granted && proxy.is_recorded {
             self.record(self.principal(owner), proxy.key, &outcome);
         }
+
         if let Some(caller) = proxy.caller {
             self.answer_wait(caller.session, caller.sequence, ticket, waiter, outcome, context);
         }

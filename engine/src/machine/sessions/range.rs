@@ -10,7 +10,8 @@ impl SessionRegistry {
     /// Sets the shard's range of names. `None` means that the shard was never split, and owns all
     /// its rows.
     pub(in crate::machine) fn set_range(&mut self, range: Option<Range>, has_foreign_rows: bool) {
-        (self.range, self.has_foreign_rows) = (range, has_foreign_rows);
+        self.range = range;
+        self.has_foreign_rows = has_foreign_rows;
     }
 
     /// The shard's range of names, if it was ever split.
@@ -46,7 +47,10 @@ impl SessionRegistry {
         let rows = self.sessions.table.iter();
         let live = rows.filter(|(_, it)| it.lease.is_none() && !it.is_over(self.clock));
         let live: Vec<u32> = live.map(|(slot, _)| slot).collect();
+
         self.advance_clock(time);
-        live.into_iter().for_each(|slot| self.renew(slot));
+        for slot in live {
+            self.renew(slot);
+        }
     }
 }

@@ -23,6 +23,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn note_revoked(&mut self, session: u32, fence: u64, reason: &[u8]) {
         assert!(fence <= self.issued, "a fence was issued");
         self.save_session(session);
+
         let taken = &mut self.sessions.table.row_mut(session).taken;
         if taken.len() == REVOKED_GRANTS_REMEMBERED_MAX {
             taken.remove(0);

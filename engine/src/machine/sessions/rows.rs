@@ -98,22 +98,19 @@ impl Row for Session {
 impl Session {
     /// Creates a live session that owns nothing.
     pub(super) fn new(id: SessionId, number: u64, ttl_ms: u32, deadline: Elapsed) -> Session {
-        let (state, window, waits) = (SessionState::Live, Window::default(), 0);
-        let (owned, separate, taken) = (Holdings::default(), None, Vec::new());
-        let (lease, principal) = (None, PrincipalId::ANONYMOUS);
         Session {
             id,
             number,
             ttl_ms,
-            state,
-            lease,
-            principal,
+            state: SessionState::Live,
+            lease: None,
+            principal: PrincipalId::ANONYMOUS,
             deadline,
-            window,
-            separate,
-            owned,
-            waits,
-            taken,
+            window: Window::default(),
+            separate: None,
+            owned: Holdings::default(),
+            waits: 0,
+            taken: Vec::new(),
         }
     }
 
@@ -231,6 +228,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn disown(&mut self, session: u32, number: u64, object: Owned) {
         let row = &mut self.sessions.table.rows_mut()[session];
         row.owned.remove(number, object);
+
         let principal = row.principal;
         if row.lease.is_some() {
             self.sessions.idle.push(session);
@@ -238,6 +236,7 @@ impl SessionRegistry {
         if matches!(object, Owned::Grant(_)) && principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::GRANT);
         }
+
         // If an ended session has just lost its last object, remove the deferred job that releases
         // its objects.
         //
@@ -351,17 +350,20 @@ impl SessionRegistry {
         if self.sessions.ended.contains(id) || is_recorded {
             return Outcome::refused(Code::SessionUnknown);
         }
+
         if self.sessions.live_count() >= SESSIONS_MAX {
             return Outcome::refused(Code::StateFull);
         }
         if self.sessions.table.len() - self.sessions.leases >= SESSIONS_REMEMBERED_MAX {
             return Outcome::refused(Code::Busy);
         }
+
         let number = self.issue();
         let deadline = self.clock + session_time(ttl_ms);
         let row = Session { principal, ..Session::new(id, number, ttl_ms, deadline) };
         let slot = self.sessions.table.insert(row);
         self.timers.arm(deadline, number, Timer::SessionEnd(slot));
+
         Outcome::Done { token: 0 }
     }
 
@@ -369,6 +371,7 @@ impl SessionRegistry {
     pub(in crate::machine) fn renew(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         let deadline = self.clock + session_time(session.ttl_ms);
+
         // While a lease waits for a lock, its deadline is extended past the wait's end. Keep that
         // extension.
         let is_extended = session.lease.is_some() && session.waits > 0;
@@ -403,22 +406,29 @@ impl SessionRegistry {
     pub(in crate::machine) fn end_session(&mut self, slot: u32) {
         let until = retention_deadline(self.clock);
         let session = self.sessions.table.row_mut(slot);
-        let (before, number) = (session.deadline, session.number);
+        let before = session.deadline;
+        let number = session.number;
         session.state = SessionState::Ended;
         session.deadline = until;
         session.window = Window::default();
         session.taken = Vec::new();
+
+        // Of the separately numbered calls, keep only those that still wait. Recount them for the
+        // shard's total.
         self.sessions.separate -= session.separate_count();
         if let Some(separate) = &mut session.separate {
             separate.calls.retain(|(_, call_state)| matches!(call_state, CallState::Waiting(_)));
         }
         self.sessions.separate += session.separate_count();
+
         let lasting = session.separate_count() + self.waiters.proxied_of(slot).count();
         assert!(session.waits as usize == lasting, "all others have ended");
+
         match session.lease {
             Some(_) => self.sessions.idle.push(slot),
             None => self.sessions.ended_count += 1,
         }
+
         self.timers.disarm_session(before, number);
         self.timers.arm(until, number, Timer::SessionForget(slot));
         self.note_ended(slot);
@@ -429,9 +439,12 @@ impl SessionRegistry {
     pub(in crate::machine) fn note_ended(&mut self, slot: u32) {
         let session = &self.sessions.table[slot];
         assert!(session.state == SessionState::Ended, "the session has ended");
-        let (number, has) = (session.number, !session.owned.is_empty());
+
+        // The job's key is the session's number, and 0 means that there is no job.
+        let number = session.number;
         let before = if self.unfinished.contains_key(&number) { number } else { 0 };
-        self.note_unfinished(before, if has { number } else { 0 }, DeferredJob::Session(slot));
+        let after = if session.owned.is_empty() { 0 } else { number };
+        self.note_unfinished(before, after, DeferredJob::Session(slot));
     }
 
     /// Updates a session's deferred job if the session has ended. Called when an object that the
@@ -448,6 +461,7 @@ impl SessionRegistry {
         let session = &self.sessions.table[slot];
         assert!(session.deadline <= self.clock, "an ended session is never forgotten early");
         let number = session.number;
+
         self.save_session(slot);
         if self.sessions.table[slot].owned.is_empty() {
             self.remove_row(slot);

@@ -86,10 +86,17 @@ const NO_TIMER: (Elapsed, u64) = (Elapsed::MAX, 0);
 
 impl Default for Timers {
     fn default() -> Timers {
-        let (keys, messages, earliest) = (BTreeMap::new(), Numbers::default(), Elapsed::MAX);
-        let expiries = Expiries { keys, messages, downtime: 0, earliest };
-        let (sessions, others) = (BTreeMap::new(), BTreeMap::new());
-        Timers { sessions, messages: Numbers::default(), others, expiries, earliest }
+        let earliest = Elapsed::MAX;
+        let expiries =
+            Expiries { keys: BTreeMap::new(), messages: Numbers::default(), downtime: 0, earliest };
+
+        Timers {
+            sessions: BTreeMap::new(),
+            messages: Numbers::default(),
+            others: BTreeMap::new(),
+            expiries,
+            earliest,
+        }
     }
 }
 
@@ -116,26 +123,31 @@ impl Timers {
         if deadline == Elapsed::MAX {
             return;
         }
+
         let before = match timer {
             Timer::SessionEnd(slot) => self.sessions.insert((deadline, number), slot).is_some(),
             Timer::Message => !self.messages.insert(deadline, number),
             Timer::EntryExpiry(_) | Timer::MessageExpiry => {
-                return self.arm_expiry(deadline, number, timer);
+                self.arm_expiry(deadline, number, timer);
+                return;
             }
             _ => self.others.insert((deadline, number), timer).is_some(),
         };
         assert!(!before, "an object has one timer");
+
         self.earliest = self.earliest.min(deadline);
     }
 
     fn arm_expiry(&mut self, deadline: Elapsed, number: u64, timer: Timer) {
         assert!(deadline != Elapsed::MAX, "what never ends has no timer");
+
         let expiries = &mut self.expiries;
         let before = match timer {
             Timer::EntryExpiry(slot) => expiries.keys.insert((deadline, number), slot).is_some(),
             _ => !expiries.messages.insert(deadline, number),
         };
         assert!(!before, "an object has one timer");
+
         expiries.earliest = expiries.earliest.min(expiries.group_time(deadline));
         self.earliest = self.earliest.min(expiries.earliest);
     }
@@ -143,10 +155,13 @@ impl Timers {
     /// Disarms and returns the expiry timer of a message or cache entry. Returns `None` if the
     /// timer has already fired.
     pub(super) fn disarm_expiry(&mut self, deadline: Elapsed, number: u64) -> Option<Timer> {
-        let timer = match self.expiries.messages.remove(deadline, number) {
+        let is_message = self.expiries.messages.remove(deadline, number);
+        let timer = match is_message {
             true => Timer::MessageExpiry,
             false => Timer::EntryExpiry(self.expiries.keys.remove(&(deadline, number))?),
         };
+
+        // Setting the same downtime again recomputes the earliest deadline.
         if self.expiries.group_time(deadline) == self.expiries.earliest {
             self.set_downtime(self.expiries.downtime);
         }
@@ -158,8 +173,12 @@ impl Timers {
     pub(super) fn set_downtime(&mut self, nanos: u64) {
         assert!(nanos >= self.expiries.downtime, "the expiry clock never goes back");
         self.expiries.downtime = nanos;
-        self.expiries.earliest = self.expiries.group_time(self.expiries.first().0);
-        self.earliest = self.first().0.min(self.expiries.earliest);
+
+        let (first_expiry, _) = self.expiries.first();
+        self.expiries.earliest = self.expiries.group_time(first_expiry);
+
+        let (first_other, _) = self.first();
+        self.earliest = first_other.min(self.expiries.earliest);
     }
 
     /// Disarms the timer identified by `deadline` and its object's `number`. Does nothing if the
@@ -190,7 +209,8 @@ impl Timers {
     #[inline]
     fn on_gone(&mut self, deadline: Elapsed) {
         if deadline == self.earliest {
-            self.earliest = self.first().0.min(self.expiries.earliest);
+            let (first, _) = self.first();
+            self.earliest = first.min(self.expiries.earliest);
         }
     }
 
@@ -208,28 +228,34 @@ impl Timers {
         if !self.is_overdue(now) {
             return None;
         }
+
         let (deadline, number) = self.first();
-        let (expires, expiring) = self.expiries.first();
-        if (self.expiries.earliest, expiring) < (deadline, number) {
+        let (expiry_deadline, expiry_number) = self.expiries.first();
+        if (self.expiries.earliest, expiry_number) < (deadline, number) {
             assert!(self.expiries.earliest == self.earliest, "the first expiry is the earliest");
-            return Some((expiring, self.disarm_expiry(expires, expiring)?));
+            let timer = self.disarm_expiry(expiry_deadline, expiry_number)?;
+            return Some((expiry_number, timer));
         }
+
         assert!(deadline == self.earliest, "the first one is the earliest");
-        let taken = if self.messages.remove(deadline, number) {
+        let is_message = self.messages.remove(deadline, number);
+        let taken = if is_message {
             Timer::Message
         } else if let Some(timer) = self.others.remove(&(deadline, number)) {
             timer
         } else {
             Timer::SessionEnd(self.sessions.remove(&(deadline, number))?)
         };
+
         self.on_gone(deadline);
         Some((number, taken))
     }
 
     /// Frees as many timers as `slice` allows. Returns true when none is left.
     pub(super) fn free_slice(&mut self, slice: &mut Slice) -> bool {
-        while self.take_due(Elapsed::MAX).is_some() {
-            if !slice.spend(1, 0) {
+        while let Some(_timer) = self.take_due(Elapsed::MAX) {
+            let may_continue = slice.spend(1, 0);
+            if !may_continue {
                 return false;
             }
         }
@@ -255,6 +281,7 @@ impl SessionRegistry {
         let rows = self.sessions.table.iter();
         let live = rows.filter(|(_, it)| !it.is_over(self.clock));
         let live: Vec<_> = live.map(|(slot, it)| (slot, it.deadline)).collect();
+
         for (slot, deadline) in live {
             self.set_deadline(slot, deadline + paused);
         }

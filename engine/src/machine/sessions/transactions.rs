@@ -92,6 +92,7 @@ impl SessionRegistry {
     #[inline]
     pub(super) fn note_wait(&mut self, session: u32, ask: WaitRequest, ticket: u64, waiter: u32) {
         let Some(owner) = ask.owner(session) else { return };
+
         if owner.transaction.is_tracked() {
             self.transactions.entry(owner.key()).or_default().waits.push(waiter);
             self.tracked_waits.insert(ticket, waiter);
@@ -112,6 +113,7 @@ impl SessionRegistry {
         waiter: u32,
     ) {
         let Some(owner) = ask.owner(session) else { return };
+
         if owner.transaction.is_tracked() {
             self.change_activity(owner, |activity| activity.waits.retain(|slot| *slot != waiter));
             self.tracked_waits.remove(&ticket);
@@ -126,6 +128,7 @@ impl SessionRegistry {
         let Entry::Occupied(mut row) = self.transactions.entry(owner.key()) else {
             unreachable!("a transaction that has something has a row");
         };
+
         change(row.get_mut());
         if row.get().grants == 0 && row.get().waits.is_empty() {
             row.remove();
@@ -153,8 +156,9 @@ impl SessionRegistry {
         let (session, number) = owner.key();
         let untracked =
             self.untracked_waits.range((session, number, 0)..=(session, number, u32::MAX));
-        self.waits_in(owner).len() + untracked.take(TRANSACTION_WAITS_MAX).count()
-            >= TRANSACTION_WAITS_MAX
+        let untracked = untracked.take(TRANSACTION_WAITS_MAX);
+
+        self.waits_in(owner).len() + untracked.count() >= TRANSACTION_WAITS_MAX
     }
 
     /// The slots of all of an owner's waits, oldest first.
@@ -162,9 +166,11 @@ impl SessionRegistry {
         if owner.transaction == Transaction::NONE {
             return self.waits_of(owner.session);
         }
+
         let (session, number) = owner.key();
         let untracked =
             self.untracked_waits.range((session, number, 0)..=(session, number, u32::MAX));
+
         let mut waits = self.waits_in(owner).to_vec();
         waits.extend(untracked.map(|((_, _, waiter), ())| *waiter));
         waits.sort_unstable_by_key(|waiter| self.waiter(*waiter).ticket);

@@ -46,10 +46,12 @@ impl SessionRegistry {
         if before == after {
             return;
         }
+
         if before > 0 {
             let was = self.unfinished.remove(&before);
             assert!(was == Some(job), "a job is listed under its own key");
         }
+
         if after > 0 {
             let was = self.unfinished.insert(after, job);
             assert!(was.is_none(), "a key has one job");

@@ -300,7 +300,7 @@ impl SessionRegistry {
         ticket: u64,
         wait: Wait,
     ) -> u32 {
-        let (session, deadline, ask) = (wait.session, wait.deadline, wait.ask);
+        let Wait { session, deadline, ask, .. } = wait;
         let slot = self.waiters.rows.insert(Waiter { ticket, resource, wait, links: Links::NONE });
         match ask {
             WaitRequest::Upgrade { .. } => waitlist.list.push_first(&mut self.waiters.rows, slot),
@@ -308,16 +308,20 @@ impl SessionRegistry {
                 waitlist.list.push(&mut self.waiters.rows, slot)
             }
         }
+
         self.note_wait(session, ask, ticket, slot);
         self.waiters.for_locks += u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.arm(deadline, ticket, Timer::Wait(slot));
+
         let session = &mut self.sessions.table.rows_mut()[session];
         session.owned.insert(ticket, Owned::Waiter(slot));
         session.waits += 1;
+
         let principal = session.principal;
         if principal != PrincipalId::ANONYMOUS {
             self.add_usage(principal, Usage::of_wait(ask));
         }
+
         slot
     }
 
@@ -332,16 +336,20 @@ impl SessionRegistry {
     ) {
         context.step();
         self.save_sessions_of(slot);
+
         waitlist.list.unlink(&mut self.waiters.rows, slot);
         let Waiter { ticket, resource, wait, .. } = self.waiters.rows.remove(slot);
         self.waiters.for_locks -= u64::from(matches!(resource, Resource::Lock(_)));
         self.timers.disarm(wait.deadline, ticket);
+
         let principal = self.principal(wait.session);
         if principal != PrincipalId::ANONYMOUS {
             self.subtract_usage(principal, Usage::of_wait(wait.ask));
         }
+
         self.note_wait_over(wait.session, wait.ask, ticket, slot);
         self.note_waited(ticket, &wait, &outcome);
+
         match wait.proxy {
             None => self.answer_wait(wait.session, wait.sequence, ticket, slot, outcome, context),
             Some(proxy) => self.end_proxied(wait.session, &proxy, ticket, slot, outcome, context),
@@ -362,12 +370,14 @@ impl SessionRegistry {
         let session = self.sessions.table.row_mut(caller);
         session.owned.remove(ticket, Owned::Waiter(slot));
         session.waits -= 1;
-        let (id, ended) = (session.id, session.state);
+        let id = session.id;
+        let state = session.state;
         if session.lease.is_some() {
             self.sessions.idle.push(caller);
         }
+
         let window = session.window_of_mut(sequence);
-        if ended == SessionState::Ended {
+        if state == SessionState::Ended {
             window.forget(sequence);
             self.sessions.separate -= 1;
             self.note_ended(caller);
@@ -376,6 +386,7 @@ impl SessionRegistry {
             // was cancelled and has already left the window.
             window.set(sequence, CallState::Outcome(outcome.clone()));
         }
+
         context.wakes.push(Wake { session: id, sequence, outcome });
     }
 
@@ -393,9 +404,11 @@ impl SessionRegistry {
         if self.sessions.table[wait.session].is_over(now) {
             return Some(Code::SessionUnknown);
         }
+
         if let Some(proxy) = &wait.proxy {
             return self.proxied_wait_is_over(proxy, wait.deadline, now);
         }
+
         (wait.deadline <= now).then_some(wait.ask.timeout())
     }
 

@@ -41,18 +41,24 @@ impl Window {
 
     #[inline]
     pub(super) fn get(&self, sequence: u64) -> Option<&CallState> {
-        self.find(sequence).ok().map(|at| &self.calls[at].1)
+        let (_, call_state) = &self.calls[self.find(sequence).ok()?];
+        Some(call_state)
     }
 
     /// Inserts or replaces the state of a call.
     #[inline(always)]
     pub(super) fn set(&mut self, sequence: u64, call_state: CallState) {
         assert!(sequence >= self.answered_below, "an answered call is not remembered");
+
         match self.find(sequence) {
-            Ok(at) => self.calls[at].1 = call_state,
+            Ok(at) => {
+                let (_, stored) = &mut self.calls[at];
+                *stored = call_state;
+            }
             Err(at) if at == self.calls.len() => self.calls.push_back((sequence, call_state)),
             Err(at) => self.calls.insert(at, (sequence, call_state)),
         }
+
         let most =
             if Call::is_in_wait_window(sequence) { WINDOW_WAITS_MAX } else { WINDOW_REPLIES_MAX };
         assert!(self.calls.len() as u64 <= most, "the window is bounded");
@@ -69,6 +75,7 @@ impl Window {
         if next >= below {
             return None;
         }
+
         assert!(self.answered_below <= next, "what was taken does not come back");
         self.answered_below = next + 1;
         self.calls.pop_front().map(|(_, call_state)| call_state)

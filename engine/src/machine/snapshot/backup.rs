@@ -69,6 +69,7 @@ impl Machine {
     ) -> Result<Machine, Corrupt> {
         let mut machine = Machine::restore_from(origin, config, bytes)?;
         machine.outbox.clear();
+
         let mut wakes = Vec::new();
         let now = machine.registry.clock();
         machine.end_sessions(&mut ApplyContext {
@@ -77,10 +78,13 @@ impl Machine {
             taken: 0,
             wakes: &mut wakes,
         });
+
         let issued = machine.registry.issued();
         machine.registry.skip_to(times.above(issued).ok_or(Corrupt::Malformed)?);
+
         machine.cache.settle_holds(&mut machine.registry);
         machine.queues.reconcile_topics(&mut machine.registry);
+
         assert!(machine.registry.live_count() == 0, "no session is left");
         assert!(!machine.registry.has_unfinished(), "all was given back");
         assert!(

@@ -31,6 +31,7 @@ impl Machine {
         if self.snapshot_cursor.is_some() {
             return None;
         }
+
         let mut head = Vec::new();
         self.snapshot_begin(&mut head);
         assert!(self.snapshot_cursor.is_some(), "a hash keeps snapshots from beginning");
@@ -41,6 +42,7 @@ impl Machine {
     /// complete.
     pub fn digest_slice(&mut self, digest: &mut Digest, mut slice: Slice) -> Option<u64> {
         let mut cursor = self.snapshot_cursor.take().expect("a hash was begun");
+
         while let Some(table) = SECTIONS.get(cursor.section) {
             let progress = (table.walk)(self, &mut slice, &mut digest.unread);
             digest.add_rows(cursor.section, table.queues);
@@ -48,9 +50,11 @@ impl Machine {
                 self.snapshot_cursor = Some(cursor);
                 return None;
             }
+
             assert!(digest.unread.is_empty(), "a table ends with a whole row");
             cursor.section += 1;
         }
+
         Some(digest.sum)
     }
 }
@@ -58,8 +62,10 @@ impl Machine {
 impl Digest {
     /// Adds the complete rows in `unread` to the hash.
     fn add_rows(&mut self, section: usize, table: Option<QueueTable>) {
-        let (mut rest, sum) = (&self.unread[..], &mut self.sum);
+        let sum = &mut self.sum;
         let mut add = |row: &[u8]| *sum = sum.wrapping_add(xxh64(row, section as u64 + 1));
+
+        let mut rest = &self.unread[..];
         while let Ok(length) = Reader::new(rest).u32()
             && let Some((row, later)) = rest[LENGTH_BYTES..].split_at_checked(length as usize)
         {
@@ -69,6 +75,7 @@ impl Digest {
             }
             rest = later;
         }
+
         self.unread.drain(..self.unread.len() - rest.len());
     }
 }

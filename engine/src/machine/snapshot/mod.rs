@@ -216,7 +216,12 @@ impl Machine {
     /// Appends a complete snapshot to `out`, with the same bytes as if it were written in slices.
     pub fn snapshot_whole(&mut self, out: &mut Vec<u8>) {
         self.snapshot_begin(out);
-        while self.snapshot_slice(Slice::WHOLE, out) == SliceProgress::More {}
+        loop {
+            let progress = self.snapshot_slice(Slice::WHOLE, out);
+            if progress == SliceProgress::Done {
+                return;
+            }
+        }
     }
 
     // ---- Writing a snapshot in slices ----
@@ -234,9 +239,13 @@ impl Machine {
 
     fn begin_with(&mut self, changes: &[u8], out: &mut Vec<u8>) {
         assert!(self.snapshot_cursor.is_none(), "one snapshot at a time");
+
         let start = out.len();
         self.put_head(changes, out);
-        SECTIONS.iter().for_each(|section| (section.begin)(self));
+        for section in &SECTIONS {
+            (section.begin)(self);
+        }
+
         self.snapshot_cursor =
             Some(SnapshotCursor { section: 0, sum: wire::crc::sum(&out[start..]) });
     }
@@ -245,18 +254,22 @@ impl Machine {
     pub fn snapshot_slice(&mut self, mut slice: Slice, out: &mut Vec<u8>) -> SliceProgress {
         let SnapshotCursor { mut section, mut sum } =
             self.snapshot_cursor.take().expect("a snapshot was begun");
+
         let start = out.len();
         while let Some(table) = SECTIONS.get(section) {
-            if (table.walk)(self, &mut slice, out) == SliceProgress::More {
+            let progress = (table.walk)(self, &mut slice, out);
+            if progress == SliceProgress::More {
                 break;
             }
             section += 1;
         }
         sum = wire::crc::append(sum, &out[start..]);
+
         if section == SECTIONS.len() {
             out.put_u32(sum);
             return SliceProgress::Done;
         }
+
         self.snapshot_cursor = Some(SnapshotCursor { section, sum });
         SliceProgress::More
     }
@@ -265,11 +278,13 @@ impl Machine {
         out.put_u32(MAGIC);
         let version = version(self.registry.level());
         out.put_u32(version);
+
         let at = begin_row(out);
         self.registry.put_level(out);
         out.put_u64(self.config.cluster);
         out.put_u64(self.config.cache_bytes_max);
         self.registry.put_head(out);
+
         if version >= VERSION_SPLITS {
             self.put_split(out);
             put_bytes(out, changes);
@@ -280,8 +295,10 @@ impl Machine {
         if version >= VERSION_LENDING {
             self.put_allotment(out);
         }
-        let sections = SECTIONS.iter().filter(|section| section.since <= version);
-        sections.for_each(|section| put_count(out, (section.rows)(self)));
+
+        for section in SECTIONS.iter().filter(|section| section.since <= version) {
+            put_count(out, (section.rows)(self));
+        }
         self.registry.put_ended(out);
         end_row(out, at);
     }

@@ -36,8 +36,12 @@ impl Checksum {
     /// Adds the next piece of the snapshot to the checksum.
     pub fn add(&mut self, piece: &[u8]) {
         let Some(body) = piece.len().checked_sub(TAIL_BYTES) else {
-            return piece.iter().for_each(|byte| self.push(*byte));
+            for byte in piece {
+                self.push(*byte);
+            }
+            return;
         };
+
         self.sum = wire::crc::append(self.sum, &self.last[..self.count]);
         self.sum = wire::crc::append(self.sum, &piece[..body]);
         self.last.copy_from_slice(&piece[body..]);
@@ -120,14 +124,18 @@ impl Machine {
         bytes: &[u8],
     ) -> Result<Machine, Corrupt> {
         let mut restore = Restore { origin, ..Restore::new(config) };
+
+        // Check the magic and the version before the checksum, because their errors say more.
         let length = bytes.len().checked_sub(TAIL_BYTES).ok_or(Corrupt::NoSnapshot)?;
         restore.feed(&bytes[..length.min(OPENING_BYTES)]);
         restore.slice(Slice::WHOLE)?;
+
         let mut sum = Checksum::default();
         sum.add(bytes);
         if !sum.is_valid() {
             return Err(Corrupt::Checksum);
         }
+
         for piece in bytes[length.min(OPENING_BYTES)..].chunks(FEED_BYTES) {
             restore.feed(piece);
             restore.slice(Slice::WHOLE)?;
@@ -144,7 +152,8 @@ impl Machine {
         let mut restore = Restore::new(config);
         for piece in bytes.chunks(FEED_BYTES) {
             restore.feed(piece);
-            if restore.read_head()?.is_some() {
+            let head = restore.read_head()?;
+            if head.is_some() {
                 return Ok(*restore.machine);
             }
         }
@@ -154,8 +163,13 @@ impl Machine {
     /// Frees a slice of the state, because dropping a large state at once would stall the thread.
     /// The state machine is unusable afterwards.
     pub fn free_slice(&mut self, mut slice: Slice) -> SliceProgress {
-        let empty = SECTIONS.iter().all(|section| (section.free_slice)(self, &mut slice));
-        if empty { SliceProgress::Done } else { SliceProgress::More }
+        for section in &SECTIONS {
+            let is_empty = (section.free_slice)(self, &mut slice);
+            if !is_empty {
+                return SliceProgress::More;
+            }
+        }
+        SliceProgress::Done
     }
 
     /// Takes the next wait that was read from the snapshot, in ticket order, and appends it to its
@@ -165,6 +179,7 @@ impl Machine {
             return Ok(SliceProgress::Done);
         };
         self.registry.find_caller_of(&mut wait)?;
+
         match wait.ask {
             WaitRequest::Lock { .. } | WaitRequest::Upgrade { .. } => {
                 self.locks.read_wait(&mut self.registry, ticket, wait)?;
@@ -193,7 +208,8 @@ impl Restore {
 
     /// Buffers the next piece of the snapshot.
     pub fn feed(&mut self, piece: &[u8]) {
-        self.fed.drain(..core::mem::take(&mut self.at));
+        self.fed.drain(..self.at);
+        self.at = 0;
         self.fed.extend_from_slice(piece);
     }
 
@@ -204,7 +220,8 @@ impl Restore {
     pub fn slice(&mut self, mut slice: Slice) -> Result<Restored, Corrupt> {
         while self.next != RestoreStep::End {
             let Some(bytes) = self.step()? else { return Ok(Restored::NeedsInput) };
-            if !slice.spend(1, bytes) {
+            let may_continue = slice.spend(1, bytes);
+            if !may_continue {
                 return Ok(Restored::More);
             }
         }
@@ -232,13 +249,15 @@ impl Restore {
             RestoreStep::Row { section } => {
                 let Some(row) = self.whole_row() else { return Ok(None) };
                 self.left[section] -= 1;
+                // `whole_row` has moved past the row, and `read_part` reads from its start.
                 self.at -= row.len();
                 self.read_part(section, row.len())?
             }
             RestoreStep::Rest { section, bytes } => self.read_part(section, bytes)?,
             RestoreStep::Order { section } => {
                 let next = SECTIONS[section].order.expect("there is an order to put rows in");
-                if next(&mut self.machine)? == SliceProgress::Done {
+                let progress = next(&mut self.machine)?;
+                if progress == SliceProgress::Done {
                     self.next = order(section + 1);
                 }
                 0
@@ -263,38 +282,57 @@ impl Restore {
         let rest = &self.fed[self.at..];
         let length = Reader::new(rest).u32().ok()? as usize;
         let from = self.at + LENGTH_BYTES;
+
         // The rest of the row has not arrived yet.
         if rest.len() < LENGTH_BYTES + length {
             return None;
         }
+
         self.at = from + length;
         Some(from..from + length)
     }
 
+    /// Checks the magic, and reads the format version.
+    fn read_opening(&mut self, opening: [u8; OPENING_BYTES]) -> Result<(), Corrupt> {
+        let mut from = RowReader::new(&opening, VERSION);
+        let magic = from.u32()?;
+        if magic != MAGIC {
+            return Err(Corrupt::NoSnapshot);
+        }
+
+        let got = from.u32()?;
+        if !(VERSION_OLDEST..=VERSION).contains(&got) {
+            return Err(Corrupt::Version { got });
+        }
+
+        self.at += OPENING_BYTES;
+        self.version = got;
+        self.next = RestoreStep::Head;
+        Ok(())
+    }
+
     fn read_head(&mut self) -> Result<Option<usize>, Corrupt> {
         if self.next == RestoreStep::Opening {
-            let Some(opening) = self.fed[self.at..].first_chunk::<OPENING_BYTES>() else {
+            let Some(&opening) = self.fed[self.at..].first_chunk::<OPENING_BYTES>() else {
                 return Ok(None);
             };
-            let mut from = RowReader::new(opening, VERSION);
-            if from.u32()? != MAGIC {
-                return Err(Corrupt::NoSnapshot);
-            }
-            let got = from.u32()?;
-            if !(VERSION_OLDEST..=VERSION).contains(&got) {
-                return Err(Corrupt::Version { got });
-            }
-            self.at += OPENING_BYTES;
-            (self.version, self.next) = (got, RestoreStep::Head);
+            self.read_opening(opening)?;
         }
+
         let Some(row) = self.whole_row() else { return Ok(None) };
         let mut from = RowReader::new(&self.fed[row.clone()], self.version);
-        let (machine, origin) = (&mut self.machine, self.origin);
+        let machine = &mut self.machine;
         machine.registry.read_level(&mut from)?;
-        if from.u64()? != origin.cluster || from.u64()? != origin.cache_bytes_max {
-            return Err(Corrupt::Config);
+
+        for expected in [self.origin.cluster, self.origin.cache_bytes_max] {
+            let stored = from.u64()?;
+            if stored != expected {
+                return Err(Corrupt::Config);
+            }
         }
+
         machine.registry.read_head(&mut from)?;
+
         if self.version >= VERSION_SPLITS {
             machine.read_split(&mut from)?;
             machine.cache.inherit_changes(from.bytes()?)?;
@@ -305,11 +343,14 @@ impl Restore {
         if self.version >= VERSION_LENDING {
             machine.read_allotment(&mut from)?;
         }
+
         for (left, section) in self.left.iter_mut().zip(&SECTIONS) {
             if section.since <= self.version {
                 *left = from.u32()?;
             }
         }
+
+        // The rest of the row lists the ids of ended sessions, which later steps read one by one.
         let bytes = from.left();
         self.at -= bytes;
         self.next = RestoreStep::Ended { bytes };
@@ -333,6 +374,7 @@ impl Restore {
         let part = (SECTIONS[section].read)(&mut self.machine, &mut from)?;
         let left = from.left();
         self.at += bytes - left;
+
         self.next = match part {
             Part::More => RestoreStep::Rest { section, bytes: left },
             Part::Last | Part::LastWith(_) if left > 0 => return Err(Corrupt::Malformed),

@@ -18,19 +18,22 @@ use wire::bytes::Put;
 pub(in crate::machine) struct Allotment {
     term: u64,
     version: u64,
-    /// The cache's limit, and the shard's share when that limit was set. Their ratio also applies
+    cache_limit: u64,
+    /// The shard's share of the cache when `cache_limit` was set. The ratio of the two also applies
     /// after the share changes.
-    cache: (u64, u64),
+    cache_share: u64,
 }
 
 impl Allotment {
     /// The allotment of a shard that has neither lent nor borrowed.
-    pub(in crate::machine) const EVEN: Allotment = Allotment { term: 0, version: 0, cache: (1, 1) };
+    pub(in crate::machine) const EVEN: Allotment =
+        Allotment { term: 0, version: 0, cache_limit: 1, cache_share: 1 };
 
     /// Forgets the terms of the cluster that was backed up. A loan stays, because the keys that it
     /// covers do.
     pub(super) fn on_restored(&mut self) {
-        (self.term, self.version) = (0, 0);
+        self.term = 0;
+        self.version = 0;
     }
 }
 
@@ -38,12 +41,9 @@ impl Machine {
     /// The shard's cache budget after lending and borrowing, in bytes. Both halves of a split have
     /// their parent's.
     pub fn cache_limit(&self) -> u64 {
-        let (limit, share) = self.allotment.cache;
-        scale(
-            self.cache_bytes_max(),
-            limit.saturating_mul(1 + u64::from(self.has_foreign_rows())),
-            share,
-        )
+        let Allotment { cache_limit, cache_share, .. } = self.allotment;
+        let factor = if self.has_foreign_rows() { 2 } else { 1 };
+        scale(self.cache_bytes_max(), cache_limit.saturating_mul(factor), cache_share)
     }
 
     /// True once the meta shard's leader sets the limits of the queues. Until then, the shard's own
@@ -54,7 +54,8 @@ impl Machine {
 
     /// The shard's demand for each resource, if `more` bytes that cannot be evicted were added.
     pub fn demands(&self, more: PerResource<u64>) -> PerResource<Demand> {
-        let ([cache, rows, bodies], (used, room)) = (more, self.queue_room());
+        let [cache, rows, bodies] = more;
+        let (used, room) = self.queue_room();
         [
             self.cache.demand(cache),
             Demand::of_unevictable(room.rows_bytes, used + rows),
@@ -65,8 +66,12 @@ impl Machine {
     /// The report for the meta shard's leader, or `None` while the shard accepts no grant.
     pub fn budget_report(&self, more: PerResource<u64>) -> Option<Report> {
         let is_open = self.level() >= Level::LENDING && self.phase() == Phase::Serving;
+        if !is_open {
+            return None;
+        }
+
         Some(Report {
-            modulus: self.range().filter(|_| is_open)?.modulus.into(),
+            modulus: self.range()?.modulus.into(),
             term: self.allotment.term,
             version: self.allotment.version,
             settings: self.settings_version(),
@@ -95,6 +100,7 @@ impl Machine {
         let mut demands = self.demands([0; 3]);
         self.enter(Phase::Serving);
         self.begin_compaction();
+
         if self.level() >= Level::LENDING {
             demands[CACHE].need =
                 self.cache.demand(0).need.max(self.cache.limit_without_eviction());
@@ -103,7 +109,8 @@ impl Machine {
     }
 
     fn set_limits(&mut self, [cache, rows, bodies]: PerResource<u64>) {
-        self.allotment.cache = (cache, self.cache_bytes_max());
+        self.allotment.cache_share = self.cache_bytes_max();
+        self.allotment.cache_limit = cache;
         self.queues.set_budgets(rows, bodies);
         self.void_open_grant();
         self.enforce_settings();
@@ -111,7 +118,9 @@ impl Machine {
 
     /// Makes the shard ignore a grant that was based on its earlier limits.
     pub(in crate::machine) fn void_open_grant(&mut self) {
-        self.allotment.version += u64::from(self.level() >= Level::LENDING);
+        if self.level() >= Level::LENDING {
+            self.allotment.version += 1;
+        }
     }
 
     /// Applies a [`QUEUE_ROOM`](crate::entry::kind::QUEUE_ROOM) entry. After the first grant, it
@@ -131,7 +140,8 @@ impl Machine {
     }
 
     pub(in crate::machine) fn set_shortage(&mut self, shortage: Shortage) {
-        (self.registry.shortage, self.queues.shortage) = (shortage, shortage);
+        self.registry.shortage = shortage;
+        self.queues.shortage = shortage;
     }
 
     /// True if a write of this key may add data that cannot be evicted.
@@ -148,17 +158,17 @@ impl Machine {
 
     /// The estimated memory of the state. It may differ between replicas.
     pub fn footprint(&self) -> Footprint {
-        let (cache, queues, locks) = (
-            self.cache.bytes() + self.cache.holds.bytes() as u64,
-            self.queues.footprint(),
-            self.locks.footprint(),
-        );
+        let cache = self.cache.bytes() + self.cache.holds.bytes() as u64;
+        let queues = self.queues.footprint();
+        let locks = self.locks.footprint();
         Footprint { cache, queues, locks, ..Footprint::default() } + self.registry.footprint()
     }
 
     pub(in crate::machine) fn put_allotment(&self, out: &mut Vec<u8>) {
-        let Allotment { term, version, cache: (limit, share) } = self.allotment;
-        [term, version, limit, share].into_iter().for_each(|it| out.put_u64(it));
+        let Allotment { term, version, cache_limit, cache_share } = self.allotment;
+        for number in [term, version, cache_limit, cache_share] {
+            out.put_u64(number);
+        }
         out.put_u8(self.shortage().0);
     }
 
@@ -169,8 +179,10 @@ impl Machine {
         self.allotment = Allotment {
             term: from.u64()?,
             version: from.u64()?,
-            cache: (from.u64()?, from.u64()?),
+            cache_limit: from.u64()?,
+            cache_share: from.u64()?,
         };
+
         self.set_shortage(Shortage(from.u8()?));
         self.enforce_settings();
         Ok(())

@@ -19,14 +19,18 @@ impl Machine {
             &self.split;
         assert_eq!(range.is_some(), *bootstrap_shards > 0, "a count of 0 encodes an unknown range");
         assert!(cut.is_some() || *issued_at_cut == 0, "the last number is stored only with a cut");
+
         out.put_u32(*bootstrap_shards);
         let Some(range) = range else { return };
+
         out.put_u32(range.shard);
         out.put_u32(range.modulus);
         out.put_u8(*phase as u8);
         put_bytes(out, &settings.encode());
+
         out.put_u8(cut.is_some().into());
         let Some(cut) = cut else { return };
+
         out.put_u64(cut.index);
         out.put_u64(*issued_at_cut);
         let at = begin_row(out);
@@ -42,22 +46,28 @@ impl Machine {
         if bootstrap_shards == 0 {
             return Ok(());
         }
+
         let range = Range { shard: from.u32()?, modulus: from.u32()? };
         let phases = [Phase::Serving, Phase::Frozen, Phase::Clearing, Phase::Sweeping];
         let phase = *phases.get(usize::from(from.u8()?)).ok_or(Corrupt::Malformed)?;
         let settings = ShardSettings::decode(from.bytes()?).ok_or(Corrupt::Malformed)?;
-        let (mut cut, mut issued_at_cut) = (None, 0);
-        if from.row()? {
+
+        let mut cut = None;
+        let mut issued_at_cut = 0;
+        let has_cut: bool = from.row()?;
+        if has_cut {
             let index = from.u64()?;
             issued_at_cut = from.u64()?;
             cut = Some(Cut::decode(index, from.bytes()?).ok_or(Corrupt::Malformed)?);
         }
+
         let is_range = range.shard < range.modulus
             && range.modulus <= SHARDS_MAX
             && range.modulus.is_multiple_of(bootstrap_shards);
         if !is_range || (phase != Phase::Serving && cut.is_none()) {
             return Err(Corrupt::Malformed);
         }
+
         self.split = SplitState {
             range: Some(range),
             bootstrap_shards,

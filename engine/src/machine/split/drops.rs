@@ -92,9 +92,10 @@ const TABLES: [Table; 7] = [
 /// The position of a leader's scan for rows that a split has moved to another shard.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct SplitCursor {
-    /// The modulus of the shard's range, and its split phase, when the scan began. The scan
-    /// restarts if either changes.
-    begun: (u32, Phase),
+    /// The modulus of the shard's range when the scan began. The scan restarts if it changes.
+    modulus: u32,
+    /// The split phase when the scan began. The scan restarts if it changes.
+    phase: Phase,
     table: usize,
     slot: u32,
     /// True if the current pass over the tables has found a row to drop.
@@ -111,13 +112,19 @@ impl Machine {
         payload: &mut Vec<u8>,
     ) -> Option<Kind> {
         payload.clear();
-        let begun = (self.range().filter(|_| self.has_foreign_rows())?.modulus, self.phase());
-        if cursor.begun != begun {
-            *cursor = SplitCursor { begun, ..SplitCursor::default() };
+        if !self.has_foreign_rows() {
+            return None;
         }
+
+        let modulus = self.range()?.modulus;
+        let phase = self.phase();
+        if cursor.modulus != modulus || cursor.phase != phase {
+            *cursor = SplitCursor { modulus, phase, ..SplitCursor::default() };
+        }
+
         let is_clean = self.find_foreign(cursor, payload);
         assert!(!is_clean || payload.is_empty(), "a pass that names a row is not clean");
-        match self.phase() {
+        match phase {
             _ if !payload.is_empty() => Some(kind::SPLIT_DROP),
             Phase::Clearing => is_clean.then_some(kind::SPLIT_RESUME),
             _ => is_clean.then_some(kind::SPLIT_END),
@@ -130,22 +137,27 @@ impl Machine {
     fn find_foreign(&self, cursor: &mut SplitCursor, payload: &mut Vec<u8>) -> bool {
         assert!(payload.is_empty(), "each slice fills its own entry");
         assert!(
-            matches!(cursor.begun.1, Phase::Clearing | Phase::Sweeping),
+            matches!(cursor.phase, Phase::Clearing | Phase::Sweeping),
             "a walk in another phase would skip every table"
         );
-        let (mut slots_left, mut steps_left) = (SPLIT_SLOTS_MAX, u64::from(STEPS_PER_TICK_MAX));
+
+        let mut slots_left = SPLIT_SLOTS_MAX;
+        let mut steps_left = u64::from(STEPS_PER_TICK_MAX);
         while let Some(table) = TABLES.get(cursor.table) {
-            let is_walked = table.phase == cursor.begun.1;
+            let is_walked = table.phase == cursor.phase;
             while is_walked && cursor.slot < (table.slots)(self) {
                 if slots_left == 0 || payload.len() >= SPLIT_DROP_BYTES_MAX {
                     return false;
                 }
                 slots_left -= 1;
-                if let Some(row) = (table.row)(self, cursor.slot).filter(|it| !self.owns(it.name)) {
+
+                let row = (table.row)(self, cursor.slot);
+                if let Some(row) = row.filter(|it| !self.owns(it.name)) {
                     cursor.has_found = true;
                     payload.put_u8(cursor.table as u8);
                     put_key(payload, row.name);
                     put_key(payload, row.label);
+
                     // Dropping a row takes a step for each of its `parts`, such as a lock's grants.
                     // If this `SPLIT_DROP` entry has too few steps left, stop without advancing the
                     // cursor, so that the next entry lists the row again.
@@ -154,10 +166,16 @@ impl Machine {
                 }
                 cursor.slot += 1;
             }
-            (cursor.table, cursor.slot) = (cursor.table + 1, 0);
+
+            cursor.table += 1;
+            cursor.slot = 0;
         }
+
+        // The pass is complete. Prepare the next one.
+        let is_clean = !cursor.has_found;
         cursor.table = 0;
-        !core::mem::take(&mut cursor.has_found)
+        cursor.has_found = false;
+        is_clean
     }
 
     /// Applies a [`SPLIT_DROP`](kind::SPLIT_DROP) entry. Dropped waiters get no reply, because
@@ -168,19 +186,25 @@ impl Machine {
     }
 
     fn drop_rows(&mut self, phase: Phase, payload: &[u8]) {
-        let (from, wakes) = (&mut Reader::new(payload), &mut Vec::new());
+        let from = &mut Reader::new(payload);
+        let wakes = &mut Vec::new();
         let context =
             &mut ApplyContext { now: self.clock(), steps: STEPS_PER_TICK_MAX, taken: 0, wakes };
-        while context.steps > 0
-            && let (Ok(table), Some(name), Some(label)) =
-                (from.u8(), read_key(from), read_key(from))
-        {
-            let table = TABLES.get(usize::from(table)).filter(|it| it.phase == phase);
-            if let Some(table) = table.filter(|_| !self.owns(name)) {
+
+        while context.steps > 0 {
+            let Ok(table) = from.u8() else { break };
+            let Some(name) = read_key(from) else { break };
+            let Some(label) = read_key(from) else { break };
+
+            if let Some(table) = TABLES.get(usize::from(table))
+                && table.phase == phase
+                && !self.owns(name)
+            {
                 (table.drop)(self, name, label, context);
             }
             context.step();
         }
+
         self.registry.remove_unused_leases();
     }
 
@@ -204,10 +228,16 @@ impl Machine {
     pub(super) fn drop_all_foreign(&mut self) {
         assert!(self.registry.range().is_some(), "the range to keep is set first");
         self.queues.drop_foreign_changes(&self.registry);
+
         for phase in [Phase::Clearing, Phase::Sweeping] {
-            let (mut cursor, mut payload) =
-                (SplitCursor { begun: (0, phase), ..SplitCursor::default() }, Vec::new());
-            while !self.find_foreign(&mut cursor, &mut payload) {
+            let mut cursor = SplitCursor { phase, ..SplitCursor::default() };
+            let mut payload = Vec::new();
+            loop {
+                let is_clean = self.find_foreign(&mut cursor, &mut payload);
+                if is_clean {
+                    break;
+                }
+
                 self.drop_rows(phase, &payload);
                 payload.clear();
             }
@@ -220,12 +250,15 @@ impl Machine {
         let lock = self.locks.find(name).map(Resource::Lock);
         let queues =
             self.queues.sub_queues_of(name).map(|sub_queue| sub_queue.map(Resource::Queue));
+
         for resource in [lock].into_iter().chain(queues).flatten() {
             let first = |m: &Machine| match resource {
                 Resource::Lock(lock) => m.locks.first_waiter(&m.registry, lock),
                 Resource::Queue(queue) => m.queues.first_waiter(&m.registry, queue),
             };
-            while let Some(waiter) = first(self).filter(|_| context.steps > 0) {
+            while let Some(waiter) = first(self)
+                && context.steps > 0
+            {
                 self.end_wait(waiter, Outcome::refused(Code::Busy), context);
             }
             self.advance_one(resource, &mut context.without_steps());
@@ -241,6 +274,7 @@ impl Machine {
             Phase::Clearing => false,
             Phase::Sweeping => table.phase == Phase::Clearing,
         };
+
         for table in TABLES.iter().filter(is_done) {
             let mut rows = (0..(table.slots)(self)).filter_map(|slot| (table.row)(self, slot));
             assert!(rows.all(|row| self.owns(row.name)), "a foreign row is dropped in its phase");

@@ -75,7 +75,8 @@ impl Cut {
     /// malformed.
     pub fn decode(index: u64, payload: &[u8]) -> Option<Cut> {
         let mut from = Reader::new(payload);
-        let (range, epoch) = (read_range(&mut from)?, from.u64().ok()?);
+        let range = read_range(&mut from)?;
+        let epoch = from.u64().ok()?;
         Some(Cut { range, index, epoch, members: from.rest().into() })
     }
 }
@@ -86,7 +87,8 @@ pub fn range_payload(shard: u32, bootstrap_shards: u32) -> Vec<u8> {
 }
 
 fn read_range(from: &mut Reader<'_>) -> Option<Range> {
-    let (shard, modulus) = (from.u32().ok()?, from.u32().ok()?);
+    let shard = from.u32().ok()?;
+    let modulus = from.u32().ok()?;
     (shard < modulus && modulus <= SHARDS_MAX).then_some(Range { shard, modulus })
 }
 
@@ -184,13 +186,12 @@ impl Machine {
     /// True if a live session was opened before the shard's latest split. The session may then own
     /// locks or messages in the other shard of that split.
     pub fn has_outlived_split(&self, session: SessionId) -> bool {
-        let number = |slot| self.registry.session_number(slot);
-        self.split.cut.is_some()
-            && self
-                .registry
-                .find_session(session)
-                .map(number)
-                .is_some_and(|number| number <= self.split.issued_at_cut)
+        if self.split.cut.is_none() {
+            return false;
+        }
+
+        let slot = self.registry.find_session(session);
+        slot.is_some_and(|slot| self.registry.session_number(slot) <= self.split.issued_at_cut)
     }
 
     /// True if a read must be refused as `busy`: the shard is paused, or a split has moved the name
@@ -231,7 +232,12 @@ impl Machine {
     /// The child shard to which a split of this shard moved `name`. A later split of that child may
     /// have moved the name again.
     pub(super) fn child_owning(&self, name: &[u8]) -> Option<u32> {
-        let range = self.range().filter(|_| !self.owns(name))?;
+        let range = self.range()?;
+        if self.owns(name) {
+            return None;
+        }
+
+        // Follow the name through each doubling of the modulus since bootstrap.
         let moduli = core::iter::successors(Some(self.split.bootstrap_shards), |it| Some(2 * it));
         let mut owners =
             moduli.take_while(|it| *it <= range.modulus).map(|it| wire::name::shard(name, it));
@@ -241,20 +247,24 @@ impl Machine {
     /// Applies a [`SHARD_RANGE`](kind::SHARD_RANGE) entry, which records the shard's range of
     /// names. Only the first such entry has an effect.
     pub(super) fn learn_range(&mut self, payload: &[u8]) {
-        if let Some(range) =
-            read_range(&mut Reader::new(payload)).filter(|_| self.range().is_none())
-        {
-            assert!(self.cut().is_none(), "a shard learns its range before any split");
-            (self.split.range, self.split.bootstrap_shards) = (Some(range), range.modulus);
+        let Some(range) = read_range(&mut Reader::new(payload)) else { return };
+        if self.range().is_some() {
+            return;
         }
+
+        assert!(self.cut().is_none(), "a shard learns its range before any split");
+        self.split.range = Some(range);
+        self.split.bootstrap_shards = range.modulus;
     }
 
     /// Applies a [`SPLIT`](kind::SPLIT) entry, which freezes the shard. The entry takes effect only
     /// if it names the shard's current range and the shard may split.
     pub(super) fn freeze(&mut self, payload: &[u8]) {
         let cut = Cut::decode(self.queues.index(), payload);
-        if cut.as_ref().is_some_and(|cut| Some(cut.range) == self.range()) && self.may_split() {
-            (self.split.cut, self.split.issued_at_cut) = (cut, self.registry.issued());
+        let names_range = cut.as_ref().is_some_and(|cut| Some(cut.range) == self.range());
+        if names_range && self.may_split() {
+            self.split.cut = cut;
+            self.split.issued_at_cut = self.registry.issued();
             self.enter(Phase::Frozen);
         }
     }
@@ -264,6 +274,7 @@ impl Machine {
     #[cold]
     pub(super) fn apply_paused(&mut self, time: Elapsed, kind: Kind, payload: &[u8]) -> Applied {
         assert!(self.is_paused(), "a serving shard applies its entries in full");
+
         match (self.phase(), kind) {
             (Phase::Frozen, kind::SPLIT_TAKE) => self.take_half(payload),
             (Phase::Clearing, kind::SPLIT_DROP) => self.drop_named(payload),
@@ -278,19 +289,23 @@ impl Machine {
 
     fn take_half(&mut self, payload: &[u8]) {
         assert_eq!(self.phase(), Phase::Frozen, "a range is halved once per cut");
-        let (whole, shard) =
-            (self.range().expect("a frozen shard has a range"), Reader::new(payload).u32());
+
+        let whole = self.range().expect("a frozen shard has a range");
+        let shard = Reader::new(payload).u32();
         let Some(half) = whole.halves().into_iter().find(|half| Ok(half.shard) == shard) else {
             return;
         };
+
         // In the child shard, discard the outbox's sequence numbers, which are the parent's. Other
         // shards expect a new sender to number its cross-shard messages from 1.
         if half.shard != whole.shard {
             self.outbox.clear();
         }
+
         self.split.range = Some(half);
         self.cache.divide_namespace_budgets(2, self.registry.level());
         self.enter(Phase::Clearing);
+
         assert_eq!(self.registry.range(), Some(half), "the services see only the new half");
         self.queues.drop_foreign_changes(&self.registry);
     }
@@ -320,6 +335,7 @@ impl Machine {
             self.range().is_none_or(|it| it.modulus.is_multiple_of(self.split.bootstrap_shards)),
             "a range is a part of the range at bootstrap"
         );
+
         self.split.phase = phase;
         let narrowed = self.range().filter(|range| range.modulus > self.split.bootstrap_shards);
         self.registry.set_range(narrowed, self.has_foreign_rows());
@@ -344,11 +360,13 @@ impl Machine {
         if !had.leads_to(range.shard) || !range.modulus.is_multiple_of(had.modulus) {
             return Err(Corrupt::Split);
         }
+
         self.cache.divide_namespace_budgets(range.modulus / had.modulus, self.registry.level());
         if had != range || self.has_foreign_rows() {
             self.registry.set_range(Some(range), true);
             self.drop_all_foreign();
         }
+
         self.split = SplitState::default();
         self.allotment.on_restored();
         self.set_shortage(Shortage::NONE);

@@ -34,9 +34,9 @@ impl ShardSettings {
         let mut out = Vec::new();
         out.put_u64(self.version);
         out.put_u64(self.cache_total_bytes);
-        [self.locks_max, self.queues_max, self.waiters_max]
-            .into_iter()
-            .for_each(|it| out.put_u32(it));
+        out.put_u32(self.locks_max);
+        out.put_u32(self.queues_max);
+        out.put_u32(self.waiters_max);
         if self.resp_epoch != Epoch::FIRST {
             out.put_u64(self.resp_epoch.0);
         }
@@ -84,9 +84,10 @@ impl Machine {
     /// Applies a [`SHARD_SETTINGS`](crate::entry::kind::SHARD_SETTINGS) entry. The entry is ignored
     /// while the shard's range is unknown, because the cache budget depends on the range.
     pub(in crate::machine) fn take_settings(&mut self, payload: &[u8]) {
-        let newer =
-            ShardSettings::decode(payload).filter(|it| it.version > self.settings_version());
-        if let Some(settings) = newer.filter(|_| self.range().is_some()) {
+        if let Some(settings) = ShardSettings::decode(payload)
+            && settings.version > self.settings_version()
+            && self.range().is_some()
+        {
             self.split.settings = settings;
             self.void_open_grant();
             self.enforce_settings();
@@ -100,6 +101,7 @@ impl Machine {
             self.range().is_some() || self.split.settings == ShardSettings::default(),
             "a shard takes settings only once it has a range"
         );
+
         let ShardSettings { locks_max, queues_max, waiters_max, .. } = self.split.settings;
         let limit = |set: u32, default, most| {
             if set == 0 { default } else { usize::min(set as usize, most) }
@@ -107,6 +109,7 @@ impl Machine {
         let waiters_max = limit(waiters_max, WAITERS_MAX, WAITERS_SETTING_MAX);
         self.locks.set_limits(limit(locks_max, LOCKS_MAX, LOCKS_SETTING_MAX), waiters_max);
         self.queues.set_limits(limit(queues_max, QUEUES_MAX, QUEUES_SETTING_MAX), waiters_max);
+
         self.cache.set_budget(self.cache_bytes_max(), self.has_foreign_rows());
         self.cache.set_limit(self.cache_limit());
         self.cache.epoch = self.resp_epoch();
