@@ -297,20 +297,25 @@ impl Engine {
     ) -> Result<Engine, OpenError> {
         let nodes = config.known_nodes();
         if nodes.level() > config.level_max {
-            let (level, known) = (nodes.level(), config.level_max);
+            let level = nodes.level();
+            let known = config.level_max;
             return Err(OpenError::NewerLevel { level, known });
         }
+
         let initial_placement = initial_placement(&config);
         let placement = placements(&config, &nodes);
         let places = Placements { initial: &initial_placement, wanted: &placement };
         let pages = disk.pages;
         let opened = open::open(&config, &places, now, disk, salvage)?;
+
         let notifications = Notifications::new(config.seed);
         let shared = Shared::new(config.engine, config.kinds, config.reads, opened.wal);
-        let (bootstrap_shards, layout) = (config.shards, Layout::even(config.shards));
+        let bootstrap_shards = config.shards;
+        let layout = Layout::even(config.shards);
         let mut shared = Shared { bootstrap_shards, layout, ..shared };
         shared.check_every = config.check_every;
         shared.conns.timings = Timings::new(config.observed, config.seed, config.secret);
+
         let mut engine = Engine {
             scrub: Scrub::new(now + config.check_every),
             shared,
@@ -336,6 +341,7 @@ impl Engine {
             damaged: opened.damaged,
             last_worked: 0,
         };
+
         engine.learn_groups(effects);
         engine.divide_queue_budget();
         engine.remove_stray_pages(pages, effects);
@@ -346,10 +352,11 @@ impl Engine {
     /// Removes the page files of groups without a local replica.
     fn remove_stray_pages(&self, files: &[PageFile], effects: &mut Effects) {
         let is_stray = |group| self.position_of(group).is_none() && !self.is_damaged(group);
-        let left = files.iter().filter(|it| is_stray(it.group));
-        effects
-            .pages
-            .extend(left.map(|&PageFile { group, page, .. }| PageJob::Remove { group, page }));
+        for &PageFile { group, page, .. } in files {
+            if is_stray(group) {
+                effects.pages.push(PageJob::Remove { group, page });
+            }
+        }
     }
 
     /// Calls `action` with a group's replica, if this engine has one.
@@ -368,6 +375,7 @@ impl Engine {
     /// Handles one input that arrived at `now`. `now` must never decrease between calls.
     pub fn on(&mut self, now: Time, input: Input<'_>, effects: &mut Effects) {
         self.advance(now, effects);
+
         match input {
             Input::Opened { conn, request, version } => {
                 self.shared.conns.open(conn, version);
@@ -393,16 +401,8 @@ impl Engine {
             Input::Peer { peer, header, body } => {
                 self.on_peer(now, peer, &header, body, effects);
             }
-            Input::PeerUp { peer } => {
-                self.on_link_up(now, peer, effects);
-                let step = &mut Step { now, shared: &mut self.shared, effects };
-                self.shards.touch_all().for_each(|shard| shard.on_peer_up(step, peer));
-            }
-            Input::PeerDown { peer } => {
-                self.on_link_down(peer, effects);
-                let step = &mut Step { now, shared: &mut self.shared, effects };
-                self.shards.touch_all().for_each(|shard| shard.on_peer_down(step, peer));
-            }
+            Input::PeerUp { peer } => self.on_peer_up(now, peer, effects),
+            Input::PeerDown { peer } => self.on_peer_down(now, peer, effects),
             Input::Synced { position } => self.on_synced(now, position, effects),
             Input::SegmentReady { slot } => self.shared.wal.on_segment_ready(slot),
             Input::SnapshotSaved { group, index } => {
@@ -418,8 +418,8 @@ impl Engine {
                 self.with_shard(now, group, effects, |shard, _| shard.replica.on_page_saved(page))
             }
             Input::PageLoaded { group, page, file } => {
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_loaded(step, page, file)
+                self.with_shard(now, group, effects, |shard, step| {
+                    shard.replica.on_page_loaded(step, page, file)
                 })
             }
             Input::Measured { host, used } => self.on_measured(now, *host, *used, effects),
@@ -431,7 +431,11 @@ impl Engine {
             Input::LeaderHint { group, leader } => self.on_hint(group, leader),
             Input::Nodes { nodes } => self.on_nodes(nodes, effects),
             Input::Across { header, body } => self.on_across(now, &header, body, effects),
-            Input::Resign => self.shards.touch_all().for_each(|shard| shard.replica.resign()),
+            Input::Resign => {
+                for shard in self.shards.touch_all() {
+                    shard.replica.resign();
+                }
+            }
             Input::FilesLost => self.on_files_lost(now),
             Input::Tick => self.on_tick(now, effects),
         }
@@ -450,74 +454,98 @@ impl Engine {
     fn on_resumed(&mut self, now: Time, effects: &mut Effects) {
         let since = self.late_at.saturating_sub(PAUSE_MIN);
         self.late_at = now + PAUSE_MIN;
+
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch_all().for_each(|shard| shard.on_resumed(step, since));
+        for shard in self.shards.touch_all() {
+            shard.on_resumed(step, since);
+        }
     }
 
     fn on_tick(&mut self, now: Time, effects: &mut Effects) {
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch_due(now).for_each(|shard| shard.on_tick(step));
+        for shard in self.shards.touch_due(now) {
+            shard.on_tick(step);
+        }
     }
 
     /// Ends a loop iteration. All inputs since the previous one are batched into one message per
     /// peer and at most one WAL write.
     pub fn end_turn(&mut self, now: Time, effects: &mut Effects) {
         self.advance(now, effects);
+
         if now >= self.split_at {
             self.drive_split(now, effects);
         }
         if now >= self.plan_at {
             self.plan_budgets(now, effects);
         }
+
         self.shared.may_add = !self.shards.has_catch_up();
         for at in 0..self.shards.len() {
-            if !self.shards.is_due(at, now) {
-                continue;
-            }
-            self.shards.touch(at).end_turn(&mut Step { now, shared: &mut self.shared, effects });
-            self.shards.reschedule(at, now);
-            let shard = &self.shards[at];
-            let known = &mut self.known[shard.group().0 as usize];
-            let leader = shard.raft().leader();
-            if known.leader != leader && shard.raft().is_leader() {
-                self.broadcast_at = now;
-            }
-            // Record the leader that the local replica knows. During a split, the new shard's
-            // replica may know no leader while it is still copying the parent shard (`is_forming`).
-            // Keep `known.leader` in that case, because a peer may have announced it with `Leads`.
-            if leader.is_some() || !shard.is_forming() {
-                (known.leader, known.term) = (leader, shard.raft().term());
-            }
-            if self.shards.has_new_commit(at) {
-                self.shared.wal.on_commit(shard.group(), shard.raft().commit());
+            if self.shards.is_due(at, now) {
+                self.end_shard_turn(now, at, effects);
             }
         }
+
         if self.shared.conns.access.policy_wait > 0 {
             self.review_policy_wait();
         }
         if self.shared.layout.count() as usize >= self.known.len() {
             self.add_groups_up_to(GroupId(self.shared.layout.count()));
         }
+
         self.shared.proposed = 0;
         self.shared.conns.end_turn();
         self.shared.conns.timings.drain_into(&mut effects.timings);
+
         self.send_envelopes(now, effects);
         self.shards.send_quiet_heartbeats(now, &mut effects.peers);
         self.learn_nodes(effects);
+
         self.shared.conns.trail.drain_into(&mut effects.audit);
         self.broadcast(now, effects);
         self.log_removals(now, effects);
         self.notify_subscribers(now, effects);
         self.shared.peers.pulse(now, effects);
+
+        let for_shards = self.shards.wake_at();
+        let for_peers = self.broadcast_at.min(self.shared.peers.wake_at());
+        let for_clients = self.notifications.wake_at();
         self.wake_at =
-            self.shards.wake_at().min(self.broadcast_at).min(self.shared.peers.wake_at());
-        self.wake_at =
-            self.wake_at.min(self.notifications.wake_at()).min(self.split_at).min(self.plan_at);
+            for_shards.min(for_peers).min(for_clients).min(self.split_at).min(self.plan_at);
         self.late_at = self.wake_at.max(now) + PAUSE_MIN;
+
         self.reclaim(now, effects);
         self.write_batch(now, effects);
         self.mark_idle_wal(now, effects);
         self.shared.wal.take_wanted_segments(&mut |slot| effects.segments.push(slot));
+    }
+
+    /// Ends the iteration of the shard at `at`, and records its leader and its commit index.
+    #[inline]
+    fn end_shard_turn(&mut self, now: Time, at: usize, effects: &mut Effects) {
+        self.shards.touch(at).end_turn(&mut Step { now, shared: &mut self.shared, effects });
+        self.shards.reschedule(at, now);
+
+        // A new leader announces itself in this iteration.
+        let shard = &self.shards[at];
+        let known = &mut self.known[shard.group().0 as usize];
+        let leader = shard.raft().leader();
+        if known.leader != leader && shard.raft().is_leader() {
+            self.broadcast_at = now;
+        }
+
+        // Record the leader that the local replica knows. During a split, the new shard's
+        // replica may know no leader while it is still copying the parent shard (`is_forming`).
+        // Keep `known.leader` in that case, because a peer may have announced it with `Leads`.
+        if leader.is_some() || !shard.is_forming() {
+            known.leader = leader;
+            known.term = shard.raft().term();
+        }
+
+        if self.shards.has_new_commit(at) {
+            self.shared.wal.on_commit(shard.group(), shard.raft().commit());
+        }
     }
 
     /// True if [`Engine::work`] has background work to do.
@@ -532,11 +560,11 @@ impl Engine {
         let count = self.shards.len();
         let mut order = (1..=count).map(|after| (self.last_worked + after) % count);
         let Some(at) = order.find(|at| self.shards[*at].replica.has_work()) else { return };
+
         self.last_worked = at;
-        self.shards
-            .touch(at)
-            .replica
-            .work(&mut Step { now, shared: &mut self.shared, effects }, slice);
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch(at).replica.work(step, slice);
+
         // Run the next iteration immediately, to continue the background work or to send its
         // results.
         self.wake_at = now;
@@ -572,6 +600,7 @@ impl Engine {
         if let Some(position) = synced {
             self.shared.wal.on_synced(position);
         }
+
         self.store_commits();
         let mut step = self.shared.wal.close();
         if let Closing::Done(mark) = &mut step {
@@ -608,6 +637,24 @@ impl Engine {
 
     // ---- Peers and the disk ----
 
+    fn on_peer_up(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
+        self.on_link_up(now, peer, effects);
+
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        for shard in self.shards.touch_all() {
+            shard.on_peer_up(step, peer);
+        }
+    }
+
+    fn on_peer_down(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
+        self.on_link_down(peer, effects);
+
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        for shard in self.shards.touch_all() {
+            shard.on_peer_down(step, peer);
+        }
+    }
+
     fn on_peer(
         &mut self,
         now: Time,
@@ -616,38 +663,44 @@ impl Engine {
         body: &[u8],
         effects: &mut Effects,
     ) {
-        if header.kind.0 >= Join::KIND.0 || header.kind.0 < Vote::KIND.0 {
+        let is_raft = header.kind.0 >= Vote::KIND.0 && header.kind.0 < Join::KIND.0;
+        if !is_raft {
             // A malformed message is treated as lost.
             let _ = self.on_control_message(now, peer, header, body, effects);
             return;
         }
+
         let group = GroupId(header.shard);
         let Some(at) = self.position_of(group) else {
-            return self.answer_absent(peer, header, body, effects);
+            self.answer_absent(peer, header, body, effects);
+            return;
         };
+
         // Drop a malformed message. Also drop an append if the WAL has no room for it or too many
         // queue pages are unsaved; Raft sends it again. Heartbeats are never dropped for lack of
         // room, or this follower would think that its leader is dead.
         let Ok(Some(message)) = codec::decode(header, body) else { return };
         let is_dropped = match &message {
-            Message::Append(it) => {
-                !self.has_room(it.entries) || self.has_page_backlog(at, it.entries)
+            Message::Append(append) => {
+                !self.has_room(append.entries) || self.has_page_backlog(at, append.entries)
             }
-            Message::Snapshot(it) => self.must_defer_snapshot(now, at, it.total),
+            Message::Snapshot(snapshot) => self.must_defer_snapshot(now, at, snapshot.total),
             Message::TimeoutNow(_) => self.shared.wal.has_lost_files(),
             _ => false,
         };
         if is_dropped {
             return;
         }
-        if self.shards.on_quiet_message(group, at, now, peer, &message, &mut effects.peers) {
+
+        // A suspended shard need not be resumed for a heartbeat or its reply.
+        let is_handled =
+            self.shards.on_quiet_message(group, at, now, peer, &message, &mut effects.peers);
+        if is_handled {
             return;
         }
-        self.shards.touch(at).on_message(
-            &mut Step { now, shared: &mut self.shared, effects },
-            peer,
-            message,
-        );
+
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch(at).on_message(step, peer, message);
     }
 
     /// True if the WAL has room for these entries from a leader.
@@ -659,7 +712,7 @@ impl Engine {
         let bytes = self.shared.proposed + entries.len();
         entries.is_empty()
             || self.shared.wal.has_room(bytes)
-            || self.shared.wal.has_internal_room(bytes) && entry::are_internal(entries)
+            || (self.shared.wal.has_internal_room(bytes) && entry::are_internal(entries))
     }
 
     /// True if `entries` must be refused because they include client entries and the replica has
@@ -677,8 +730,11 @@ impl Engine {
         self.shared.wal.on_synced(position);
         self.finish_removals(effects);
         self.shared.held.release(position, &mut effects.peers);
+
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch_awaiting().for_each(|shard| shard.on_synced(step, position));
+        for shard in self.shards.touch_awaiting() {
+            shard.on_synced(step, position);
+        }
     }
 
     fn position_of(&self, group: GroupId) -> Option<usize> {

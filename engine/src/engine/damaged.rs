@@ -69,8 +69,10 @@ impl Engine {
 
     /// Deletes a group's damaged replica, if `leave` dismisses it.
     pub(super) fn dismiss_damaged(&mut self, group: GroupId, leave: &Leave) {
-        let is_dismissed = |it: &DamagedReplica| {
-            it.group == group && it.incarnation.0 == leave.incarnation && it.term.0 <= leave.term
+        let is_dismissed = |replica: &DamagedReplica| {
+            replica.group == group
+                && replica.incarnation.0 == leave.incarnation
+                && replica.term.0 <= leave.term
         };
         if let Some(at) = self.damaged.iter().position(is_dismissed) {
             let replica = self.damaged.remove(at);

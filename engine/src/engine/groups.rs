@@ -36,7 +36,8 @@ impl KnownGroup {
 
     /// The node to which messages for the group's leader are sent.
     pub fn route(&self) -> Option<NodeId> {
-        self.leader.or(self.removed_by.filter(|(_, term)| *term >= self.term).map(|(node, _)| node))
+        let remover = self.removed_by.filter(|(_, term)| *term >= self.term);
+        self.leader.or(remover.map(|(node, _)| node))
     }
 }
 
@@ -63,6 +64,7 @@ impl Engine {
     /// `self.nodes`. `self.placement` must already match that state.
     pub(super) fn learn_groups(&mut self, effects: &mut Effects) {
         self.shared.raise_layout(self.nodes.layout(), effects);
+
         let replicas = self.shards.iter().map(|shard| shard.group().0);
         let replicas = replicas.chain(self.damaged.iter().map(|replica| replica.group.0));
         let last = replicas.fold(self.nodes.groups() - 1, u32::max);

@@ -60,11 +60,10 @@ impl Engine {
         effects: &mut Effects,
     ) {
         let answer = match self.position_of(group) {
-            Some(at) => self
-                .shards
-                .touch(at)
-                .replica
-                .on_change(&mut Step { now, shared: &mut self.shared, effects }, change),
+            Some(at) => {
+                let step = &mut Step { now, shared: &mut self.shared, effects };
+                self.shards.touch(at).replica.on_change(step, change)
+            }
             None => Err(ChangeError::NotLeader),
         };
         effects.notes.push(Note::ChangeAnswered { group, change, answer });
@@ -82,6 +81,7 @@ impl Engine {
         let State::Data(machine) = self.shards.touch(at).state_mut() else {
             panic!("the meta shard has no sessions")
         };
+
         let mut body = Vec::new();
         SessionOpen { session: [0xc0; 16], ttl_ms: 300_000 }.encode(&mut body);
         machine.apply(machine.clock(), SessionOpen::KIND, &body, &mut Vec::new());

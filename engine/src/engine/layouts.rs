@@ -52,15 +52,19 @@ impl Engine {
         name: Option<&[u8]>,
         effects: &mut Effects,
     ) {
-        let (layout, initial_shards) = (self.shared.layout, self.shared.bootstrap_shards);
+        let layout = self.shared.layout;
+        let initial_shards = self.shared.bootstrap_shards;
         let has_moved =
             name.is_some_and(|it| layout.descends(initial_shards, wire::name::hash(it), shard));
         let is_coming = (layout.count()..self.nodes.target_shards()).contains(&shard);
+
         let mut responder = self.shared.responder(effects);
-        match () {
-            () if has_moved => responder.shard_was_split(caller),
-            () if is_coming => responder.error(caller, Code::Unavailable, Hint::retry(20)),
-            () => responder.error(caller, Code::WrongShard, Hint::NONE),
+        if has_moved {
+            responder.shard_was_split(caller);
+        } else if is_coming {
+            responder.error(caller, Code::Unavailable, Hint::retry(20));
+        } else {
+            responder.error(caller, Code::WrongShard, Hint::NONE);
         }
     }
 
@@ -89,10 +93,12 @@ impl Engine {
     /// True if a client still assumes that `shard` owns names that a split has moved away. `epoch`
     /// is the placement epoch in the client's request, or 0 if it has none.
     pub(super) fn misses_split(&self, conn: ConnId, epoch: u64, shard: u32) -> bool {
-        let (layout, initial_shards) = (self.shared.layout, self.shared.bootstrap_shards);
+        let layout = self.shared.layout;
+        let initial_shards = self.shared.bootstrap_shards;
         if layout.count() == initial_shards || shard >= layout.count() {
             return false;
         }
+
         let modulus = layout.range(shard).modulus;
         self.shared.conns.followers.fixed_count(conn).is_some_and(|welcomed| match epoch {
             0 => welcomed < modulus,

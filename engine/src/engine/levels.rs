@@ -36,23 +36,26 @@ impl Engine {
     /// to the level that all nodes support, and each shard rises to the meta group's level.
     pub(super) fn raise_levels(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
-            let (group, current) = (self.shards[at].group(), self.shards[at].state().level());
+            let group = self.shards[at].group();
+            let current = self.shards[at].state().level();
             let target = match group {
                 GroupId::META => self.common_level(),
                 _ => self.nodes.level(),
             };
-            // Raise the meta group's level only once its whole log is applied, because an unapplied
-            // entry may add a node that does not support the new level.
-            let (raft, applied) = (self.shards[at].raft(), self.shards[at].applied());
-            let is_applied = group != GroupId::META || raft.last_index() == applied;
+            let raft = self.shards[at].raft();
             if target <= current || !raft.is_leader() {
                 continue;
             }
+
             self.broadcast_at = self.broadcast_at.min(now + RAISE_RETRY);
+
+            // Raise the meta group's level only once its whole log is applied, because an unapplied
+            // entry may add a node that does not support the new level.
+            let is_applied =
+                group != GroupId::META || raft.last_index() == self.shards[at].applied();
             if is_applied {
-                self.shards
-                    .touch(at)
-                    .raise_level(&mut Step { now, shared: &mut self.shared, effects }, target);
+                let step = &mut Step { now, shared: &mut self.shared, effects };
+                self.shards.touch(at).raise_level(step, target);
             }
         }
     }

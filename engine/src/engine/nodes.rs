@@ -17,7 +17,7 @@ use crate::level::Level;
 use crate::limits::{MEMBERS_MAX, META_REPEATED_BYTES_PER_SECOND};
 use crate::machine::Corrupt;
 use crate::machine::meta::Meta;
-use crate::shard::Step;
+use crate::shard::{Shard, Step};
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
@@ -35,6 +35,13 @@ const LEADS_EVERY: Duration = Duration::from_secs(1);
 /// The largest number of nodes at which every engine still relays each new state of the meta shard
 /// to its peers.
 const RELAYING_NODES_MAX: usize = 9;
+
+/// A row of a [`Leads`] message: a group that the sender leads.
+struct LeadsRow {
+    group: GroupId,
+    term: Term,
+    members: Vec<NodeId>,
+}
 
 impl Engine {
     /// Handles a peer's frame that is not a Raft message.
@@ -61,7 +68,7 @@ impl Engine {
                     // This engine can accept no more client connections, so it should hand the
                     // leadership of its groups to peers. Wake all shards, because one that is
                     // suspended as idle would not start that transfer.
-                    self.shards.touch_all().for_each(|_| {});
+                    for _touched in self.shards.touch_all() {}
                 }
             }
             ClientsFull::KIND => self.shared.peers.on_full(now, peer, &ClientsFull::view(body)?),
@@ -102,6 +109,7 @@ impl Engine {
             }
             _ => {}
         }
+
         Ok(())
     }
 
@@ -117,8 +125,8 @@ impl Engine {
         let group = GroupId(header.shard);
         if header.kind == StateHash::KIND {
             let hash = StateHash::view(body)?;
-            self.with_shard(now, group, effects, |it, step| {
-                it.replica.on_state_hash(step, peer, &hash)
+            self.with_shard(now, group, effects, |shard, step| {
+                shard.replica.on_state_hash(step, peer, &hash)
             });
         } else {
             let request = Rebuild::view(body)?;
@@ -140,20 +148,20 @@ impl Engine {
         match header.kind {
             PageAsk::KIND => {
                 let PageAsk { page } = PageAsk::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_ask(step, peer, page)
+                self.with_shard(now, group, effects, |shard, step| {
+                    shard.replica.on_page_ask(step, peer, page)
                 });
             }
             PageGive::KIND => {
                 let give = PageGive::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_give(step, give)
+                self.with_shard(now, group, effects, |shard, step| {
+                    shard.replica.on_page_give(step, give)
                 });
             }
             PageCensus::KIND => {
                 let ask = PageCensus::view(body)?;
-                self.with_shard(now, group, effects, |it, step| {
-                    it.replica.on_page_census(step, peer, ask)
+                self.with_shard(now, group, effects, |shard, step| {
+                    shard.replica.on_page_census(step, peer, ask)
                 });
             }
             PageMissing::KIND => {
@@ -185,6 +193,7 @@ impl Engine {
         if Meta::epoch_of(nodes).is_some_and(|epoch| epoch <= self.nodes.epoch()) {
             return;
         }
+
         match Meta::restore(nodes) {
             Ok(nodes) => self.adopt(nodes, effects),
             Err(Corrupt::Version { .. }) => {
@@ -209,44 +218,66 @@ impl Engine {
 
     /// Adopts a newer meta state: updates each replica's target placement, and passes the state on.
     fn adopt(&mut self, nodes: Meta, effects: &mut Effects) {
-        let ours = nodes.cluster() == self.config.cluster;
-        if !ours || nodes.epoch() <= self.nodes.epoch() || nodes.members().next().is_none() {
+        let is_ours = nodes.cluster() == self.config.cluster;
+        let is_newer = nodes.epoch() > self.nodes.epoch();
+        if !is_ours || !is_newer || nodes.members().next().is_none() {
             return;
         }
+
         if nodes.level() > self.config.level_max {
-            let (level, known) = (Some(nodes.level()), self.config.level_max);
+            let level = Some(nodes.level());
+            let known = self.config.level_max;
             effects.outdated = Some(Outdated { level, known });
             return;
         }
+
         if nodes.level() > self.nodes.level() || self.has_due_settings(&nodes) {
             // Make `broadcast` run at the end of this iteration. It proposes the new feature level
             // and settings in the shards that this engine leads.
             self.broadcast_at = Time::ZERO;
         }
+
         let has_new_policy = nodes.policy().version != self.nodes.policy().version;
         let has_new_placement = nodes.placement().is_none_or(|it| it != self.placement);
+
         // The new state may call for rebalancing, so clear the cached `is_balanced`. Keep it only
         // if the sole change (the epoch rose by 1) was to the access policy, which does not affect
         // placement.
-        self.liveness.is_balanced &= has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
-        (self.nodes, self.nodes_at) = (nodes, Time::ZERO);
+        let is_policy_only = has_new_policy && nodes.epoch() == self.nodes.epoch() + 1;
+        if !is_policy_only {
+            self.liveness.is_balanced = false;
+        }
+
+        self.nodes = nodes;
+        self.nodes_at = Time::ZERO;
         if has_new_policy {
             self.on_policy(effects);
         }
+
         self.shared.peers.retain(|node| self.nodes.node(node).is_some());
         if has_new_placement {
             self.placement = placements(&self.config, &self.nodes);
         }
+
         self.learn_groups(effects);
         self.split_at = Time::ZERO;
         for shard in self.shards.touch_all() {
             shard.replica.set_placement(&self.placement[shard.group().0 as usize]);
         }
+
+        self.pass_on_nodes(effects);
+    }
+
+    /// Sends this engine's copy of the meta state to the node's other engines, and to the peers if
+    /// this engine relays it.
+    fn pass_on_nodes(&self, effects: &mut Effects) {
         let mut bytes = Vec::new();
         self.nodes.snapshot(&mut bytes);
+
         if self.relays_nodes() {
-            let peers = self.shared.peers.linked.iter();
-            peers.for_each(|peer| write_nodes(&bytes, effects.peers.to(peer.0)));
+            for peer in &self.shared.peers.linked {
+                write_nodes(&bytes, effects.peers.to(peer.0));
+            }
         }
         effects.nodes = Some(bytes);
     }
@@ -265,6 +296,7 @@ impl Engine {
     pub(super) fn on_link_up(&mut self, now: Time, peer: NodeId, effects: &mut Effects) {
         self.shared.peers.link(now, peer);
         self.broadcast_at = now;
+
         if self.nodes.epoch() > 0 {
             let mut bytes = Vec::new();
             self.nodes.snapshot(&mut bytes);
@@ -277,6 +309,7 @@ impl Engine {
         let is_node = self.nodes.node(peer).is_some();
         self.shared.peers.unlink(peer, is_node);
         self.shared.rooms.on_down(peer);
+
         for group in self.groups() {
             if self.is_known_by_links(group) {
                 self.forget_leader(group, peer, effects);
@@ -353,37 +386,21 @@ impl Engine {
         if now < self.broadcast_at && !self.shared.readings.is_report_due {
             return;
         }
+
         self.shared.readings.is_report_due = false;
         self.send_expiry_clocks(now, effects);
+
         if self.nodes.epoch() > 0 && self.leads_group(GroupId::META) && now >= self.nodes_at {
-            let mut bytes = Vec::new();
-            self.nodes.snapshot(&mut bytes);
-            self.nodes_at =
-                now + Duration::from_secs((bytes.len() / META_REPEATED_BYTES_PER_SECOND) as u64);
-            self.shared
-                .peers
-                .linked
-                .iter()
-                .for_each(|peer| write_nodes(&bytes, effects.peers.to(peer.0)));
+            self.repeat_nodes(now, effects);
         }
+
         for peer in &self.shared.peers.linked {
             self.ask_about_damaged(*peer, effects);
+
             self.shared.scratch.clear();
             for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
-                let members = shard.raft().configuration().members();
-                // A node that lost its disk is still a member, but has no replica from which to
-                // learn the leader.
-                let mut followers = shard.raft().progress().iter();
-                let is_absent = followers.any(|it| it.node == *peer && it.is_absent());
-                if !is_absent && members.iter().any(|member| member.node == *peer) {
-                    continue;
-                }
-                let count = u8::try_from(members.len()).expect("a group has few members");
-                self.shared.scratch.put_u32(shard.group().0);
-                self.shared.scratch.put_u64(shard.raft().term().0);
-                self.shared.scratch.put_u8(count);
-                for member in members {
-                    self.shared.scratch.put_u32(member.node.0);
+                if needs_announcement(shard, *peer) {
+                    put_leads_row(shard, &mut self.shared.scratch);
                 }
             }
             if !self.shared.scratch.is_empty() {
@@ -392,42 +409,67 @@ impl Engine {
                 wire::frame(effects.peers.to(peer.0), &header, |b| Leads { rows }.encode(b));
             }
         }
+
         if self.nodes.level() < self.config.level_max {
             self.broadcast_level(effects);
         }
+
         if self.shared.wal.has_lost_files() {
-            self.shards.touch_all().for_each(|shard| shard.replica.resign_again());
+            for shard in self.shards.touch_all() {
+                shard.replica.resign_again();
+            }
         }
+
         for at in 0..self.shards.len() {
             if self.shards[at].replica.has_diverged() {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
                 self.shards.touch(at).replica.ask_for_rebuild(step);
             }
         }
+
         self.broadcast_at = now + LEADS_EVERY;
         self.raise_levels(now, effects);
         self.propagate_settings(now, effects);
     }
 
+    /// Resends the meta state to all peers. A larger state is repeated less often.
+    fn repeat_nodes(&mut self, now: Time, effects: &mut Effects) {
+        let mut bytes = Vec::new();
+        self.nodes.snapshot(&mut bytes);
+
+        let pause_secs = (bytes.len() / META_REPEATED_BYTES_PER_SECOND) as u64;
+        self.nodes_at = now + Duration::from_secs(pause_secs);
+
+        for peer in &self.shared.peers.linked {
+            write_nodes(&bytes, effects.peers.to(peer.0));
+        }
+    }
+
     fn on_leads(&mut self, now: Time, peer: NodeId, mut rows: &[u8], effects: &mut Effects) {
-        while let Some((group, term, members, rest)) = parse_leads_row(rows) {
+        while let Some((LeadsRow { group, term, members }, rest)) = parse_leads_row(rows) {
             rows = rest;
+
             // Skip the groups of this node's other engines. A peer with a different engine count
             // reports those too.
             if !self.is_ours(group) {
                 continue;
             }
-            let here = self.has_informed_replica(group);
+
+            // A local replica learns the leader through Raft. The announcement then only shows
+            // whether that replica has been removed.
+            let has_replica = self.has_informed_replica(group);
             let Some(known) = self.known.get_mut(group.0 as usize) else { continue };
-            if here && term >= known.term && !members.contains(&self.config.node) {
+            if has_replica && term >= known.term && !members.contains(&self.config.node) {
                 known.removed_by = Some((peer, term));
             }
-            if here || term < known.term {
+            if has_replica || term < known.term {
                 continue;
             }
+
             if group == GroupId::META {
                 self.meta_heard_at = now;
             }
+
             let has_changed = known.leader != Some(peer) || known.term != term;
             *known = KnownGroup { leader: Some(peer), term, members, removed_by: None };
             if has_changed {
@@ -462,11 +504,13 @@ impl Engine {
             Snapshot::KIND => Snapshot::view(body).map(|m| m.sent_at),
             _ => return,
         };
+
         // Do not answer for another engine's group, or while the replica's removal is not yet
         // durable.
         if !self.is_ours(group) || self.is_being_removed(group) {
             return;
         }
+
         if let Ok(sent_at) = sent_at {
             send_frame(effects, peer, group, Absent::KIND, |b| Absent { sent_at }.encode(b));
         }
@@ -476,7 +520,11 @@ impl Engine {
     }
 
     fn on_leave(&mut self, group: GroupId, leave: &Leave, effects: &mut Effects) {
-        let Some(at) = self.position_of(group) else { return self.dismiss_damaged(group, leave) };
+        let Some(at) = self.position_of(group) else {
+            self.dismiss_damaged(group, leave);
+            return;
+        };
+
         let raft = self.shards[at].raft();
         let incarnation = raft.incarnation();
         let is_dismissed =
@@ -496,14 +544,16 @@ impl Engine {
                 raft.configuration().is_voter(self.config.node, raft.incarnation())
             })
         };
-        let existing = (0..=self.shared.layout.count()).map(GroupId);
         let observes =
             |group| self.position_of(group).is_some_and(|at| self.shards[at].applied().0 > 0);
+
+        let existing = (0..=self.shared.layout.count()).map(GroupId);
         let ours = existing.zip(&self.placement).filter(|(group, _)| self.is_ours(*group));
         let lacking = ours.filter(|(group, wanted)| {
-            wanted.nodes.contains(&self.config.node) && !votes(*group)
-                || wanted.observers.contains(&self.config.node) && !observes(*group)
+            let lacks_voter = wanted.nodes.contains(&self.config.node) && !votes(*group);
+            lacks_voter || (wanted.observers.contains(&self.config.node) && !observes(*group))
         });
+
         lacking.count() + usize::from(self.is_unannounced())
     }
 
@@ -527,15 +577,40 @@ fn write_nodes(nodes: &[u8], out: &mut Vec<u8>) {
     wire::frame(out, &Header::new(Nodes::KIND, 0), |b| Nodes { nodes }.encode(b));
 }
 
+/// True if `peer` has no replica from which to learn that this node leads `shard`.
+fn needs_announcement(shard: &Shard, peer: NodeId) -> bool {
+    // A node that lost its disk is still a member, but has no replica.
+    let mut followers = shard.raft().progress().iter();
+    let is_absent = followers.any(|it| it.node == peer && it.is_absent());
+
+    let members = shard.raft().configuration().members();
+    is_absent || !members.iter().any(|member| member.node == peer)
+}
+
+/// Appends the row of a [`Leads`] message for a shard that this node leads.
+fn put_leads_row(shard: &Shard, out: &mut Vec<u8>) {
+    let members = shard.raft().configuration().members();
+    let count = u8::try_from(members.len()).expect("a group has few members");
+
+    out.put_u32(shard.group().0);
+    out.put_u64(shard.raft().term().0);
+    out.put_u8(count);
+    for member in members {
+        out.put_u32(member.node.0);
+    }
+}
+
 /// Parses the first row of a [`Leads`] message, and returns it with the remaining bytes.
-fn parse_leads_row(rows: &[u8]) -> Option<(GroupId, Term, Vec<NodeId>, &[u8])> {
+fn parse_leads_row(rows: &[u8]) -> Option<(LeadsRow, &[u8])> {
     let mut rows = Reader::new(rows);
-    let (group, term) = (GroupId(rows.u32().ok()?), Term(rows.u64().ok()?));
+    let group = GroupId(rows.u32().ok()?);
+    let term = Term(rows.u64().ok()?);
     let count = usize::from(rows.u8().ok()?);
     if count > MEMBERS_MAX {
         return None;
     }
+
     let members = (0..count).map(|_| rows.u32().map(NodeId).ok());
     let members = members.collect::<Option<_>>()?;
-    Some((group, term, members, rows.rest()))
+    Some((LeadsRow { group, term, members }, rows.rest()))
 }

@@ -58,6 +58,8 @@ struct Subscription {
     /// The time at which the subscription became blocked: it has changes to send, but no
     /// flow-control credit.
     stuck_since: Option<Time>,
+    /// True if the client was told that the subscription has timed out. It is then removed.
+    has_timed_out: bool,
 }
 
 /// An encoded row of the topology, and the sequence number of its last change.
@@ -84,13 +86,12 @@ impl Notifications {
     /// Creates the state, with no subscriptions. `seed` must differ each time the engine starts.
     pub(super) fn new(seed: u64) -> Notifications {
         let run_id = (seed >> 32) as u32 ^ seed as u32 | 1;
-        let (subscriptions, placement) = (Vec::new(), Vec::new());
         Notifications {
             run_id,
             change: 0,
-            subscriptions,
+            subscriptions: Vec::new(),
             nodes: TopologyRow::default(),
-            placement,
+            placement: Vec::new(),
             poll_at: Time::MAX,
         }
     }
@@ -122,10 +123,10 @@ impl Notifications {
     }
 
     fn subscriber(&mut self, conn: ConnId, subscription: u64) -> Option<&mut Subscription> {
-        let is_it = |subscriber: &&mut Subscription| {
+        let is_match = |subscriber: &&mut Subscription| {
             subscriber.caller.conn == conn && subscriber.caller.request == subscription
         };
-        self.subscriptions.iter_mut().find(is_it)
+        self.subscriptions.iter_mut().find(is_match)
     }
 
     /// Stores the current topology rows, and gives a new change number to each row that has changed
@@ -139,6 +140,7 @@ impl Notifications {
             }
             changed |= self.placement[at].update(bytes, change);
         }
+
         if changed {
             self.change = change;
         }
@@ -178,6 +180,7 @@ impl Subscription {
             self.stuck_since = None;
             return false;
         }
+
         let since = *self.stuck_since.get_or_insert(now);
         now.since(since) >= millis(NOTIFICATION_READ_MS_MAX)
     }
@@ -199,28 +202,32 @@ impl Engine {
     ) {
         let rows =
             self.notifications.subscriptions.iter().map(|subscriber| (subscriber.caller.conn, 1));
-        if !self.shared.conns.is_within_share(
-            caller.conn,
-            Fill::of(rows.len(), SUBSCRIPTIONS_MAX),
-            rows,
-        ) {
-            return self.shared.responder(effects).over_share(caller, "topology watches", 1_000);
+        let fill = Fill::of(rows.len(), SUBSCRIPTIONS_MAX);
+        if !self.shared.conns.is_within_share(caller.conn, fill, rows) {
+            self.shared.responder(effects).over_share(caller, "topology watches", 1_000);
+            return;
         }
+
         let responder = &mut self.shared.responder(effects);
         if self.notifications.subscriptions.len() >= SUBSCRIPTIONS_MAX {
-            return responder.error(caller, Code::Busy, Hint::retry(1_000));
+            responder.error(caller, Code::Busy, Hint::retry(1_000));
+            return;
         }
         if self.notifications.subscriber(caller.conn, caller.request).is_some() {
-            return responder.error(caller, Code::BadMessage, Hint::NONE);
+            responder.error(caller, Code::BadMessage, Hint::NONE);
+            return;
         }
         if self.notifications.count_of(caller.conn) >= SUBSCRIPTIONS_CLIENT_MAX {
             // This connection has too many subscriptions. Suggest no retry delay, because the
             // client needs another connection, and waiting does not help.
-            return responder.error(caller, Code::Busy, Hint::NONE);
+            responder.error(caller, Code::Busy, Hint::NONE);
+            return;
         }
+
         let known = self.notifications.change(watch.cursor);
         let cursor = known.map_or(0, |_| watch.cursor);
         responder.reply(caller, Watching::KIND, |b| Watching { cursor }.encode(b));
+
         self.notifications.subscriptions.push(Subscription {
             caller,
             last_sent: known.unwrap_or(0),
@@ -228,6 +235,7 @@ impl Engine {
             credit: watch.credit as usize,
             unread: VecDeque::new(),
             stuck_since: None,
+            has_timed_out: false,
         });
         self.notifications.poll_at = now;
     }
@@ -243,8 +251,10 @@ impl Engine {
         let change = self.notifications.change(read.cursor);
         let subscriber = self.notifications.subscriber(caller.conn, read.subscription);
         let Some((change, subscriber)) = change.zip(subscriber) else {
-            return responder.error(caller, Code::BadMessage, Hint::NONE);
+            responder.error(caller, Code::BadMessage, Hint::NONE);
+            return;
         };
+
         subscriber.on_read(change);
         let last_sent = subscriber.last_sent;
         let cursor = self.notifications.cursor(last_sent);
@@ -260,21 +270,21 @@ impl Engine {
             self.notifications.poll_at = Time::MAX;
             return;
         }
+
         self.notifications.poll_at = now + POLL_EVERY;
         let placement: Vec<Vec<u8>> =
             (0..self.shared.layout.count()).map(|shard| self.placement_row(shard)).collect();
         self.notifications.poll(self.node_rows(), placement.into_iter());
-        let (epoch, shards) = (self.epoch(), self.shared.layout.base());
+
+        let epoch = self.epoch();
+        let shards = self.shared.layout.base();
+
         let mut subscriptions = core::mem::take(&mut self.notifications.subscriptions);
-        subscriptions.retain_mut(|subscriber| {
-            self.notifications.notify(
-                now,
-                subscriber,
-                epoch,
-                shards,
-                &mut self.shared.responder(effects),
-            )
-        });
+        for subscriber in &mut subscriptions {
+            let responder = &mut self.shared.responder(effects);
+            self.notifications.notify(now, subscriber, epoch, shards, responder);
+        }
+        subscriptions.retain(|subscriber| !subscriber.has_timed_out);
         self.notifications.subscriptions = subscriptions;
     }
 
@@ -282,7 +292,8 @@ impl Engine {
     pub fn node_rows(&self) -> Vec<u8> {
         let mut rows = Vec::new();
         for node in self.nodes.nodes() {
-            let (engines, address) = (self.engines_of(node), node.address.clone());
+            let engines = self.engines_of(node);
+            let address = node.address.clone();
             topology::write_node(&topology::Node { id: node.node.0, engines, address }, &mut rows);
         }
         rows
@@ -306,8 +317,8 @@ impl Engine {
 }
 
 impl Notifications {
-    /// Sends the changed topology rows to a subscriber that has flow-control credit. Returns false
-    /// if the subscription has timed out.
+    /// Sends the changed topology rows to a subscriber that has flow-control credit. Marks the
+    /// subscription instead if it has timed out.
     fn notify(
         &self,
         now: Time,
@@ -315,29 +326,36 @@ impl Notifications {
         epoch: u64,
         shards: u32,
         responder: &mut Responder<'_>,
-    ) -> bool {
-        if subscriber.is_stuck(now, self.change) {
+    ) {
+        let is_stuck = subscriber.is_stuck(now, self.change);
+        if is_stuck {
             responder.notify_error(subscriber.caller, Code::PushesUnread);
-            return false;
+            subscriber.has_timed_out = true;
+            return;
         }
         if !subscriber.is_due(self.change) {
-            return true;
+            return;
         }
+
         let newer_than = subscriber.newer_than();
         let is_new = |row: &&TopologyRow| row.changed > newer_than;
         let nodes = if is_new(&&self.nodes) { &self.nodes.bytes[..] } else { &[] };
         let rows: Vec<&[u8]> =
             self.placement.iter().filter(is_new).map(|row| &row.bytes[..]).collect();
         let placement = rows.concat();
-        if !responder.admits_reply(subscriber.caller, nodes.len() + placement.len()) {
-            return true;
+
+        let is_admitted = responder.admits_reply(subscriber.caller, nodes.len() + placement.len());
+        if !is_admitted {
+            return;
         }
-        let (cursor, whole) = (self.cursor(self.change), u8::from(subscriber.needs_all));
-        let notify_subscribers =
-            TopologyPush { cursor, epoch, shards, whole, nodes, placement: &placement };
-        responder.notify(subscriber.caller, TopologyPush::KIND, |b| notify_subscribers.encode(b));
+
+        let cursor = self.cursor(self.change);
+        let whole = u8::from(subscriber.needs_all);
+        let push = TopologyPush { cursor, epoch, shards, whole, nodes, placement: &placement };
+        responder.notify(subscriber.caller, TopologyPush::KIND, |b| push.encode(b));
+
         subscriber.unread.push_back(self.change);
-        (subscriber.last_sent, subscriber.needs_all) = (self.change, false);
-        true
+        subscriber.last_sent = self.change;
+        subscriber.needs_all = false;
     }
 }

@@ -34,10 +34,12 @@ impl Engine {
         if rows.is_empty() {
             return;
         }
+
         let header = Header::new(ExpiryClocks::KIND, 0);
         for peer in &self.shared.peers.linked {
             wire::frame(effects.peers.to(peer.0), &header, |b| ExpiryClocks { rows }.encode(b));
         }
+
         self.renew_stamp(now, effects);
     }
 
@@ -63,7 +65,9 @@ impl Engine {
             OutageAsk::KIND => {
                 let term = OutageAsk::view(body)?.term;
                 let replica = self.position_of(group).map(|at| &self.shards[at].replica);
-                let time = replica.map_or(0, |it| it.measurement(&self.shared.readings, now).0);
+                let time =
+                    replica.map_or(0, |replica| replica.measurement(&self.shared.readings, now).0);
+
                 let header = Header { shard: group.0, ..Header::new(OutageReply::KIND, 0) };
                 let reply = OutageReply { term, time };
                 wire::frame(effects.peers.to(peer.0), &header, |b| reply.encode(b));
@@ -73,6 +77,7 @@ impl Engine {
                 self.with_shard(now, group, effects, |it, _| it.on_outage_reply(now, peer, &reply));
             }
         }
+
         Ok(())
     }
 

@@ -36,12 +36,22 @@ pub(super) struct Pacing {
     mark_at: Time,
     /// The time at which to raise the high-water mark.
     raise_at: Time,
-    /// The start of the last WAL write, and its size in bytes.
-    written: (Time, usize),
+    /// The start of the last WAL write.
+    written_at: Time,
+    /// The size of the last WAL write, in bytes.
+    written_bytes: usize,
     /// The entries that keep the oldest segment from being freed, if it should be.
     pins: Vec<Pin>,
-    /// The number of the segment that is being freed, and the time at which that began.
-    reclaiming: Option<(u64, Time)>,
+    /// The segment that is being freed, if any.
+    reclaiming: Option<Reclaiming>,
+}
+
+/// A WAL segment that is being freed.
+#[derive(Clone, Copy)]
+struct Reclaiming {
+    segment: u64,
+    /// The time at which freeing began.
+    since: Time,
 }
 
 impl Pacing {
@@ -50,7 +60,8 @@ impl Pacing {
             is_full: false,
             mark_at: Time::MAX,
             raise_at: now + RAISE_EVERY,
-            written: (now, 0),
+            written_at: now,
+            written_bytes: 0,
             pins: Vec::new(),
             reclaiming: None,
         }
@@ -59,10 +70,13 @@ impl Pacing {
     /// The earliest time of the next write that frees no space, if `room` bytes are left for client
     /// entries.
     fn next_write_at(&self, room: Option<u64>) -> Time {
-        let (at, bytes) = self.written;
+        let at = self.written_at;
         let Some(room) = room else { return at + FULL_WRITE_EVERY };
-        let Some((_, since)) = self.reclaiming else { return at };
-        let nanos = (at.since(since).as_nanos() as u64).saturating_mul(bytes as u64) / room.max(1);
+        let Some(Reclaiming { since, .. }) = self.reclaiming else { return at };
+
+        // Write at the rate at which `room` lasts as long as the snapshots have run so far.
+        let running_nanos = at.since(since).as_nanos() as u64;
+        let nanos = running_nanos.saturating_mul(self.written_bytes as u64) / room.max(1);
         at + Duration::from_nanos(nanos).min(FULL_WRITE_EVERY)
     }
 }
@@ -78,9 +92,12 @@ impl Engine {
             spare_bytes: (room.disk_lacking() == 0)
                 .then(|| room.disk_spare() / 2 / u64::from(self.config.engines)),
         };
-        if self.shared.wal.fit(sizing) {
+
+        let has_new_limit = self.shared.wal.fit(sizing);
+        if has_new_limit {
             self.update_wal_limits();
         }
+
         effects.surplus_segments.extend(self.shared.wal.take_surplus_segment());
     }
 
@@ -94,12 +111,14 @@ impl Engine {
         if self.shared.wal.has_lost_files() {
             return;
         }
+
         let is_full = !self.shared.wal.has_room(0);
         if is_full && !self.pacing.is_full {
             let segments = self.shared.wal.status().segments_live;
             effects.notes.push(Note::WalFull { segments });
         }
         self.pacing.is_full = is_full;
+
         self.pacing.pins.clear();
         let pins = &mut self.pacing.pins;
         self.shared.wal.reclaim(&mut |pin| pins.push(pin));
@@ -107,28 +126,35 @@ impl Engine {
             self.pacing.reclaiming = None;
             return;
         }
+
         let oldest = self.shared.wal.oldest_needed();
-        if self.pacing.reclaiming.is_none_or(|(segment, _)| segment != oldest) {
-            self.pacing.reclaiming = Some((oldest, now));
+        if self.pacing.reclaiming.is_none_or(|it| it.segment != oldest) {
+            self.pacing.reclaiming = Some(Reclaiming { segment: oldest, since: now });
         }
-        if !self.may_start_snapshot() {
-            return;
+
+        if self.may_start_snapshot() {
+            self.release_pins(now, effects);
         }
+    }
+
+    /// Asks the groups that pin the oldest segment to release it, until one starts a snapshot.
+    fn release_pins(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.pacing.pins.len() {
             let pin = self.pacing.pins[at];
             let Some(place) = self.position_of(pin.group) else {
                 self.unpin_damaged(pin);
                 continue;
             };
-            if !self.shared.rooms.fits_on_disk(self.shards[place].replica.footprint().disk) {
+
+            let disk_bytes = self.shards[place].replica.footprint().disk;
+            if !self.shared.rooms.fits_on_disk(disk_bytes) {
                 self.give_up_installs(now, effects);
             }
-            let shard = self.shards.touch(place);
-            if shard.replica.unpin(
-                &mut Step { now, shared: &mut self.shared, effects },
-                pin.first,
-                pin.last,
-            ) {
+
+            let step = &mut Step { now, shared: &mut self.shared, effects };
+            let has_started_snapshot =
+                self.shards.touch(place).replica.unpin(step, pin.first, pin.last);
+            if has_started_snapshot {
                 return;
             }
         }
@@ -139,11 +165,8 @@ impl Engine {
     fn give_up_installs(&mut self, now: Time, effects: &mut Effects) {
         for at in 0..self.shards.len() {
             if self.shards[at].raft().receiving().is_some() {
-                self.shards.touch(at).replica.give_up_install(&mut Step {
-                    now,
-                    shared: &mut self.shared,
-                    effects,
-                });
+                let step = &mut Step { now, shared: &mut self.shared, effects };
+                self.shards.touch(at).replica.give_up_install(step);
             }
         }
     }
@@ -153,14 +176,15 @@ impl Engine {
     #[cold]
     fn start_awaited_snapshots(&mut self) {
         self.shared.is_snapshot_awaited = false;
+
         for at in 0..self.shards.len() {
-            if self.shards[at].replica.is_snapshot_awaited()
-                && self.has_disk_for(
-                    self.shards[at].replica.footprint().disk,
-                    self.snapshots_running(),
-                )
-                && !self.pacing.is_full
-            {
+            let replica = &self.shards[at].replica;
+            if !replica.is_snapshot_awaited() {
+                continue;
+            }
+
+            let has_disk = self.has_disk_for(replica.footprint().disk, self.snapshots_running());
+            if has_disk && !self.pacing.is_full {
                 self.shards.touch(at).replica.make_snapshot();
             }
         }
@@ -174,13 +198,14 @@ impl Engine {
         bytes: Option<&[u8]>,
         effects: &mut Effects,
     ) {
-        self.with_shard(now, read.group, effects, |it, step| {
-            it.replica.on_piece_read(step, read, bytes)
+        self.with_shard(now, read.group, effects, |shard, step| {
+            shard.replica.on_piece_read(step, read, bytes)
         });
     }
 
     pub(super) fn may_start_snapshot(&self) -> bool {
-        self.snapshots_running() < if self.is_disk_tight() { 1 } else { SNAPSHOTS_MAX }
+        let most = if self.is_disk_tight() { 1 } else { SNAPSHOTS_MAX };
+        self.snapshots_running() < most
     }
 
     fn snapshots_running(&self) -> usize {
@@ -206,15 +231,26 @@ impl Engine {
     pub(super) fn must_defer_snapshot(&mut self, now: Time, at: usize, bytes: u64) -> bool {
         let receives = |shard: &Shard| shard.raft().receiving().is_some();
         let count = |is: &dyn Fn(&Shard) -> bool| self.shards.iter().filter(|it| is(it)).count();
-        let (incoming, busy) =
-            (count(&receives) as u64, count(&|it| receives(it) || it.replica.is_snapshotting()));
+        let incoming = count(&receives) as u64;
+        let busy = count(&|it| receives(it) || it.replica.is_snapshotting());
+
         let lacks_disk = self.is_disk_tight() && !self.has_disk_for(bytes, busy);
         // A decoded state is up to twice as large as its snapshot.
         let lacks_memory =
             incoming > 0 && bytes > self.shared.rooms.own.host.memory_free / 2 / (incoming + 1);
-        self.shared.wal.has_lost_files()
-            || !receives(&self.shards[at])
-                && (lacks_disk || lacks_memory || !self.shared.rooms.admits_snapshot(now, bytes))
+
+        if self.shared.wal.has_lost_files() {
+            return true;
+        }
+        if receives(&self.shards[at]) {
+            return false;
+        }
+        if lacks_disk || lacks_memory {
+            return true;
+        }
+
+        let is_admitted = self.shared.rooms.admits_snapshot(now, bytes);
+        !is_admitted
     }
 
     /// Starts to write the pending batch, unless it must wait for snapshots.
@@ -222,6 +258,7 @@ impl Engine {
         if effects.write.is_some() {
             return;
         }
+
         if self.shared.wal.only_grows() {
             let due = self.pacing.next_write_at(self.shared.wal.room_left());
             if now < due {
@@ -229,16 +266,21 @@ impl Engine {
                 return;
             }
         }
+
         effects.write = self.shared.wal.seal();
-        if let Some(write) = &effects.write {
-            self.pacing.written = (now, write.length);
-            let rooms = &mut self.shared.rooms;
-            rooms.logged_bytes += write.length as u64;
-            effects.wants_footprint |=
-                rooms.logged_bytes * u64::from(self.config.engines) > rooms.own.log_allowance();
-            if write.offset % DIVIDE_EVERY_BYTES + write.length as u64 >= DIVIDE_EVERY_BYTES {
-                self.divide_log_budget();
-            }
+        let Some(write) = &effects.write else { return };
+        self.pacing.written_at = now;
+        self.pacing.written_bytes = write.length;
+
+        let rooms = &mut self.shared.rooms;
+        rooms.logged_bytes += write.length as u64;
+        if rooms.logged_bytes * u64::from(self.config.engines) > rooms.own.log_allowance() {
+            effects.wants_footprint = true;
+        }
+
+        // Divide the memory again whenever a write reaches a multiple of `DIVIDE_EVERY_BYTES`.
+        if write.offset % DIVIDE_EVERY_BYTES + write.length as u64 >= DIVIDE_EVERY_BYTES {
+            self.divide_log_budget();
         }
     }
 
@@ -273,6 +315,7 @@ impl Engine {
             self.shared.wal.mark();
             effects.write = self.shared.wal.seal();
         }
+
         self.wake_at = self.wake_at.min(self.pacing.mark_at);
     }
 }

@@ -30,14 +30,14 @@ impl Engine {
     ) {
         let &Frame { caller, kind, level, deadline, body, .. } = frame;
         let Some(at) = self.position_of(GroupId::META) else {
-            return self.redirect(caller, GroupId::META, effects);
+            self.redirect(caller, GroupId::META, effects);
+            return;
         };
-        let (principal, ask) = (PrincipalId::ANONYMOUS, ReadAsk { kind, body });
-        self.shards.touch(at).on_read(
-            &mut Step { now, shared: &mut self.shared, effects },
-            &Query { caller, principal, level, ask, deadline },
-            &Request::Admin(AdminRequest::AuthRead(read)),
-        );
+
+        let ask = ReadAsk { kind, body };
+        let query = Query { caller, principal: PrincipalId::ANONYMOUS, level, ask, deadline };
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        self.shards.touch(at).on_read(step, &query, &Request::Admin(AdminRequest::AuthRead(read)));
     }
 
     /// Validates a new policy at the meta shard's leader, and proposes it.
@@ -50,21 +50,26 @@ impl Engine {
     ) {
         let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
         else {
-            return self.redirect(frame.caller, GroupId::META, effects);
+            self.redirect(frame.caller, GroupId::META, effects);
+            return;
         };
+
         // Reply `Busy` until the meta shard's whole log is applied. Validation and the audit
         // description both compare the new policy with the one that it replaces, which an unapplied
         // entry could change.
         let shard = &self.shards[at];
         let is_applied = shard.raft().last_index() == shard.applied();
         let Some(meta) = shard.state().meta().filter(|_| is_applied) else {
-            return self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
+            self.shared.responder(effects).error(frame.caller, Code::Busy, Hint::retry(5));
+            return;
         };
+
         let (target, problem) = match review(meta.policy(), write.policy, shard.state().level()) {
             Ok(changes) => (changes, None),
             Err(problem) => (format!("an invalid policy: {problem}"), Some(problem)),
         };
         let caller = self.shared.responder(effects).audited(frame.caller, target);
+
         match problem {
             Some(text) => self.shared.responder(effects).explain(caller, Code::BadMessage, &text),
             None => {
@@ -78,11 +83,15 @@ impl Engine {
     /// to that principal.
     pub(super) fn on_auth_who(&mut self, caller: Caller, effects: &mut Effects) {
         let tenant = self.shared.conns.tenant_of(caller.conn);
-        let (principal, name) = (tenant.principal, tenant.name.clone());
+        let principal = tenant.principal;
+        let name = tenant.name.clone();
         let policy = self.nodes.policy().excerpt(principal).to_bytes();
-        if !self.check_reply_room(caller, policy.len(), effects) {
+
+        let has_room = self.check_reply_room(caller, policy.len(), effects);
+        if !has_room {
             return;
         }
+
         let expiry = self.shared.conns.access.expiry_of(caller.conn);
         let identity = AuthIdentity {
             principal: principal.0,
@@ -99,14 +108,15 @@ impl Engine {
 fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String> {
     let new = Policy::decode(document).map_err(|_| "the policy document cannot be decoded")?;
     new.validate()?;
-    for (verb, since) in
-        [(Verb::ScriptRun, Level::REDIS), (Verb::QueueSubscribe, Level::SUBSCRIBERS)]
-    {
+
+    let newer_verbs = [(Verb::ScriptRun, Level::REDIS), (Verb::QueueSubscribe, Level::SUBSCRIBERS)];
+    for (verb, since) in newer_verbs {
         let mut permissions = new.roles.iter().flat_map(|role| &role.permissions);
         if level < since && permissions.any(|it| it.verb == verb) {
             return Err(format!("{verb} needs feature level {since}"));
         }
     }
+
     if new.version != old.version {
         // Return `Ok` despite the version mismatch, so that the write is proposed. It may be a
         // retry of a write that has already raised the version. The state machine tells such a
@@ -116,12 +126,14 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
     if !new.may_follow(old) {
         return Err("the policy renames a principal, or reuses a principal's number".into());
     }
+
     let mut changes = role_changes(old, &new);
     changes.extend(principal_changes(old, &new));
     for (verb, from, to) in [("revoke", old, &new), ("reinstate", &new, old)] {
         let hashes = to.revoked_initial.iter().filter(|it| !from.revoked_initial.contains(it));
         changes.extend(hashes.map(|hash| format!("{verb} initial admin token {hash}")));
     }
+
     let changes = if changes.is_empty() { "no change".into() } else { changes.join("; ") };
     Ok(format!("version {}: {changes}", old.version + 1))
 }
@@ -129,10 +141,16 @@ fn review(old: &Policy, document: &[u8], level: Level) -> Result<String, String>
 fn role_changes(old: &Policy, new: &Policy) -> Vec<String> {
     let mut before: BTreeMap<_, _> = old.roles.iter().map(|it| (&it.name, it)).collect();
     let mut changes = Vec::new();
-    for role in new.roles.iter().filter(|role| before.remove(&role.name) != Some(role)) {
+    for role in &new.roles {
+        let was = before.remove(&role.name);
+        if was == Some(role) {
+            continue;
+        }
+
         let permissions: Vec<_> = role.permissions.iter().map(ToString::to_string).collect();
         changes.push(format!("set role {} to [{}]", role.name, permissions.join(", ")));
     }
+
     changes.extend(before.keys().map(|name| format!("remove role {name}")));
     changes
 }
@@ -149,6 +167,7 @@ fn principal_changes(old: &Policy, new: &Policy) -> Vec<String> {
             describe_principal(was, principal, &mut changes);
         }
     }
+
     changes.extend(before.values().map(|it| format!("remove principal {}", it.name)));
     changes
 }
@@ -158,6 +177,7 @@ fn describe_principal(old: Option<&Principal>, new: &Principal, changes: &mut Ve
     if old.map_or(&[][..], |it| &it.roles) != new.roles {
         changes.push(format!("set the roles of {name} to [{}]", new.roles.join(", ")));
     }
+
     let tokens = old.iter().flat_map(|it| &it.tokens);
     let mut before: BTreeMap<_, _> = tokens.map(|it| (it.hash, it.expires_unix_ms)).collect();
     for Token { hash, expires_unix_ms } in &new.tokens {
@@ -168,6 +188,7 @@ fn describe_principal(old: Option<&Principal>, new: &Principal, changes: &mut Ve
         }
     }
     changes.extend(before.keys().map(|hash| format!("revoke token {hash} of {name}")));
+
     if old.map(|it| it.quota).unwrap_or_default() != new.quota {
         let Quota { connections, requests_per_second, bytes_per_second, locks, waiters } =
             new.quota;

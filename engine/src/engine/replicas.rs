@@ -24,14 +24,20 @@ use alloc::vec::Vec;
 pub(super) struct Removal {
     group: GroupId,
     incarnation: Incarnation,
-    /// The WAL position of the record that marks the replica as removed, and the index of the
-    /// replica's snapshot, which is deleted once that record is durable. `None` until the record is
-    /// appended.
-    gone: Option<(Position, Option<Index>)>,
+    /// The record that marks the replica as removed. `None` until it is appended.
+    gone: Option<RemovalRecord>,
     /// The page files to delete.
     pages: Vec<u64>,
     /// True if the replica has diverged, so that its files are set aside instead of deleted.
     keeps_files: bool,
+}
+
+/// The WAL record that marks a replica as removed.
+#[derive(Clone, Copy)]
+struct RemovalRecord {
+    position: Position,
+    /// The index of the replica's snapshot, which is deleted once the record is durable.
+    snapshot: Option<Index>,
 }
 
 impl Engine {
@@ -46,21 +52,24 @@ impl Engine {
         if !self.is_ours(group) || founds || incarnation == Incarnation::NONE {
             return;
         }
+
         if let Some(at) = self.position_of(group) {
             if self.shards[at].raft().incarnation() == incarnation {
                 effects.notes.push(Note::ReplicaMade { group });
             }
             return;
         }
+
         let has_remains = self.is_being_removed(group) || self.is_damaged(group);
         if has_remains || !self.shared.wal.can_add_group(group) {
             return;
         }
+
         self.shared.wal.append(Record::Replica { group, replica: Some(incarnation) });
-        let (config, wal) = (&self.config, &self.shared.wal);
         let wanted = &self.placement[group.0 as usize];
-        let shard = open::joining(config, wanted, wal, group, incarnation, now);
+        let shard = open::joining(&self.config, wanted, &self.shared.wal, group, incarnation, now);
         self.shards.push(shard);
+
         // A new group reduces every other group's share of the WAL, so update their limits.
         self.update_wal_limits();
         self.divide_queue_budget();
@@ -76,6 +85,7 @@ impl Engine {
         if self.is_being_removed(group) {
             return;
         }
+
         match self.position_of(group) {
             None => effects.notes.push(Note::ReplicaRemoved { group }),
             Some(at) if self.shards[at].raft().incarnation() == incarnation => {
@@ -91,7 +101,7 @@ impl Engine {
     pub(super) fn remove_damaged(&mut self, replica: DamagedReplica) {
         let DamagedReplica { group, incarnation, snapshot, pages, .. } = replica;
         let position = self.shared.wal.append(Record::Replica { group, replica: None });
-        let gone = Some((position, Some(snapshot)));
+        let gone = Some(RemovalRecord { position, snapshot: Some(snapshot) });
         self.removals.push(Removal { group, incarnation, gone, pages, keeps_files: false });
     }
 
@@ -112,8 +122,11 @@ impl Engine {
     }
 
     pub(super) fn update_wal_limits(&mut self) {
-        let (append, tail) = (self.shared.wal.append_bytes_max(), self.shared.wal.tail_bytes_max());
-        self.shards.touch_all().for_each(|shard| shard.replica.set_wal_limits(append, tail));
+        let append = self.shared.wal.append_bytes_max();
+        let tail = self.shared.wal.tail_bytes_max();
+        for shard in self.shards.touch_all() {
+            shard.replica.set_wal_limits(append, tail);
+        }
     }
 
     /// Divides the node's queue budget equally among its engines, and then among this engine's data
@@ -132,6 +145,7 @@ impl Engine {
         let state = self.shared.rooms.own.used.state() / u64::from(self.config.engines);
         let budget = LogBudget::new(self.config.log_bytes, state, leaders().map(held));
         self.shared.throttle.rate = budget.rate(leaders().map(|it| it.replica.lag_bytes()).sum());
+
         for at in 0..self.shards.len() {
             let held = held(&self.shards[at]);
             if held > LOG_KEPT_BYTES_MAX as u64 / 2 {
@@ -151,20 +165,24 @@ impl Engine {
     pub(super) fn log_removals(&mut self, now: Time, effects: &mut Effects) {
         for removal in 0..self.removals.len() {
             let Removal { group, incarnation, gone, .. } = self.removals[removal];
-            let Some(at) = self.position_of(group).filter(|_| gone.is_none()) else { continue };
-            if !self.shards[at].replica.is_disk_idle() {
-                self.shards.touch(at).replica.give_up_install(&mut Step {
-                    now,
-                    shared: &mut self.shared,
-                    effects,
-                });
+            if gone.is_some() {
                 continue;
             }
+            let Some(at) = self.position_of(group) else { continue };
+
+            if !self.shards[at].replica.is_disk_idle() {
+                let step = &mut Step { now, shared: &mut self.shared, effects };
+                self.shards.touch(at).replica.give_up_install(step);
+                continue;
+            }
+
             let shard = self.shards.remove(at);
             assert_eq!(shard.raft().incarnation(), incarnation, "the replica is unchanged");
             let (snapshot, pages) = shard.end(&mut Step { now, shared: &mut self.shared, effects });
-            self.removals[removal].gone = Some((self.shared.wal.appended(), snapshot));
+            let position = self.shared.wal.appended();
+            self.removals[removal].gone = Some(RemovalRecord { position, snapshot });
             self.removals[removal].pages = pages;
+
             self.divide_queue_budget();
             self.forget_leader(group, self.config.node, effects);
         }
@@ -173,12 +191,14 @@ impl Engine {
     /// Deletes the files of the replicas whose removal record has become durable.
     pub(super) fn finish_removals(&mut self, effects: &mut Effects) {
         let synced = self.shared.wal.synced();
-        self.removals.retain(|removal| {
-            let Some((_, snapshot)) = removal.gone.filter(|(gone, _)| *gone <= synced) else {
-                return true;
-            };
+        let is_durable =
+            |removal: &mut Removal| removal.gone.is_some_and(|it| it.position <= synced);
+
+        for removal in self.removals.extract_if(.., is_durable) {
+            let snapshot = removal.gone.and_then(|it| it.snapshot);
             let group = removal.group;
             let pages = removal.pages.iter().copied();
+
             if removal.keeps_files {
                 effects.pages.extend(pages.map(|page| PageJob::SetAside { group, page }));
                 effects.files.extend(snapshot.map(|index| FileJob::SetAside { group, index }));
@@ -186,8 +206,8 @@ impl Engine {
                 effects.pages.extend(pages.map(|page| PageJob::Remove { group, page }));
                 effects.drops.extend(snapshot.map(|index| (group, index)));
             }
+
             effects.notes.push(Note::ReplicaRemoved { group });
-            false
-        });
+        }
     }
 }

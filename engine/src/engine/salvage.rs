@@ -33,9 +33,12 @@ impl Engine {
         let exists = |group: &GroupId| group.0 <= count || self.position_of(*group).is_some();
         let groups: Vec<GroupId> =
             self.groups().filter(|it| self.is_ours(*it) && exists(it)).collect();
+
         for group in groups {
-            let kept =
-                self.position_of(group).and_then(|at| self.shards.touch(at).replica.salvage());
+            let kept = match self.position_of(group) {
+                Some(at) => self.shards.touch(at).replica.salvage(),
+                None => None,
+            };
             each(kept.unwrap_or_else(|| self.empty_state_of(group)));
         }
     }
@@ -43,7 +46,8 @@ impl Engine {
     /// The state of a group without a local replica: empty for a shard, and the saved member list
     /// for the meta group.
     fn empty_state_of(&self, group: GroupId) -> Salvaged {
-        let (cluster, cache) = (self.config.cluster, self.config.cache_bytes_max);
+        let cluster = self.config.cluster;
+        let cache = self.config.cache_bytes_max;
         let machine = open::machine_config(cluster, cache, self.config.secret);
         Salvaged::without_replica(group, self.config.node, |out| match group {
             GroupId::META => self.nodes.snapshot(out),

@@ -45,7 +45,8 @@ impl Engine {
         }
         self.continue_repairs();
 
-        if self.scrub.due_at.take_if(|due_at| *due_at <= now).is_some() {
+        if self.scrub.due_at.is_some_and(|due_at| due_at <= now) {
+            self.scrub.due_at = None;
             self.scrub.unchecked = self.list_files();
             self.scrub.unchecked.reverse();
             self.check_next_file(now, effects);
@@ -64,9 +65,11 @@ impl Engine {
     fn check_next_file(&mut self, now: Time, effects: &mut Effects) {
         while let Some(file) = self.scrub.unchecked.pop() {
             if self.needs_file(file) {
-                return effects.files.push(FileJob::Check(file));
+                effects.files.push(FileJob::Check(file));
+                return;
             }
         }
+
         self.scrub.finished_at = Some(now);
         self.scrub.due_at = Some(now + self.config.check_every);
     }
@@ -95,6 +98,7 @@ impl Engine {
         if !is_intact && self.needs_file(file) {
             self.scrub.damaged += 1;
             effects.notes.push(Note::FileDamaged { file });
+
             match file {
                 FileCheck::HighWaterMark => self.shared.wal.retire_newest(),
                 FileCheck::Segment(segment) => self.shared.wal.retire(segment.number),
@@ -104,6 +108,7 @@ impl Engine {
             }
             self.continue_repairs();
         }
+
         self.check_next_file(now, effects);
     }
 
@@ -111,7 +116,9 @@ impl Engine {
     pub(super) fn on_files_lost(&mut self, now: Time) {
         if !self.shared.wal.has_lost_files() {
             self.shared.wal.on_files_lost();
-            self.shards.touch_all().for_each(|shard| shard.replica.on_files_lost(now));
+            for shard in self.shards.touch_all() {
+                shard.replica.on_files_lost(now);
+            }
         }
     }
 

@@ -35,8 +35,10 @@ struct Schedule {
     /// iteration raised it.
     commit: ids::Index,
     has_new_commit: bool,
-    /// The log's last index, and the time at which that index last changed.
-    last: (ids::Index, Time),
+    /// The log's last index.
+    last_index: ids::Index,
+    /// The time at which `last_index` last changed.
+    last_index_at: Time,
     /// The state that handles heartbeats while the shard is suspended.
     quiet: Option<Quiet>,
 }
@@ -49,7 +51,8 @@ impl Schedule {
         has_work: false,
         commit: ids::Index::ZERO,
         has_new_commit: false,
-        last: (ids::Index::ZERO, Time::ZERO),
+        last_index: ids::Index::ZERO,
+        last_index_at: Time::ZERO,
         quiet: None,
     };
 
@@ -73,7 +76,8 @@ impl Schedule {
         if let Some(quiet) = self.quiet.take() {
             shard.wake(quiet);
         }
-        (self.due, self.awaits_sync) = (Time::ZERO, true);
+        self.due = Time::ZERO;
+        self.awaits_sync = true;
     }
 }
 
@@ -160,17 +164,25 @@ impl Shards {
     /// Called at the end of a shard's iteration. Schedules when the shard is next processed, and
     /// suspends the shard if it is idle.
     pub fn reschedule(&mut self, at: usize, now: Time) {
-        let (shard, schedule) = (&self.shards[at], &mut self.schedules[at]);
+        let shard = &self.shards[at];
+        let schedule = &mut self.schedules[at];
         assert!(schedule.quiet.is_none(), "a visited shard is not suspended");
-        let (last, commit) = (shard.raft().last_index(), shard.raft().commit());
-        if last != schedule.last.0 {
-            schedule.last = (last, now);
+
+        let last_index = shard.raft().last_index();
+        if last_index != schedule.last_index {
+            schedule.last_index = last_index;
+            schedule.last_index_at = now;
         }
-        (schedule.has_new_commit, schedule.commit) = (commit > schedule.commit, commit);
+
+        let commit = shard.raft().commit();
+        schedule.has_new_commit = commit > schedule.commit;
+        schedule.commit = commit;
+
         schedule.awaits_sync = shard.replica.awaits_sync();
         schedule.has_catch_up = shard.replica.is_catching_up_learner(now);
         schedule.has_work = shard.replica.has_work();
-        if now.since(schedule.last.1) >= QUIET_AFTER {
+
+        if now.since(schedule.last_index_at) >= QUIET_AFTER {
             schedule.quiet = shard.quiet();
         }
         schedule.due = if schedule.quiet.is_some() { shard.quiet_until() } else { shard.wake_at() };
@@ -244,6 +256,7 @@ impl Shards {
             if quiet.beat_at() > now {
                 continue;
             }
+
             let header = Header { shard: quiet.group().0, ..Header::new(Append::KIND, 0) };
             let (heartbeat, followers) = quiet.beat(now);
             for follower in followers {
@@ -261,7 +274,7 @@ impl Shards {
     pub fn has_work(&self) -> bool {
         let mut pairs = self.schedules.iter().zip(&self.shards);
         pairs.any(|(schedule, shard)| {
-            schedule.has_work || schedule.due == Time::ZERO && shard.replica.has_work()
+            schedule.has_work || (schedule.due == Time::ZERO && shard.replica.has_work())
         })
     }
 

@@ -33,14 +33,18 @@ impl Engine {
     #[cold]
     pub(super) fn drive_split(&mut self, now: Time, effects: &mut Effects) {
         self.split_at = Time::MAX;
-        let Some(range) = self.nodes.splitting().filter(|_| !self.nodes.is_split_paused()) else {
+        let Some(range) = self.nodes.splitting() else { return };
+        if self.nodes.is_split_paused() {
             return;
-        };
+        }
+
         let [parent, child] = range.halves().map(|half| GroupId::of_shard(half.shard));
         if self.is_ours(parent) || self.is_ours(child) {
             self.split_at = now + SPLIT_EVERY;
         }
+
         self.with_shard(now, parent, effects, |it, _| it.replica.prepare_split(now, range));
+
         let led = self.position_of(child).filter(|_| self.leads_group(child));
         if led.is_some_and(|at| self.shards[at].has_ended_split(range)) {
             let done = SplitDone { shard: range.shard, modulus: range.modulus };
@@ -60,13 +64,15 @@ impl Engine {
         body: &[u8],
         effects: &mut Effects,
     ) -> Result<(), WireError> {
-        let (group, node) = (GroupId(header.shard), self.config.node);
+        let group = GroupId(header.shard);
+        let node = self.config.node;
         let Some(at) = self.position_of(group) else {
             if header.kind == FeedOffer::KIND {
                 self.create_child(now, group, GroupId(FeedOffer::view(body)?.parent), effects);
             }
             return Ok(());
         };
+
         if header.kind == FeedEntries::KIND {
             // Drop the entries if the WAL is full or too many queue pages are unsaved. The child
             // requests them again after its next sync.
@@ -75,6 +81,7 @@ impl Engine {
                 return Ok(());
             }
         }
+
         let replica = &mut self.shards.touch(at).replica;
         let step = &mut Step { now, shared: &mut self.shared, effects };
         match header.kind {
@@ -103,7 +110,9 @@ impl Engine {
         if header.kind != SplitReady::KIND {
             return self.on_envelope(now, header, body, effects);
         }
-        let (group, report) = (GroupId(header.shard), SplitReady::view(body)?);
+
+        let group = GroupId(header.shard);
+        let report = SplitReady::view(body)?;
         self.with_shard(now, group, effects, |it, _| it.on_split_ready(now, peer, report));
         Ok(())
     }
@@ -132,6 +141,7 @@ impl Engine {
         for part in [self.config.seed, now.0, self.shared.wal.appended().0] {
             parts.put_u64(part);
         }
+
         let mut bytes = [0; 16];
         for half in 0..2 {
             put_u64_at(&mut bytes, 8 * half, xxhash_rust::xxh64::xxh64(&parts, half as u64));

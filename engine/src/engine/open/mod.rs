@@ -104,6 +104,7 @@ pub(crate) fn open(
     salvage: Option<&Beside>,
 ) -> Result<Opened, OpenError> {
     let is_ours = |group: &GroupId| engine_of_group(group.0, config.engines) == config.engine;
+
     // List only the groups that existed at bootstrap. Groups created by splits are discovered
     // during WAL replay.
     let groups: Vec<GroupId> = (0..=config.shards).map(GroupId).filter(is_ours).collect();
@@ -112,12 +113,14 @@ pub(crate) fn open(
         segments_max: config.segments_max,
         groups: groups.clone(),
     };
+
     let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
     let empty = |group, incarnation| {
         let members = initial_configuration(config, places.founded(config, group, incarnation));
         let state = State::new(group, &machine, bootstrap_entries(config));
         Recovered::empty(group, incarnation, members, state)
     };
+
     let mut replayer = Replayer {
         config,
         machine,
@@ -128,6 +131,8 @@ pub(crate) fn open(
         pages_bytes: config.queue_budget.among(config.engines as usize).pages_bytes,
         level: Level::OLDEST,
     };
+
+    // The WAL's visitor cannot fail, so keep the first error, and skip the items after it.
     let mut replayed = Ok(());
     let visit = &mut |replay: Replay<'_>| {
         if replayed.is_ok() {
@@ -141,12 +146,18 @@ pub(crate) fn open(
             Wal::recover(wal_config, config.seed, disk.segments, mark, visit)?
         }
     };
+
     let mut recovered = replayed.and_then(|()| replayer.finish())?;
     if !recovered.iter().all(|it| is_ours(&it.group)) {
         let what = "the WAL holds a replica that belongs to another engine";
         return Err(WalError::Damaged { slot: 0, offset: 0, what }.into());
     }
-    disk.sparse.iter().for_each(|slot| wal.on_segment_sparse(*slot));
+
+    for slot in disk.sparse {
+        wal.on_segment_sparse(*slot);
+    }
+
+    // At its first start, an initial member creates the replicas that it has at bootstrap.
     if wal.is_fresh()
         && salvage.is_none()
         && let Some(incarnation) = config.initial_member_incarnation()
@@ -182,22 +193,28 @@ fn shard(
 ) -> Shard {
     let Recovered { group, incarnation, restored, snapshot, state, pages, .. } = recovered;
     let machine = machine_config(config.cluster, config.cache_bytes_max, config.secret);
-    let (at, founds) = (group.0 as usize, places.founded(config, group, incarnation));
+
+    let at = group.0 as usize;
+    let founds = places.founded(config, group, incarnation);
     let raft = raft_config(config, founds, wal, group, incarnation);
     let mut raft = Raft::new(raft, restored, now);
     if !wal.was_closed() && !wal.is_fresh() {
         raft.suspect_loss();
     }
+
     let placement_drivers =
         placement_drivers(config, wanted_for(places.wanted, config.shards, at), group);
     let parent = parent_of(group, config.shards).filter(|_| !raft.is_member());
     let mut shard = Shard::new(config.node, raft, placement_drivers, state, machine, snapshot);
     let files = files.iter().filter(|it| it.group == group);
     shard.replica.open_pages(now, pages, files.map(|it| (it.page, it.bytes)));
+
     // `parent` is set if a split created this group and the replica is not yet a member of it. The
     // replica then copies the start of its log from the parent shard's replica on this node. It may
     // do so even if it was created by a `Join` from the group's leader, and not by the split.
-    parent.into_iter().for_each(|parent| shard.replica.begin_forming(parent));
+    if let Some(parent) = parent {
+        shard.replica.begin_forming(parent);
+    }
     shard
 }
 
@@ -214,8 +231,9 @@ pub(crate) fn joining(
     let state = State::new(group, &machine, bootstrap_entries(config));
     let raft = raft_config(config, None, wal, group, incarnation);
     let raft = Raft::new(raft, PersistentState::default(), now);
-    let (placement_drivers, nothing) =
-        (placement_drivers(config, wanted, group), (Index::ZERO, Term::ZERO));
+
+    let placement_drivers = placement_drivers(config, wanted, group);
+    let nothing = (Index::ZERO, Term::ZERO);
     Shard::new(config.node, raft, placement_drivers, state, machine, nothing)
 }
 
@@ -278,6 +296,7 @@ fn bootstrap_entries(config: &EngineConfig) -> Vec<(Kind, Vec<u8>)> {
         meta::write_node(&node, &mut row);
         entries.push((kind::META_NODE, row));
     }
+
     let mut bootstrap = Vec::new();
     meta::write_bootstrap(config.cluster, config.shards, &mut bootstrap);
     entries.push((kind::META_BOOTSTRAP, bootstrap));

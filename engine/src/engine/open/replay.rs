@@ -38,7 +38,8 @@ impl Recovered {
     ) -> Recovered {
         let mut restored = PersistentState::default();
         restored.on_configuration(members);
-        let (snapshot, pages) = ((Index::ZERO, Term::ZERO), ReplayedPages::default());
+        let snapshot = (Index::ZERO, Term::ZERO);
+        let pages = ReplayedPages::default();
         Recovered { group, incarnation, restored, snapshot, state, pages, is_damaged: false }
     }
 
@@ -51,6 +52,7 @@ impl Recovered {
         let group = self.group;
         self.snapshot = (index, term);
         self.restored.on_snapshot(index, term);
+
         let loaded = snapshots::read(&self.state, machine, &mut |each| read(group, index, each));
         match loaded.map_err(|_| OpenError::UnsupportedSnapshot { group, index })? {
             Some((configuration, state)) => {
@@ -89,9 +91,11 @@ impl Replayer<'_, '_> {
             self.pages_bytes = self.pages_bytes.saturating_sub(used);
             self.replicas.push((self.empty)(group, replica));
         }
+
         let contradiction = |error| OpenError::Contradiction { group, error };
         let replica = self.replicas.last_mut().filter(|it| it.group == group);
         let replica = replica.ok_or(RestoreError::NoReplica).map_err(contradiction)?;
+
         match replay {
             Replay::Replica { .. } => {}
             Replay::Vote { term, vote, .. } => {
@@ -106,37 +110,38 @@ impl Replayer<'_, '_> {
                 if header.kind == kind::LEVEL {
                     self.level = self.level.max(Level::decode(payload).unwrap_or_default());
                 }
+
                 // This entry cannot be applied. Read on only to report the highest level.
                 if self.level > self.config.level_max || replica.is_damaged {
                     return Ok(());
                 }
+
                 replica.restored.on_entry(entry).map_err(contradiction)?;
                 if header.index <= replica.restored.commit() {
                     let kind = self.config.kinds.read(header.kind);
                     replica.state.apply(header.index, header.time, kind, payload, &mut Vec::new());
                     replica.restored.on_applied(header.index);
-                    replica.pages.update(
-                        group,
-                        &mut replica.state,
-                        self.pages_bytes,
-                        self.page_files.as_deref_mut(),
-                    );
+
+                    let files = self.page_files.as_deref_mut();
+                    replica.pages.update(group, &mut replica.state, self.pages_bytes, files);
                 }
             }
         }
+
         Ok(())
     }
 
     /// Returns the replicas, in the order of their groups.
     pub fn finish(self) -> Result<Vec<Recovered>, OpenError> {
-        let (level, known) = (self.level, self.config.level_max);
+        let level = self.level;
+        let known = self.config.level_max;
         if level > known {
             return Err(OpenError::NewerLevel { level, known });
         }
-        for &Recovered { group, ref restored, .. } in
-            self.replicas.iter().filter(|it| !it.is_damaged)
-        {
-            restored.check().map_err(|error| OpenError::Contradiction { group, error })?;
+
+        for replica in self.replicas.iter().filter(|it| !it.is_damaged) {
+            let group = replica.group;
+            replica.restored.check().map_err(|error| OpenError::Contradiction { group, error })?;
         }
         Ok(self.replicas)
     }

@@ -22,17 +22,22 @@ const SPLIT_SLACK_BYTES: u64 = 64 << 20;
 /// The maximum number of warnings about one change.
 const WARNINGS_MAX: usize = 16;
 
+/// The memory and disk space that a set of shards uses, in bytes.
+#[derive(Default)]
+struct Size {
+    memory: u64,
+    disk: u64,
+}
+
 impl Findings {
     /// The cost of a split. It copies one shard at a time, so a node needs room for a copy of its
     /// largest shard.
     pub(super) fn split_cost(&self, meta: &Meta) -> Cost {
         let mut cost = self.gaps(meta);
         for (node, shards) in shards_by_node(meta) {
-            let (Some(free), Some(largest)) =
-                (self.nodes.get(&node), self.of(&shards).max_by_key(|it| it.memory_bytes))
-            else {
-                continue;
-            };
+            let Some(free) = self.nodes.get(&node) else { continue };
+            let Some(largest) = self.of(&shards).max_by_key(|it| it.memory_bytes) else { continue };
+
             let bytes = largest.memory_bytes;
             let needs = NodeCost {
                 id: node.0,
@@ -54,6 +59,15 @@ impl Findings {
         }
     }
 
+    fn size_of(&self, shards: &[usize]) -> Size {
+        let mut size = Size::default();
+        for usage in self.of(shards) {
+            size.memory += usage.memory_bytes;
+            size.disk += usage.disk_bytes;
+        }
+        size
+    }
+
     fn of<'a>(&'a self, shards: &'a [usize]) -> impl Iterator<Item = &'a ShardUsage> {
         shards.iter().filter_map(|shard| self.shards.get(&(*shard as u32)))
     }
@@ -62,34 +76,39 @@ impl Findings {
 impl Engine {
     /// The cost of going from the placement and settings of `before` to those of `after`.
     pub(super) fn change_cost(&self, findings: &Findings, before: &Meta, after: &Meta) -> Cost {
-        let (mut cost, had) = (findings.gaps(after), shards_by_node(before));
-        let full = [before, after].map(|meta| self.full_names(findings, meta));
-        cost.warnings.extend(full[1].difference(&full[0]).take(WARNINGS_MAX).cloned());
+        let mut cost = findings.gaps(after);
+        let was_full = self.full_names(findings, before);
+        let is_full = self.full_names(findings, after);
+        cost.warnings.extend(is_full.difference(&was_full).take(WARNINGS_MAX).cloned());
+
+        let had = shards_by_node(before);
         for (node, shards) in shards_by_node(after) {
             let had = had.get(&node).map_or(&[][..], Vec::as_slice);
-            let sizes = |shards: &[usize]| {
-                findings
-                    .of(shards)
-                    .fold((0, 0), |sum, it| (sum.0 + it.memory_bytes, sum.1 + it.disk_bytes))
-            };
-            let (old, new): ((u64, u64), (u64, u64)) = (sizes(had), sizes(&shards));
+            let old = findings.size_of(had);
+            let new = findings.size_of(&shards);
+
             let cache = cache_share(after, &shards);
             if cache > cache_share(before, had) && cost.warnings.len() < WARNINGS_MAX {
                 cost.warnings.extend(outgrown_disk(after, node, cache));
             }
-            let Some(free) = findings.nodes.get(&node).filter(|_| new.0 > old.0 || new.1 > old.1)
-            else {
+
+            let Some(free) = findings.nodes.get(&node) else { continue };
+            let grows = new.memory > old.memory || new.disk > old.disk;
+            if !grows {
                 continue;
-            };
+            }
+
+            // The new replicas must fit both the free memory and the node's limit on state.
             let configured = cache.saturating_add(self.room_of(node).queue_memory_bytes);
             let memory = after.profile(node).map(|it| it.memory_bytes).filter(|it| *it > 0);
             let for_state =
-                memory.map_or(u64::MAX, |it| state_max(it, configured).saturating_sub(old.0));
+                memory.map_or(u64::MAX, |it| state_max(it, configured).saturating_sub(old.memory));
+
             let needs = NodeCost {
                 id: node.0,
-                memory_bytes: new.0.saturating_sub(old.0),
+                memory_bytes: new.memory.saturating_sub(old.memory),
                 memory_free_bytes: free.memory_bytes.min(for_state),
-                disk_bytes: new.1.saturating_sub(old.1),
+                disk_bytes: new.disk.saturating_sub(old.disk),
                 disk_free_bytes: free.disk_bytes,
             };
             add_node(&mut cost, needs, "for its new replicas");
@@ -108,19 +127,21 @@ impl Engine {
             ][resource];
             format!("{what} \"{}\" would be full. Delete data, or raise {setting}", name.readable())
         };
+
         let mut full = BTreeSet::new();
         for (resource, bounds) in RESOURCES.into_iter().zip(self.bounds(meta)) {
             for bound in bounds {
                 let holders = || bound.shards.iter().filter_map(|shard| holder(*shard, resource));
-                if holders().map(|it| it.0).sum::<u64>() > bound.bytes {
-                    full.extend(holders().max().map(|(_, name)| describe(resource, name)));
+                if holders().map(|it| it.bytes).sum::<u64>() > bound.bytes {
+                    full.extend(holders().max().map(|largest| describe(resource, &largest.name)));
                 }
             }
         }
+
         for shard in 0..meta.layout().count() as usize {
             let unfit =
-                holder(shard, SHARE_OF_CACHE).filter(|it| it.0 > cache_share(meta, &[shard]));
-            full.extend(unfit.map(|(_, name)| describe(CACHE, name)));
+                holder(shard, SHARE_OF_CACHE).filter(|it| it.bytes > cache_share(meta, &[shard]));
+            full.extend(unfit.map(|it| describe(CACHE, &it.name)));
         }
         full
     }
@@ -141,6 +162,7 @@ fn add_node(cost: &mut Cost, node: NodeCost, purpose: &str) {
         ("memory", node.memory_bytes, node.memory_free_bytes),
         ("disk space", node.disk_bytes, node.disk_free_bytes),
     ];
+
     if let Some((what, needs, free)) = resources.into_iter().find(|(_, needs, free)| needs > free) {
         cost.refusal.get_or_insert(format!(
             "node {} needs {} MiB of {what} {purpose}, and has {} MiB free. Add {what}, or delete data",
@@ -149,5 +171,6 @@ fn add_node(cost: &mut Cost, node: NodeCost, purpose: &str) {
             free >> 20
         ));
     }
+
     cost.nodes.push(node);
 }

@@ -22,7 +22,9 @@ const CACHE_PART: u64 = 4;
 impl Engine {
     /// Sends the report of each shard that this engine leads.
     pub(super) fn report_budgets(&mut self, now: Time, effects: &mut Effects) {
-        self.shards.iter().for_each(|shard| shard.report_budget(&mut self.shared.envelopes));
+        for shard in self.shards.iter() {
+            shard.report_budget(&mut self.shared.envelopes);
+        }
         self.send_envelopes(now, effects);
     }
 
@@ -34,13 +36,15 @@ impl Engine {
     ) {
         let shard = GroupId(message.group).shard().filter(|it| *it < self.nodes.target_shards());
         let Some((shard, report)) = shard.zip(Report::decode(message.report)) else { return };
-        let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
-        else {
+        let Some(at) = self.position_of(GroupId::META) else { return };
+        if !self.leads_group(GroupId::META) {
             return;
-        };
+        }
+
         self.ledger.enter(self.shards[at].raft().term().0);
         let open = self.ledger.on_report(shard, report);
         self.send_grants(now, open.map(|grant| (shard, grant)), effects);
+
         self.plan_at = self.plan_at.min(now + PLAN_DELAY_PER_SHARD * self.nodes.layout().count());
     }
 
@@ -49,7 +53,8 @@ impl Engine {
     pub(in crate::engine) fn plan_budgets(&mut self, now: Time, effects: &mut Effects) {
         self.plan_at = Time::MAX;
         if self.leads_group(GroupId::META) && self.nodes.has_settings() {
-            let (layout, bounds) = (self.nodes.layout(), self.bounds(&self.nodes));
+            let layout = self.nodes.layout();
+            let bounds = self.bounds(&self.nodes);
             let grants = self.ledger.plan(layout, self.nodes.settings().version, &bounds);
             self.send_grants(now, grants, effects);
         }
@@ -63,9 +68,8 @@ impl Engine {
     ) {
         for (shard, grant) in grants {
             let message = BudgetGrant { grant: &grant.encode() };
-            self.shared
-                .envelopes
-                .put(GroupId::of_shard(shard), BudgetGrant::KIND, |b| message.encode(b));
+            let group = GroupId::of_shard(shard);
+            self.shared.envelopes.put(group, BudgetGrant::KIND, |b| message.encode(b));
         }
         self.send_envelopes(now, effects);
     }
@@ -73,12 +77,8 @@ impl Engine {
     /// A node's last report. A node that this engine has never heard from is assumed to be like
     /// this one.
     pub(super) fn room_of(&self, node: NodeId) -> NodeRoom {
-        self.shared
-            .rooms
-            .reports
-            .get(&node)
-            .copied()
-            .unwrap_or_else(|| NodeRoom { taken_bytes: 0, ..self.own_room() })
+        let reported = self.shared.rooms.reports.get(&node).copied();
+        reported.unwrap_or_else(|| NodeRoom { taken_bytes: 0, ..self.own_room() })
     }
 
     /// The bounds on each resource under the placement and settings of `meta`.
@@ -86,26 +86,28 @@ impl Engine {
         let all = Vec::from_iter(0..meta.layout().count() as usize);
         let cluster = Bound { bytes: cache_share(meta, &all), shards: all };
         let mut bounds = [alloc::vec![cluster], Vec::new(), Vec::new()];
+
         for (node, shards) in shards_by_node(meta) {
             let NodeRoom {
                 memory_bytes, taken_bytes, queue_memory_bytes, queue_disk_bytes, ..
             } = self.room_of(node);
-            let memory = meta
-                .profile(node)
-                .map(|it| it.memory_bytes)
-                .filter(|it| *it > 0)
-                .unwrap_or(memory_bytes);
+            let announced = meta.profile(node).map(|it| it.memory_bytes).filter(|it| *it > 0);
+            let memory = announced.unwrap_or(memory_bytes);
+
+            // The cache may grow to its share or to a part of the memory, whichever is larger, as
+            // far as the node has room for it. At least 1/16 of the room for state counts as
+            // available.
             let share = cache_share(meta, &shards);
             let state = evicts_at(state_max(memory, share.saturating_add(queue_memory_bytes)));
-            let cache = share
-                .max(memory / CACHE_PART)
-                .min(state.saturating_sub(taken_bytes).max(state / 16));
-            for (bounds, bytes) in
-                bounds.iter_mut().zip([cache, queue_memory_bytes, queue_disk_bytes])
-            {
+            let available = state.saturating_sub(taken_bytes).max(state / 16);
+            let cache = share.max(memory / CACHE_PART).min(available);
+
+            let limits = [cache, queue_memory_bytes, queue_disk_bytes];
+            for (bounds, bytes) in bounds.iter_mut().zip(limits) {
                 bounds.push(Bound { bytes, shards: shards.clone() });
             }
         }
+
         bounds
     }
 }

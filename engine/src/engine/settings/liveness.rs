@@ -42,6 +42,7 @@ impl Engine {
         if self.nodes.level() < Level::ZONE_SHARING {
             return;
         }
+
         if self.leads_group(GroupId::META) {
             let votes = |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.is_voting);
             let since = |node: NodeId| self.liveness.down_since.get(&node).copied().unwrap_or(now);
@@ -52,6 +53,7 @@ impl Engine {
         } else {
             self.liveness.down_since.clear();
         }
+
         self.report_blocked_moves(now, effects);
     }
 
@@ -67,15 +69,17 @@ impl Engine {
         let Some(voters) = read_node_ids(report.voters).filter(|it| it.len() <= VOTERS_MAX) else {
             return;
         };
+
         let timeout = self.config.balance_after * 2;
         let overdue = self.liveness.down_since.iter().filter(|(_, at)| now.since(**at) >= timeout);
         let down = overdue.map(|(node, _)| *node).filter(|node| !self.is_up(*node)).collect();
         let blocked = Blocked { group: GroupId(report.group), voters, down };
+
         if self.led_meta().is_some_and(|meta| meta.redirected(&blocked).is_some()) {
             let mut payload = Vec::new();
             write_redirect(&blocked, &mut payload);
-            self.with_shard(now, GroupId::META, effects, |it, step| {
-                it.propose_report(step, kind::META_REDIRECT, &payload);
+            self.with_shard(now, GroupId::META, effects, |shard, step| {
+                shard.propose_report(step, kind::META_REDIRECT, &payload);
             });
         }
     }
@@ -84,21 +88,32 @@ impl Engine {
     /// failed.
     pub(super) fn is_up(&self, node: NodeId) -> bool {
         let peers = &self.shared.peers;
-        node == self.config.node || peers.linked.contains(&node) && !peers.suspected.contains(&node)
+        node == self.config.node
+            || (peers.linked.contains(&node) && !peers.suspected.contains(&node))
     }
 
     fn report_blocked_moves(&mut self, now: Time, effects: &mut Effects) {
         for shard in self.shards.iter().filter(|shard| shard.raft().is_leader()) {
-            let (group, members) = (shard.group().0, shard.raft().configuration());
+            let group = shard.group().0;
+            let members = shard.raft().configuration();
+
+            // A move is blocked by a node that should become a voter, and is down.
             let blocks =
                 |node: &NodeId| members.voters().all(|it| it.node != *node) && !self.is_up(*node);
-            if self.placement.get(group as usize).is_some_and(|it| it.nodes.iter().any(blocks)) {
-                let mut voters: Vec<u8> = Vec::new();
-                members.voters().for_each(|voter| voters.put_u32(voter.node.0));
-                let report = MoveBlocked { group, voters: &voters };
-                self.shared.envelopes.put(GroupId::META, MoveBlocked::KIND, |b| report.encode(b));
+            let wanted = self.placement.get(group as usize);
+            let is_blocked = wanted.is_some_and(|it| it.nodes.iter().any(blocks));
+            if !is_blocked {
+                continue;
             }
+
+            let mut voters: Vec<u8> = Vec::new();
+            for voter in members.voters() {
+                voters.put_u32(voter.node.0);
+            }
+            let report = MoveBlocked { group, voters: &voters };
+            self.shared.envelopes.put(GroupId::META, MoveBlocked::KIND, |b| report.encode(b));
         }
+
         self.send_envelopes(now, effects);
     }
 
@@ -107,11 +122,12 @@ impl Engine {
         if waits || self.liveness.is_balanced {
             return;
         }
+
         if self.nodes.rebalanced().is_none() {
             self.liveness.is_balanced = true;
         } else {
-            self.with_shard(now, GroupId::META, effects, |it, step| {
-                it.propose_setting(step, kind::META_REBALANCE, &[]);
+            self.with_shard(now, GroupId::META, effects, |shard, step| {
+                shard.propose_setting(step, kind::META_REBALANCE, &[]);
             });
         }
     }

@@ -86,11 +86,13 @@ impl Engine {
     pub(super) fn propagate_settings(&mut self, now: Time, effects: &mut Effects) {
         self.announce_room(effects);
         self.report_budgets(now, effects);
+
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
             if !shard.raft().is_leader() || shard.state().level() < Level::SCALING {
                 continue;
             }
+
             let due = match (shard.state(), shard.group().shard()) {
                 (State::Data(machine), Some(number)) => {
                     self.due_in_shard(machine, number).or_else(|| self.due_shortage(shard, machine))
@@ -98,12 +100,13 @@ impl Engine {
                 (state, _) => state.meta().and_then(|meta| self.due_in_meta(meta)),
             };
             if let Some((kind, payload)) = due {
-                self.with_shard(now, shard.group(), effects, |it, step| {
-                    it.propose_setting(step, kind, &payload);
+                self.with_shard(now, shard.group(), effects, |shard, step| {
+                    shard.propose_setting(step, kind, &payload);
                 });
                 self.broadcast_at = self.broadcast_at.min(now + PROPOSE_RETRY);
             }
         }
+
         if self.owes_profile(&self.nodes) {
             let mut profile = Vec::new();
             self.config.own_profile().encode(&mut profile);
@@ -112,15 +115,18 @@ impl Engine {
             self.send_envelopes(now, effects);
             self.broadcast_at = self.broadcast_at.min(now + ANNOUNCE_RETRY);
         }
+
         self.check_liveness(now, effects);
     }
 
     fn due_in_meta(&self, meta: &Meta) -> Option<(Kind, Vec<u8>)> {
-        (!meta.has_settings()).then(|| {
-            let mut payload = Vec::new();
-            meta.settings_or(&self.config.bootstrap_settings()).encode(&mut payload);
-            (kind::META_SETTINGS, payload)
-        })
+        if meta.has_settings() {
+            return None;
+        }
+
+        let mut payload = Vec::new();
+        meta.settings_or(&self.config.bootstrap_settings()).encode(&mut payload);
+        Some((kind::META_SETTINGS, payload))
     }
 
     /// The entry that a shard's leader must propose next: `SHARD_RANGE` if the shard has no hash
@@ -132,6 +138,7 @@ impl Engine {
         if machine.range().is_none() {
             return Some((kind::SHARD_RANGE, range_payload(shard, self.config.shards)));
         }
+
         let &Settings { version, cache_total_bytes, locks_max, queues_max, waiters_max, .. } =
             self.nodes.settings();
         let resp_epoch = self.nodes.resp_layout().epoch;
@@ -143,6 +150,7 @@ impl Engine {
             waiters_max,
             resp_epoch,
         };
+
         let is_due = self.nodes.has_settings()
             && machine.settings_version() < version
             && (resp_epoch == Epoch::FIRST || machine.level() >= Level::LAYOUTS)
@@ -164,19 +172,28 @@ impl Engine {
         effects: &mut Effects,
     ) -> Result<(), WireError> {
         let message = NodeProfile::view(body)?;
-        let (node, profile) =
-            (NodeId(message.node), Profile::read(&mut Reader::new(message.profile))?);
-        if self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile)) {
-            let mut payload = Vec::new();
-            meta::write_profile(node, &profile, &mut payload);
-            let is_new = self.nodes.profile(node).is_none() && profile.memory_bytes > 0;
-            if is_new && !self.can_host(now, node, &payload, effects) {
+        let node = NodeId(message.node);
+        let profile = Profile::read(&mut Reader::new(message.profile))?;
+        let is_due = self.led_meta().is_some_and(|meta| meta.takes_profile(node, &profile));
+        if !is_due {
+            return Ok(());
+        }
+
+        let mut payload = Vec::new();
+        meta::write_profile(node, &profile, &mut payload);
+
+        // Recording a new node's profile lets it get replicas, so it must have room for them.
+        let is_new = self.nodes.profile(node).is_none() && profile.memory_bytes > 0;
+        if is_new {
+            let has_room = self.can_host(now, node, &payload, effects);
+            if !has_room {
                 return Ok(());
             }
-            self.with_shard(now, GroupId::META, effects, |it, step| {
-                it.propose_report(step, kind::META_PROFILE, &payload);
-            });
         }
+
+        self.with_shard(now, GroupId::META, effects, |shard, step| {
+            shard.propose_report(step, kind::META_PROFILE, &payload);
+        });
         Ok(())
     }
 
@@ -187,8 +204,8 @@ impl Engine {
         if splitting.is_some_and(|range| range.layout_after_split() == layout) {
             let mut payload = Vec::new();
             meta::write_split(layout, &mut payload);
-            self.with_shard(now, GroupId::META, effects, |it, step| {
-                it.propose_report(step, kind::META_SPLIT, &payload);
+            self.with_shard(now, GroupId::META, effects, |shard, step| {
+                shard.propose_report(step, kind::META_SPLIT, &payload);
             });
         }
     }

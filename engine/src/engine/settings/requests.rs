@@ -1,6 +1,7 @@
 //! The requests that read or change the cluster's nodes, settings and shard count. The meta leader
 //! reviews a change before it proposes it, so that a refusal can state its reason.
 
+use super::survey::Unfit;
 use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::engine::clients::Frame;
@@ -55,11 +56,12 @@ impl Engine {
             profile: meta.profile(node.node).cloned().unwrap_or(Profile::plain(node.engines)),
         };
         let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
-        let wanted = |it: &Replicas| Wanted {
-            leader: it.preferred.0,
-            voters: ids(&it.nodes),
-            observers: ids(&it.observers),
+        let wanted = |replicas: &Replicas| Wanted {
+            leader: replicas.preferred.0,
+            voters: ids(&replicas.nodes),
+            observers: ids(&replicas.observers),
         };
+
         State {
             epoch: meta.epoch(),
             level: meta.level().0,
@@ -75,7 +77,9 @@ impl Engine {
     pub(in crate::engine) fn on_cluster_read(&mut self, caller: Caller, effects: &mut Effects) {
         let mut state = Vec::new();
         self.cluster_state().encode(&mut state);
-        if self.check_reply_room(caller, state.len(), effects) {
+
+        let has_room = self.check_reply_room(caller, state.len(), effects);
+        if has_room {
             let reply = ClusterState { state: &state };
             self.shared.responder(effects).reply(caller, ClusterState::KIND, |b| reply.encode(b));
         }
@@ -90,7 +94,10 @@ impl Engine {
         let is_there =
             |node: &NodeId| self.nodes.profile(*node).is_some_and(|it| it.zone.as_bytes() == zone);
         let mut nodes = Vec::new();
-        self.nodes.members().filter(is_there).for_each(|node| nodes.put_u32(node.0));
+        for node in self.nodes.members().filter(is_there) {
+            nodes.put_u32(node.0);
+        }
+
         let reply = ZoneMembers { nodes: &nodes };
         self.shared.responder(effects).reply(caller, ZoneMembers::KIND, |b| reply.encode(b));
     }
@@ -110,20 +117,29 @@ impl Engine {
         request: AdminRequest<'_>,
         effects: &mut Effects,
     ) {
-        let waits = self.led_meta().and_then(|meta| match request {
+        let review = self.led_meta().map_or(Ok(()), |meta| self.check_node_change(meta, request));
+        match review {
+            Ok(()) => self.propose_to_meta(now, frame, request, effects),
+            Err(Refusal { code, text }) => {
+                self.shared.responder(effects).explain(frame.caller, code, &text)
+            }
+        }
+    }
+
+    fn check_node_change(&self, meta: &Meta, request: AdminRequest<'_>) -> Result<(), Refusal> {
+        match request {
             AdminRequest::NodeAdd(add) if meta.node(NodeId(add.node)).is_none() => {
-                meta.check_not_splitting("adding a node").err()
+                meta.check_not_splitting("adding a node")
             }
             AdminRequest::NodeDrain(drain) => {
-                let node = meta.members().find(|node| node.0 == drain.node && self.is_up(*node));
-                node.and_then(|_| meta.check_not_splitting("draining a running node").err())
-                    .or_else(|| meta.check_drain(NodeId(drain.node)).err())
+                let node = NodeId(drain.node);
+                let is_running = meta.members().any(|it| it == node) && self.is_up(node);
+                if is_running {
+                    meta.check_not_splitting("draining a running node")?;
+                }
+                meta.check_drain(node)
             }
-            _ => None,
-        });
-        match waits {
-            Some(it) => self.shared.responder(effects).explain(frame.caller, it.code, &it.text),
-            None => self.propose_to_meta(now, frame, request, effects),
+            _ => Ok(()),
         }
     }
 
@@ -138,37 +154,43 @@ impl Engine {
     ) {
         let Some(at) = self.position_of(GroupId::META).filter(|_| self.leads_group(GroupId::META))
         else {
-            return self.redirect(frame.caller, GroupId::META, effects);
+            self.redirect(frame.caller, GroupId::META, effects);
+            return;
         };
+
         let shard = &self.shards[at];
         // These requests need `Level::SCALING`. Below it, skip validation, and let
         // `propose_to_meta` refuse the request with the usual feature level error.
         if shard.state().level() < Level::SCALING {
-            return self.propose_to_meta(now, frame, request, effects);
+            self.propose_to_meta(now, frame, request, effects);
+            return;
         }
+
         let is_applied = shard.raft().last_index() == shard.applied();
         let meta = shard.state().meta().filter(|meta| is_applied && meta.has_settings());
-        let reviewed = meta.map(|meta| self.review(now, meta, request));
-        let refusal = match reviewed {
-            Some(Ok(cost)) if matches!(request, AdminRequest::ClusterPreview(_)) => {
-                if !matches!(
-                    request,
-                    AdminRequest::ClusterPreview(ClusterPreview { joining: 1.., .. })
-                ) {
+        let Some(meta) = meta else {
+            self.defer_review(frame.caller, effects);
+            return;
+        };
+
+        let refusal = match (self.review(now, meta, request), request) {
+            (Ok(cost), AdminRequest::ClusterPreview(preview)) => {
+                // A preview for a joining node only reads what `can_host` has found.
+                if preview.joining == 0 {
                     self.survey.end();
                 }
-                return self.answer_preview(frame.caller, &cost, effects);
+                self.answer_preview(frame.caller, &cost, effects);
+                return;
             }
-            Some(Ok(cost)) => cost.refusal.map(|text| Refusal::new(Code::Unaffordable, text)),
-            Some(Err(Objection::Refused(refusal))) => Some(refusal),
-            undecided => {
-                if undecided.is_some() {
-                    self.ask_usage(now, effects);
-                }
-                let hint = Hint::retry(REVIEW_RETRY_MS);
-                return self.shared.responder(effects).error(frame.caller, Code::Busy, hint);
+            (Ok(cost), _) => cost.refusal.map(|text| Refusal::new(Code::Unaffordable, text)),
+            (Err(Objection::Refused(refusal)), _) => Some(refusal),
+            (Err(Objection::Unsurveyed), _) => {
+                self.ask_usage(now, effects);
+                self.defer_review(frame.caller, effects);
+                return;
             }
         };
+
         self.survey.end();
         let mut responder = self.shared.responder(effects);
         let caller = responder.audited(frame.caller, describe(request));
@@ -178,10 +200,17 @@ impl Engine {
         }
     }
 
+    /// Tells the client to retry a change that cannot be reviewed yet.
+    fn defer_review(&mut self, caller: Caller, effects: &mut Effects) {
+        self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(REVIEW_RETRY_MS));
+    }
+
     fn answer_preview(&mut self, caller: Caller, cost: &Cost, effects: &mut Effects) {
         let mut bytes = Vec::new();
         cost.encode(&mut bytes);
-        if self.check_reply_room(caller, bytes.len(), effects) {
+
+        let has_room = self.check_reply_room(caller, bytes.len(), effects);
+        if has_room {
             let reply = ClusterCost { cost: &bytes };
             self.shared.responder(effects).reply(caller, ClusterCost::KIND, |b| reply.encode(b));
         }
@@ -193,29 +222,35 @@ impl Engine {
             findings()?.check_split(meta)?;
             Ok(findings()?.split_cost(meta))
         };
+
         match request {
-            AdminRequest::ClusterSplit(it) if meta.check_split(it.shards)? => split_cost(),
-            AdminRequest::SplitPause(it) if it.pauses == 0 && meta.is_split_paused() => {
+            AdminRequest::ClusterSplit(split) => {
+                let is_new = meta.check_split(split.shards)?;
+                if is_new { split_cost() } else { Ok(Cost::default()) }
+            }
+            AdminRequest::SplitPause(pause) if pause.pauses == 0 && meta.is_split_paused() => {
                 Ok(findings()?.split_cost(meta))
             }
-            AdminRequest::ClusterConfigure(it)
-                if meta.check_configure(it.changes)?.settings.replicas
-                    > meta.settings().replicas =>
-            {
+            AdminRequest::ClusterConfigure(ClusterConfigure { changes }) => {
+                let configured = meta.check_configure(changes)?;
+                if configured.settings.replicas <= meta.settings().replicas {
+                    return Ok(Cost::default());
+                }
+
                 findings()?.check_complete(meta)?;
-                Ok(self.change_cost(findings()?, meta, &changed(meta, &[], it.changes)?))
+                Ok(self.change_cost(findings()?, meta, &changed(meta, &[], changes)?))
             }
             AdminRequest::ClusterPreview(ClusterPreview { shards: shards @ 1.., .. }) => {
                 meta.check_split(shards)?;
                 split_cost()
             }
             AdminRequest::ClusterPreview(ClusterPreview { joining: node @ 1.., .. }) => {
-                let unfit =
-                    self.survey.unfit.get(&NodeId(node)).filter(|it| now.since(it.0) < UNFIT_FOR);
-                Ok(Cost { refusal: unfit.map(|it| it.1.clone()), ..Cost::default() })
+                let unfit = self.survey.unfit.get(&NodeId(node));
+                let unfit = unfit.filter(|it| now.since(it.checked_at) < UNFIT_FOR);
+                Ok(Cost { refusal: unfit.map(|it| it.reason.clone()), ..Cost::default() })
             }
-            AdminRequest::ClusterPreview(it) => {
-                let after = changed(meta, it.removed, it.changes)?;
+            AdminRequest::ClusterPreview(preview) => {
+                let after = changed(meta, preview.removed, preview.changes)?;
                 Ok(self.change_cost(findings()?, meta, &after))
             }
             _ => Ok(Cost::default()),
@@ -237,15 +272,23 @@ impl Engine {
             self.ask_usage(now, effects);
             return false;
         };
+
+        // Try the entry on a copy. The node is unfit if it lacks room, or if a queue or namespace
+        // would become full.
         let mut after = meta.clone();
         after.apply(kind::META_PROFILE, entry);
-        let (was_full, is_full) =
-            (self.full_names(findings, meta), self.full_names(findings, &after));
+        let was_full = self.full_names(findings, meta);
+        let is_full = self.full_names(findings, &after);
         let refusal = self.change_cost(findings, meta, &after).refusal;
         let refusal = refusal.or_else(|| is_full.difference(&was_full).next().cloned());
+
         self.survey.end();
-        self.survey.unfit.retain(|other, (at, _)| *other != node && now.since(*at) < UNFIT_FOR);
-        self.survey.unfit.extend(refusal.map(|text| (node, (now, text))));
+        self.survey
+            .unfit
+            .retain(|other, unfit| *other != node && now.since(unfit.checked_at) < UNFIT_FOR);
+        if let Some(reason) = refusal {
+            self.survey.unfit.insert(node, Unfit { checked_at: now, reason });
+        }
         !self.survey.unfit.contains_key(&node)
     }
 }
@@ -253,9 +296,12 @@ impl Engine {
 /// The meta state after the nodes in `removed` are drained, and the settings are changed.
 fn changed(meta: &Meta, removed: &[u8], changes: &[u8]) -> Result<Meta, Refusal> {
     meta.check_configure(changes)?;
-    let (mut after, mut payload) = (meta.clone(), Vec::new());
+
+    let mut after = meta.clone();
+    let mut payload = Vec::new();
     ClusterConfigure { changes }.encode(&mut payload);
     after.apply(ClusterConfigure::KIND, &payload);
+
     let mut removed = Reader::new(removed);
     while let Ok(node) = removed.u32() {
         payload.clear();

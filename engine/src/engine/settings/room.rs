@@ -22,11 +22,14 @@ use wire::{Header, Kind};
 impl Engine {
     /// This engine's use of memory and disk space.
     pub fn footprint(&self) -> Footprint {
-        let (mut sum, mut largest) = (Footprint::default(), self.shared.rooms.awaited_bytes());
+        let mut sum = Footprint::default();
+        let mut largest = self.shared.rooms.awaited_bytes();
         for shard in self.shards.iter() {
-            let it = shard.replica.footprint();
-            (sum, largest) = (sum + it, largest.max(it.disk));
+            let used = shard.replica.footprint();
+            sum = sum + used;
+            largest = largest.max(used.disk);
         }
+
         // A shard's old snapshot stays until its new one is complete.
         Footprint { disk: sum.disk + largest + self.shared.wal.bytes_min(), ..sum }
     }
@@ -41,17 +44,20 @@ impl Engine {
     ) {
         self.assess(now, host, used, effects);
         self.shared.rooms.on_measured(now);
+
         if host.resident > host.memory / 2 {
             self.shared.wal.shrink_buffers();
         }
         if self.shared.rooms.must_reclaim(now) {
             self.reclaim_memory(now);
         }
+
         for at in 0..self.shards.len() {
             if self.shards[at].replica.needs_compaction() {
                 self.shards.touch(at).replica.is_compacting = true;
             }
         }
+
         self.fit_wal(effects);
     }
 
@@ -59,11 +65,17 @@ impl Engine {
     /// outdated. Deletions, and a copy that was given up, leave gaps between cache entries, which
     /// stay resident until the cache is compacted.
     fn reclaim_memory(&mut self, now: Time) {
-        self.shards.touch_all().for_each(|it| it.replica.unload_outdated_copy());
-        if self.shared.rooms.admits_compaction(now) {
+        for shard in self.shards.touch_all() {
+            shard.replica.unload_outdated_copy();
+        }
+
+        let is_admitted = self.shared.rooms.admits_compaction(now);
+        if is_admitted {
             // The shards of an engine share the allocator's pages, which become free only when all
             // of them have moved out.
-            self.shards.touch_all().for_each(|it| it.replica.begin_compaction());
+            for shard in self.shards.touch_all() {
+                shard.replica.begin_compaction();
+            }
         }
     }
 
@@ -79,6 +91,7 @@ impl Engine {
         // and take free space.
         let disk = used.disk.max(before.used.disk);
         self.assess(now, before.host, Footprint { disk, ..used }, effects);
+
         // An engine that has not seen the shortage yet may have reported to the same peers since.
         if before.shortage.has(Shortage::DISK) && disk > before.used.disk {
             self.broadcast_at = now;
@@ -87,25 +100,29 @@ impl Engine {
 
     fn assess(&mut self, now: Time, host: Measurement, used: Footprint, effects: &mut Effects) {
         let before = self.shared.rooms.own;
-        let cache = shards_by_node(&self.nodes)
-            .get(&self.config.node)
-            .map_or(0, |it| cache_share(&self.nodes, it));
+        let placed = shards_by_node(&self.nodes);
+        let cache = placed.get(&self.config.node).map_or(0, |it| cache_share(&self.nodes, it));
         let configured = cache.saturating_add(self.own_room().queue_memory_bytes);
+
         let room = Room::assess(host, used, configured, before.shortage);
-        (self.shared.rooms.own, self.shared.rooms.logged_bytes) = (room, 0);
+        self.shared.rooms.own = room;
+        self.shared.rooms.logged_bytes = 0;
+
         if room.shortage != before.shortage && self.config.engine == 0 {
             effects.notes.push(Note::Shortage {
                 shortage: room.shortage,
                 disk_lacking: room.disk_lacking(),
             });
         }
-        if (room.shortage, room.is_critical()) != (before.shortage, before.is_critical()) {
+
+        if room.shortage != before.shortage || room.is_critical() != before.is_critical() {
             self.broadcast_at = now;
         }
     }
 
     pub(super) fn own_room(&self) -> NodeRoom {
-        let (budget, room) = (self.config.queue_budget, &self.shared.rooms.own);
+        let budget = self.config.queue_budget;
+        let room = &self.shared.rooms.own;
         NodeRoom {
             memory_bytes: room.host.memory,
             taken_bytes: self.shared.rooms.taken_bytes(),
@@ -118,11 +135,14 @@ impl Engine {
 
     /// Sends this node's room to its peers.
     pub(super) fn announce_room(&mut self, effects: &mut Effects) {
-        let (room, header) = (self.own_room(), Header::new(NodeRoom::KIND, 0));
+        let room = self.own_room();
+        let header = Header::new(NodeRoom::KIND, 0);
         self.shared.rooms.reports.insert(self.config.node, room);
-        for peer in self.shared.peers.linked.iter().filter(|_| self.nodes.level() >= Level::LENDING)
-        {
-            wire::frame(effects.peers.to(peer.0), &header, |b| room.encode(b));
+
+        if self.nodes.level() >= Level::LENDING {
+            for peer in &self.shared.peers.linked {
+                wire::frame(effects.peers.to(peer.0), &header, |b| room.encode(b));
+            }
         }
     }
 

@@ -31,9 +31,14 @@ const ASK_EVERY: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Survey {
     running: Option<Findings>,
-    /// The added nodes that get no replicas because they are too small, each with the time of the
-    /// check and the reason.
-    pub(super) unfit: BTreeMap<NodeId, (Time, String)>,
+    /// The added nodes that get no replicas because they are too small.
+    pub(super) unfit: BTreeMap<NodeId, Unfit>,
+}
+
+/// The finding that a node is too small for its replicas.
+pub(super) struct Unfit {
+    pub checked_at: Time,
+    pub reason: String,
 }
 
 /// The replies to one survey of the nodes' free resources and the shards' sizes.
@@ -46,16 +51,22 @@ pub struct Findings {
     pub(super) holders: BTreeMap<(u32, usize), Holder>,
 }
 
-type Holder = (u64, Box<[u8]>);
+/// A queue or namespace, and its demand for a resource. Holders are ordered by that demand.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Holder {
+    pub bytes: u64,
+    pub name: Box<[u8]>,
+}
 
 impl Survey {
     /// The survey's findings, once all voting nodes and all shards have replied or `TIMEOUT` has
     /// passed. Returns `None` before that, if no survey is running, or if it is older than
     /// `STALE_AFTER`.
     pub(super) fn findings(&self, now: Time, meta: &Meta) -> Option<&Findings> {
-        let it = self.running.as_ref().filter(|it| now.since(it.began) < STALE_AFTER)?;
-        let is_complete = it.silent_node(meta).is_none() && it.silent_shard(meta).is_none();
-        (is_complete || now.since(it.began) >= TIMEOUT).then_some(it)
+        let findings = self.running.as_ref().filter(|it| now.since(it.began) < STALE_AFTER)?;
+        let is_complete =
+            findings.silent_node(meta).is_none() && findings.silent_shard(meta).is_none();
+        (is_complete || now.since(findings.began) >= TIMEOUT).then_some(findings)
     }
 
     /// Discards the survey's findings, because each settings change needs a fresh survey.
@@ -72,6 +83,7 @@ impl Findings {
     /// Checks that all nodes and shards are ready for a split.
     pub(super) fn check_split(&self, meta: &Meta) -> Result<(), Refusal> {
         self.check_complete(meta)?;
+
         if let Some(moving) = self.shards.values().find(|usage| usage.is_moving != 0) {
             let text = format!(
                 "replicas of shard {} are still moving. Split once tercet cluster plan shows no move",
@@ -79,6 +91,7 @@ impl Findings {
             );
             return Err(Refusal::new(Code::ChangeInProgress, text));
         }
+
         Ok(())
     }
 
@@ -90,12 +103,15 @@ impl Findings {
             );
             return Err(Refusal::new(Code::Unaffordable, text));
         }
-        self.silent_shard(meta).map_or(Ok(()), |shard| {
+
+        if let Some(shard) = self.silent_shard(meta) {
             let text = format!(
                 "shard {shard} has no leader. Try again once tercet cluster status shows one"
             );
-            Err(Refusal::new(Code::ChangeInProgress, text))
-        })
+            return Err(Refusal::new(Code::ChangeInProgress, text));
+        }
+
+        Ok(())
     }
 
     /// A voting node that has not replied, if any. Non-voting nodes are not needed to approve a
@@ -119,7 +135,8 @@ impl Engine {
 
     /// Starts a survey, or repeats the request to the nodes and shards that have not replied.
     pub(super) fn ask_usage(&mut self, now: Time, effects: &mut Effects) {
-        let (own, running) = (self.headroom(now.0), &mut self.survey.running);
+        let own = self.headroom(now.0);
+        let running = &mut self.survey.running;
         running.take_if(|it| now.since(it.began) >= STALE_AFTER);
         let findings = running.get_or_insert_with(|| Findings {
             began: now,
@@ -128,18 +145,20 @@ impl Engine {
             holders: BTreeMap::new(),
             shards: BTreeMap::new(),
         });
+
         if now < findings.ask_at {
             return;
         }
         findings.ask_at = now + ASK_EVERY;
+
         let ask = UsageAsk { survey: findings.began.0 };
+        let header = Header::new(UsageAsk::KIND, 0);
         for peer in self.shared.peers.linked.iter().filter(|it| !findings.nodes.contains_key(it)) {
-            wire::frame(effects.peers.to(peer.0), &Header::new(UsageAsk::KIND, 0), |b| {
-                ask.encode(b)
-            });
+            wire::frame(effects.peers.to(peer.0), &header, |b| ask.encode(b));
         }
-        for shard in (0..self.nodes.layout().count()).filter(|it| !findings.shards.contains_key(it))
-        {
+
+        let shards = 0..self.nodes.layout().count();
+        for shard in shards.filter(|it| !findings.shards.contains_key(it)) {
             self.shared.envelopes.put(GroupId::of_shard(shard), UsageAsk::KIND, |b| ask.encode(b));
         }
     }
@@ -193,7 +212,8 @@ impl Engine {
             (ShardHolder::KIND, _) => {
                 let ShardHolder { survey, bytes, shard, resource, name } = ShardHolder::view(body)?;
                 if let Some(findings) = self.survey.answered(survey) {
-                    findings.holders.insert((shard, resource.into()), (bytes, name.into()));
+                    let holder = Holder { bytes, name: name.into() };
+                    findings.holders.insert((shard, resource.into()), holder);
                 }
             }
             (NodeRoom::KIND, _) => self.on_node_room(now, from, NodeRoom::view(body)?),
@@ -202,33 +222,38 @@ impl Engine {
             }
             (BudgetGrant::KIND, _) => {
                 if let Some(grant) = Grant::decode(BudgetGrant::view(body)?.grant) {
-                    self.with_shard(now, GroupId(header.shard), effects, |it, step| {
-                        it.on_grant(step, &grant)
+                    self.with_shard(now, GroupId(header.shard), effects, |shard, step| {
+                        shard.on_grant(step, &grant)
                     });
                 }
             }
             _ => {
                 let usage = ShardUsage::view(body)?;
                 let exists = usage.shard < self.nodes.target_shards();
-                if let Some(findings) = self.survey.answered(usage.survey).filter(|_| exists) {
+                if exists && let Some(findings) = self.survey.answered(usage.survey) {
                     findings.shards.insert(usage.shard, usage);
                 }
             }
         }
+
         Ok(())
     }
 
     fn report_usage(&mut self, now: Time, shard: u32, ask: UsageAsk, effects: &mut Effects) {
         let group = GroupId::of_shard(shard);
         let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else { return };
+
         let led = &self.shards[at];
-        let (status, machine) = (led.status(now), led.state().status());
+        let status = led.status(now);
+        let machine = led.state().status();
         let state_bytes = led.state().machine().footprint().state();
+
         for (resource, holder) in (0..).zip(led.state().machine().holders()) {
             let Some((bytes, name)) = holder else { continue };
             let holder = ShardHolder { survey: ask.survey, bytes, shard, resource, name };
             self.shared.envelopes.put(GroupId::META, ShardHolder::KIND, |b| holder.encode(b));
         }
+
         let usage = ShardUsage {
             survey: ask.survey,
             memory_bytes: state_bytes + status.pages.memory_bytes,
