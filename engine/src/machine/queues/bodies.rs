@@ -84,7 +84,9 @@ impl BodyPage {
     /// The set of bodies that are present in this copy of the page.
     pub fn usage(&self) -> PageUse {
         let mut usage = PageUse::default();
-        self.bodies().for_each(|(place, body)| usage.add(place, body.bytes() as u32));
+        for (place, body) in self.bodies() {
+            usage.add(place, body.bytes() as u32);
+        }
         usage
     }
 
@@ -102,13 +104,16 @@ impl BodyPage {
     /// capacity of `page_bytes`.
     fn take(&mut self, page_bytes: u32) -> BodyPage {
         assert!(!self.starts.is_empty(), "a page that is sealed has a body");
+
         let room = Vec::with_capacity(page_bytes as usize);
         let mut bytes = core::mem::replace(&mut self.bytes, room);
+
         // If much of the buffer is unused, copy it to one of the exact size. Shrinking it in place
         // would not help, because the allocator would retain much of the spare memory.
         if bytes.capacity() - bytes.len() > bytes.len() / 16 {
             bytes = bytes.clone();
         }
+
         let page = BodyPage { bytes, starts: self.starts.clone() };
         self.starts.clear();
         page
@@ -131,6 +136,8 @@ impl BodyPage {
         bodies: impl Iterator<Item = (usize, Body<'a>)>,
     ) -> Vec<u8> {
         assert!(out.is_empty(), "a file begins with its magic");
+
+        // The length is written as 0, and filled in below.
         if level >= Level::PAGE_SALVAGE {
             out.put(MAGIC);
             out.put_u32(0);
@@ -141,10 +148,12 @@ impl BodyPage {
         }
         out.put_u32(group.0);
         out.put_u64(page);
+
         for (place, body) in bodies {
             out.put_u16(u16::try_from(place).expect("a page has few bodies"));
             body.write(&mut out);
         }
+
         let length = u32::try_from(out.len() + 4).expect("a page is far below 4 GiB");
         put_u32_at(&mut out, MAGIC.len(), length);
         out.put_u32(wire::crc::sum(&out));
@@ -170,6 +179,7 @@ impl BodyPage {
         {
             return Err(Corrupt::Checksum);
         }
+
         let mut from = Reader::new(&summed[MAGIC.len() + 4..]);
         if summed.starts_with(MAGIC) {
             match from.u32()? {
@@ -178,12 +188,15 @@ impl BodyPage {
             }
         }
         let name = (GroupId(from.u32()?), from.u64()?);
+
         let mut starts = Vec::new();
         while !from.is_empty() {
+            // The places that the file skips have no body.
             starts.resize(usize::from(from.u16()?), ABSENT);
             starts.push((summed.len() - from.rest().len()) as u32);
             Body::read(&mut from).map_err(|_| Corrupt::Malformed)?;
         }
+
         Ok((name, BodyPage { bytes: summed.to_vec(), starts }))
     }
 
@@ -245,7 +258,13 @@ impl PageUse {
     /// Removes a reference to a body, unless it is the last. Returns whether it did.
     #[inline]
     fn unshare(&mut self, place: usize) -> bool {
-        self.shares.get_mut(place).filter(|it| **it > 0).map(|it| *it -= 1).is_some()
+        match self.shares.get_mut(place) {
+            Some(shares) if *shares > 0 => {
+                *shares -= 1;
+                true
+            }
+            _ => false,
+        }
     }
 
     #[inline]
@@ -318,10 +337,12 @@ impl Bodies {
     /// Appends a body to the open page. A page exceeds `page_bytes` only if it has a single body.
     #[inline]
     pub(super) fn put(&mut self, body: &Body<'_>, page_bytes: u32) -> BodyAt {
-        let (bodies, bytes) = (self.open.starts.len(), self.open.bytes.len() + body.bytes());
+        let bodies = self.open.starts.len();
+        let bytes = self.open.bytes.len() + body.bytes();
         if bodies == PAGE_BODIES_MAX || (bodies > 0 && bytes > page_bytes as usize) {
             self.seal(page_bytes);
         }
+
         let place = self.open.starts.len();
         self.open.push(body);
         self.open_use.add(place, body.bytes() as u32);
@@ -342,10 +363,12 @@ impl Bodies {
     #[inline]
     pub(super) fn hold(&mut self, at: BodyAt, bytes: u32) {
         assert!(at != BodyAt::INLINE, "the body is in a page");
+
         let usage = match at.page() > self.count {
             true => &mut self.open_use,
             false => self.sealed.entry(at.page()).or_default(),
         };
+
         if usage.has(at.place()) {
             usage.share(at.place());
             self.shared_bytes += u64::from(bytes);
@@ -358,10 +381,12 @@ impl Bodies {
     #[inline]
     pub(super) fn release(&mut self, at: BodyAt, bytes: u32) {
         if at.page() > self.count {
-            if self.open_use.unshare(at.place()) {
+            let was_shared = self.open_use.unshare(at.place());
+            if was_shared {
                 self.shared_bytes -= u64::from(bytes);
                 return;
             }
+
             self.open_use.take(at.place(), bytes);
             if self.open_use.bytes == 0 {
                 self.open.bytes.clear();
@@ -369,15 +394,19 @@ impl Bodies {
             }
         } else if at != BodyAt::INLINE {
             let usage = self.sealed.get_mut(&at.page()).expect("a body's page is in use");
-            if usage.unshare(at.place()) {
+            let was_shared = usage.unshare(at.place());
+            if was_shared {
                 self.shared_bytes -= u64::from(bytes);
                 return;
             }
+
+            // The size gains a leading zero each time that it drops below a power of two.
             let before = usage.bytes.leading_zeros();
             usage.take(at.place(), bytes);
             if usage.bytes.leading_zeros() > before {
                 self.events.push(PageEvent::Shrunk(at.page()));
             }
+
             if usage.bytes == 0 {
                 self.sealed.remove(&at.page());
             }

@@ -168,7 +168,9 @@ impl Queues {
         if self.is_batch {
             return Ok(());
         }
-        let (row, count) = (queue.map(|queue| &self.queues[queue]), pushed.count as u64);
+
+        let row = queue.map(|queue| &self.queues[queue]);
+        let count = pushed.count as u64;
         let policy = row.map_or(&Policy::PLAIN, |row| row.policy());
         if row.is_some_and(|row| row.is_held) {
             return Err(Code::Busy);
@@ -176,7 +178,10 @@ impl Queues {
         if row.is_some_and(|row| row.subscription().is_some()) {
             return Err(Code::SubscriptionUnfit);
         }
+
+        // A policy may ask producers to wait for room instead of being refused.
         let full = |code| Err(if policy.when_full == WhenFull::Wait { Code::Busy } else { code });
+
         if let Some(at) = row.map_or_else(|| self.quota_of(name), |row| row.quota) {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
             if !quota.creates && self.version(queue) == 0 {
@@ -186,30 +191,29 @@ impl Queues {
                 return full(Code::NamespaceFull);
             }
         }
+
         // Include dead letters and retained messages in the queue's size, because they use disk
         // space too.
         let bytes = self.sum_sub_queues(queue, |side| side.counts.bytes);
         match row {
             None => self.validate_queues(1)?,
-            Some(row)
-                if row.counts.messages() + count > policy.messages_max
-                    || bytes + pushed.bytes > policy.bytes_max =>
-            {
-                return full(Code::QueueFull);
+            Some(row) => {
+                let has_too_many = row.counts.messages() + count > policy.messages_max;
+                if has_too_many || bytes + pushed.bytes > policy.bytes_max {
+                    return full(Code::QueueFull);
+                }
             }
-            Some(_) => {}
         }
+
         let free = self.room.bodies_bytes.saturating_sub(self.bodies_bytes() + pushed.bytes);
         if bytes / QUEUE_SHARE_OF_FREE >= free {
             return full(Code::QueueDisk);
         }
         if self.shortage.has(Shortage::DATA) {
-            return full(if self.shortage.has(Shortage::DISK) {
-                Code::QueueDisk
-            } else {
-                Code::QueueMemory
-            });
+            let is_disk = self.shortage.has(Shortage::DISK);
+            return full(if is_disk { Code::QueueDisk } else { Code::QueueMemory });
         }
+
         self.validate_memory(queue).or_else(full)
     }
 
@@ -256,10 +260,10 @@ impl Queues {
 
     /// The principal that set the namespace's current quota, if the request would raise or remove
     /// that quota.
-    pub(in crate::machine) fn setter_of_raised(&self, it: &QueueQuota<'_>) -> Option<Setter> {
+    pub(in crate::machine) fn setter_of_raised(&self, request: &QueueQuota<'_>) -> Option<Setter> {
         let QuotaRow { quota: old, setter, .. } =
-            &self.quotas[self.find_quota(it.namespace).ok()?];
-        let new = Quota::only(it.quota).unwrap_or(Quota::NONE);
+            &self.quotas[self.find_quota(request.namespace).ok()?];
+        let new = Quota::only(request.quota).unwrap_or(Quota::NONE);
         let is_higher = new.messages_max > old.messages_max || new.bytes_max > old.bytes_max;
         (is_higher || (new.creates && !old.creates)).then_some(*setter)
     }
@@ -267,22 +271,35 @@ impl Queues {
     pub(super) fn set_quota(
         &mut self,
         registry: &SessionRegistry,
-        it: &QueueQuota<'_>,
+        request: &QueueQuota<'_>,
     ) -> Result<(), Code> {
-        let after = |before: Setter| before.followed_by(registry.setter(it.call), registry.level());
-        let requested = (!it.quota.is_empty())
-            .then(|| Quota::only(it.quota).ok().filter(|it| it.policy.is_valid()));
-        match (self.find_quota(it.namespace), requested) {
-            _ if it.namespace.contains(&b'/') => return Err(Code::BadMessage),
-            (_, Some(None)) => return Err(Code::PolicyUnfit),
+        if request.namespace.contains(&b'/') {
+            return Err(Code::BadMessage);
+        }
+
+        // An empty quota asks to remove the current one.
+        let requested = if request.quota.is_empty() {
+            None
+        } else {
+            let quota = Quota::only(request.quota).ok().filter(|it| it.policy.is_valid());
+            Some(quota.ok_or(Code::PolicyUnfit)?)
+        };
+
+        let after =
+            |before: Setter| before.followed_by(registry.setter(request.call), registry.level());
+        match (self.find_quota(request.namespace), requested) {
             (Err(_), None) => {}
-            (Ok(at), Some(Some(quota))) => {
+            (Ok(at), Some(quota)) => {
                 let row = &mut self.quotas[at];
-                (row.quota, row.setter) = (quota, after(row.setter));
+                row.quota = quota;
+                row.setter = after(row.setter);
             }
-            (Err(_), _) if self.quotas.len() >= NAMESPACES_MAX => return Err(Code::StateFull),
-            (Err(at), Some(Some(quota))) => {
-                let (name, setter) = (it.namespace.into(), after(Setter::NOBODY));
+            (Err(_), Some(_)) if self.quotas.len() >= NAMESPACES_MAX => {
+                return Err(Code::StateFull);
+            }
+            (Err(at), Some(quota)) => {
+                let name = request.namespace.into();
+                let setter = after(Setter::NOBODY);
                 self.quotas.insert(at, QuotaRow { name, quota, setter, messages: 0, bytes: 0 });
                 self.recount_quotas();
             }
@@ -298,10 +315,16 @@ impl Queues {
     /// removed.
     fn recount_quotas(&mut self) {
         assert!(self.quotas.len() <= NAMESPACES_MAX, "quotas are few");
-        self.quotas.iter_mut().for_each(|row| (row.messages, row.bytes) = (0, 0));
+
+        for row in &mut self.quotas {
+            row.messages = 0;
+            row.bytes = 0;
+        }
+
         for slot in 0..self.queues.slots() {
             let Some(row) = self.queues.get(slot) else { continue };
             let quota = self.quota_of(&row.name);
+
             // Dead letters and retained messages count towards the quota too.
             if let Some(at) = quota.filter(|_| !self.is_temporary(slot)) {
                 self.quotas[at].messages += row.counts.messages();

@@ -34,20 +34,25 @@ impl Queues {
         choice: &MessageFilter<'_>,
     ) -> (Vec<QueueMessage>, u64) {
         assert!(choice.most > 0, "the request was validated");
-        let ((from, to), mut chosen) = (choice.ids, Vec::new());
-        for (scanned, handle) in
-            self.queues[queue].backlog.from(from).take_while(|it| it.id <= to).enumerate()
-        {
+
+        let (from, to) = choice.ids;
+        let in_range = self.queues[queue].backlog.from(from).take_while(|it| it.id <= to);
+        let mut chosen = Vec::new();
+        for (scanned, handle) in in_range.enumerate() {
             if scanned == MESSAGES_SCANNED_MAX || chosen.len() == choice.most as usize {
                 return (chosen, handle.id);
             }
+
             let message = self.message_of(queue, handle);
             let is_match = self.state(&message).stage().bit() & choice.states > 0
                 && (choice.group.is_empty() || self.group_name(&message) == choice.group)
                 && (choice.tag.is_empty()
                     || self.extras(&message).is_some_and(|it| *it.tag == *choice.tag));
-            chosen.extend(is_match.then_some(message));
+            if is_match {
+                chosen.push(message);
+            }
         }
+
         (chosen, 0)
     }
 
@@ -63,12 +68,14 @@ impl Queues {
     pub(super) fn change(
         &mut self,
         registry: &mut SessionRegistry,
-        it: &QueueChange<'_>,
+        request: &QueueChange<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Code> {
         let &QueueChange {
             from, to, most, amount, action, side, mut states, group, tag, name, ..
-        } = it;
+        } = request;
+
+        // Only a removal may change a message that is in flight.
         match (action, side) {
             (Action::Remove, _) => {}
             (Action::Prioritize, _) if amount > u8::MAX.into() => return Err(Code::BadMessage),
@@ -78,19 +85,26 @@ impl Queues {
             }
             _ => return Err(Code::BadMessage),
         }
+
+        // In the reply, `id` is the cursor for the next page, and `number` counts the changed
+        // messages.
         let mut receipt = Receipt { id: 0, number: 0 };
         if let Some(queue) = self.find(name, side) {
+            // Rescheduling gives a message a `MessageRow`, which takes memory.
             if action == Action::Delay && (amount > 0 || states & Stage::Ready.bit() != 0) {
                 self.validate_memory(Some(queue))?;
             }
-            let (chosen, next) =
-                self.choose(queue, &MessageFilter { ids: (from, to), most, states, group, tag });
+
+            let filter = MessageFilter { ids: (from, to), most, states, group, tag };
+            let (chosen, next) = self.choose(queue, &filter);
             receipt = Receipt { id: next, number: chosen.len() as u32 };
-            chosen
-                .into_iter()
-                .for_each(|message| self.change_one(registry, message, action, amount));
+
+            for message in chosen {
+                self.change_one(registry, message, action, amount);
+            }
             self.advance(registry, queue, context);
         }
+
         Ok(Outcome::Receipts([receipt][..].into()))
     }
 
@@ -111,6 +125,7 @@ impl Queues {
                 self.link(registry, &message);
             }
         }
+
         self.record_event(registry, &message, Event::Changed, 0);
     }
 
@@ -121,17 +136,19 @@ impl Queues {
         message: &mut QueueMessage,
         delay_ms: u32,
     ) {
-        let (now, state) = (registry.expiry_clock(), self.state(message));
+        let now = registry.expiry_clock();
+        let state = self.state(message);
         assert!(!matches!(state, MessageState::InFlight { .. }), "a delivery is not rescheduled");
         let ready = match state {
             MessageState::Delayed { deadline, .. } => deadline.max(now),
             _ => now,
         };
+
         self.unlink(registry, message);
-        if let Some(at) =
-            self.message_row(message).extras.as_mut().and_then(|it| it.expires.as_mut())
-        {
-            *at = Elapsed(now.0 + at.0.saturating_sub(ready.0)) + millis(delay_ms);
+        let extras = self.message_row(message).extras.as_mut();
+        if let Some(expires) = extras.and_then(|it| it.expires.as_mut()) {
+            let remaining = expires.0.saturating_sub(ready.0);
+            *expires = Elapsed(now.0 + remaining) + millis(delay_ms);
         }
         self.requeue(registry, message, delay_ms);
     }
@@ -153,6 +170,7 @@ impl Queues {
     ) -> u64 {
         let lacks = |at: BodyAt| self.bodies.usage(at.page()).is_some() && !has(at);
         let bodiless: Vec<_> = self.all_messages().filter(|it| lacks(it.handle.body)).collect();
+
         for message in &bodiless {
             self.remove(registry, message);
             self.advance(registry, message.queue, context);
@@ -173,9 +191,11 @@ impl Queues {
         let live =
             self.queues[message.queue].side(SubQueue::Live).expect("the queue is a partition");
         assert!(live != message.queue, "it is a dead letter");
+
         self.unlink(registry, message);
         let MessageExtras { tag, group: name, keeps_group, inline, .. } =
             *self.take(message).unwrap_or_default();
+
         // The message rejoins its message group, unless the group has moved to another partition
         // since the topic grew. A dead letter with `keeps_group` has prevented that move. One from
         // below feature level 14 lacks the flag.
@@ -189,12 +209,14 @@ impl Queues {
             group = self.group(registry, live, &name);
             self.group_state(group).is_detached = !joins;
         }
+
         let expires = expires(registry.expiry_clock(), self.queues[live].policy().ttl_ms);
         let has_extras =
             expires.is_some() || !tag.is_empty() || message.handle.body == BodyAt::INLINE;
         let extras = has_extras
             .then(|| Box::new(MessageExtras { expires, tag, inline, ..MessageExtras::default() }));
         let id = self.append(registry, live, MessageHandle { group, ..message.handle }, extras);
+
         if joins {
             self.note_key(registry, topic, &name);
         }

@@ -41,7 +41,9 @@ impl Queues {
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
             return None;
         };
-        let (named, now) = (*self.queues[message_row.queue].name == *name, registry.clock());
+
+        let named = *self.queues[message_row.queue].name == *name;
+        let now = registry.clock();
         (named && deadline > now && registry.is_session_over(session, now)).then_some(session)
     }
 }
@@ -58,13 +60,16 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Refusal> {
         assert!(registry.level() < Level::TOPICS, "newer levels store bodies in pages");
+
         let found = self.find_cached(push.name, SubQueue::Live);
         self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;
+
         let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, SubQueue::Live));
         let handle = MessageHandle::inline(registry.issue(), push.priority, push.payload);
         let mut message = self.insert(queue, handle);
         self.message_row(&mut message).extras = Some(MessageExtras::of_inline(push.payload.into()));
         assert!(self.state(&message) == MessageState::Ready, "nothing is pushed with a delay");
+
         self.link(registry, &message);
         self.record_event(registry, &message, Event::Pushed, 0);
         self.advance(registry, queue, context);
@@ -78,7 +83,8 @@ impl Queues {
         queue: Option<u32>,
         pushed: &Pushed,
     ) -> Result<(), Code> {
-        let ([all, ..], count) = (&self.counts, pushed.count as u64);
+        let [all, ..] = &self.counts;
+        let count = pushed.count as u64;
         let overhead = (all.messages() + count) * (INLINE_OVERHEAD_BYTES - Body::FIXED as u64);
         let messages = queue.map_or(0, |queue| self.queues[queue].counts.messages()) + count;
         if all.bytes + pushed.bytes + overhead > INLINE_BYTES_MAX
@@ -86,6 +92,7 @@ impl Queues {
         {
             return Err(Code::QueueFull);
         }
+
         // Each push of a batch may create a different queue, so require room for one new queue per
         // push.
         if queue.is_some() { Ok(()) } else { self.validate_queues(pushed.count) }
@@ -141,27 +148,30 @@ impl Queues {
     pub(super) fn configure_uncoordinated(
         &mut self,
         registry: &mut SessionRegistry,
-        it: &QueueConfigure<'_>,
+        request: &QueueConfigure<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
         assert!(registry.level() < Level::TOPIC_INCARNATIONS, "newer levels have a coordinator");
-        let found = self.queues.find(it.name);
+
+        let found = self.queues.find(request.name);
         let known = self.version(found);
-        let policy = match it.how {
+        let policy = match request.how {
             PolicyAction::Delete => {
                 return found.map_or(Ok(0), |queue| self.delete(registry, queue, context));
             }
             PolicyAction::Open if known > 0 => return Ok(known),
-            PolicyAction::Adopt if it.version <= known => return Ok(known),
-            PolicyAction::Adopt => self.adopted_policy(it, found)?,
-            PolicyAction::Open | PolicyAction::Set => self.requested_policy(it, found)?,
+            PolicyAction::Adopt if request.version <= known => return Ok(known),
+            PolicyAction::Adopt => self.adopted_policy(request, found)?,
+            PolicyAction::Open | PolicyAction::Set => self.requested_policy(request, found)?,
         };
+
         if known == 0 {
             self.validate_queues(SubQueue::ALL.len())?;
         }
-        let queue = self.queue(it.name, SubQueue::Live);
-        let (version, place) = match it.how {
-            PolicyAction::Adopt => (it.version, it.partition),
+
+        let queue = self.queue(request.name, SubQueue::Live);
+        let (version, place) = match request.how {
+            PolicyAction::Adopt => (request.version, request.partition),
             _ => (registry.issue(), 0),
         };
         self.set_policy(registry, queue, PolicyId { incarnation: 0, version, place }, policy);
@@ -171,16 +181,22 @@ impl Queues {
 
     /// Decodes and validates the policy that a client copies to a partition other than 0. `found`
     /// is that partition's slot, if it exists.
-    fn adopted_policy(&self, it: &QueueConfigure<'_>, found: Option<u32>) -> Result<Policy, Code> {
-        let policy = decode_policy(it.policy)?;
+    fn adopted_policy(
+        &self,
+        request: &QueueConfigure<'_>,
+        found: Option<u32>,
+    ) -> Result<Policy, Code> {
+        let policy = decode_policy(request.policy)?;
+
         // Refuse the policy if the queue is already a partition with a different index, because it
         // then belongs to another topic. Also refuse an index that is out of range.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
-        if before.is_some_and(|was| was.place != it.partition)
-            || !(1..policy.partitions).contains(&it.partition)
+        if before.is_some_and(|was| was.place != request.partition)
+            || !(1..policy.partitions).contains(&request.partition)
         {
             return Err(Code::PolicyUnfit);
         }
+
         Ok(Policy { settled: policy.settled.min(policy.partitions), ..policy })
     }
 }

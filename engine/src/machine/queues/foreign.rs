@@ -81,10 +81,12 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         let Some(live) = self.find(name, SubQueue::Live) else { return };
+
         self.end_subscribers(registry, live);
         if self.queues[live].subscription().is_some_and(|it| !it.has_ended()) {
             self.end_subscription(registry, live);
         }
+
         self.drop_schedules(live, context);
         for side in self.sub_queues_of(name).into_iter().flatten() {
             while let Some(handle) = self.queues[side].backlog.first().filter(|_| context.steps > 0)
@@ -95,11 +97,17 @@ impl Queues {
                 self.discard(&message);
             }
         }
+
         self.set_held(live, false);
         let context = &mut context.without_steps();
-        if self.queues[live].sub_queues.is_none() || self.delete(registry, live, context).is_err() {
-            self.advance(registry, live, context);
+        if self.queues[live].sub_queues.is_some() {
+            // A partition that is still in use can't be deleted yet.
+            let deleted = self.delete(registry, live, context);
+            if deleted.is_ok() {
+                return;
+            }
         }
+        self.advance(registry, live, context);
     }
 
     /// Ends any pause of a message group, so that the group is removed as soon as it has no
@@ -112,6 +120,7 @@ impl Queues {
     ) {
         let queue = self.find(name, SubQueue::Live).filter(|_| label.len() <= LABEL_BYTES_MAX);
         let Some(queue) = queue else { return };
+
         if let Some(group) = self.find_group(queue, label) {
             self.pause_group(registry, group, Elapsed::MAX);
             self.refresh_group(group);
@@ -127,9 +136,9 @@ impl Queues {
         label: &[u8],
     ) {
         let label = label.split_first().filter(|(_, label)| label.len() <= LABEL_BYTES_MAX);
-        let (Some(queue), Some((kind, label))) = (self.find(name, SubQueue::Live), label) else {
-            return;
-        };
+        let Some((kind, label)) = label else { return };
+        let Some(queue) = self.find(name, SubQueue::Live) else { return };
+
         if let Some(memo) = self.memos.find(LabelKey::new(queue, *kind, label).get()) {
             self.forget(registry, memo);
             self.prune_queue(queue);

@@ -93,8 +93,8 @@ impl Queues {
     /// Finds or creates a message group. If the group is new, the caller must add a message to it.
     pub(super) fn group(&mut self, registry: &mut SessionRegistry, queue: u32, name: &[u8]) -> u32 {
         self.find_group(queue, name).unwrap_or_else(|| {
-            let (number, in_flight_max) =
-                (registry.issue(), self.queues[queue].policy().group_flights);
+            let number = registry.issue();
+            let in_flight_max = self.queues[queue].policy().group_flights;
             let group_state = GroupState {
                 number,
                 turn: number,
@@ -118,22 +118,20 @@ impl Queues {
         name: &[u8],
         group_state: GroupState,
     ) -> u32 {
-        let (key, pending) = (LabelKey::new(queue, 0, name).get().into(), Sorted::default());
         let slot = self.groups.insert(MessageGroup {
-            key,
+            key: LabelKey::new(queue, 0, name).get().into(),
             queue,
             group_state,
-            pending,
+            pending: Sorted::default(),
             messages: 0,
             in_flight: 0,
             listed: None,
             dwell_us: 0,
         });
-        registry.arm(
-            group_state.paused_until,
-            group_state.number,
-            Timer::Queue(QueueTimer::Group, slot),
-        );
+
+        let timer = Timer::Queue(QueueTimer::Group, slot);
+        registry.arm(group_state.paused_until, group_state.number, timer);
+
         self.queues.rows_mut()[queue].groups += 1;
         self.charge(queue, GROUP_BYTES);
         slot
@@ -149,8 +147,10 @@ impl Queues {
         let in_flight_max = self.queues[self.groups[group].queue].policy().group_flights;
         let group_state = self.group_state(group);
         assert!(group_state.last < id, "ids rise");
-        (group_state.last, group_state.weight, group_state.is_unique) =
-            (id, draft.weight, draft.unique != Unique::No);
+
+        group_state.last = id;
+        group_state.weight = draft.weight;
+        group_state.is_unique = draft.unique != Unique::No;
         group_state.in_flight_max = if group_state.is_unique { 1 } else { in_flight_max };
         group_state.is_detached = false;
     }
@@ -174,19 +174,25 @@ impl Queues {
     pub(super) fn refresh_group(&mut self, group: u32) {
         let listed = self.turn_of(group);
         let row = &mut self.groups.rows_mut()[group];
-        let (queue, before) = (row.queue, core::mem::replace(&mut row.listed, listed));
+        let queue = row.queue;
+        let before = core::mem::replace(&mut row.listed, listed);
+
         if listed != before {
             let turns = &mut self.queues.rows_mut()[queue].turns;
-            assert!(
-                before.is_none_or(|it| turns.remove(&it) == Some(group)),
-                "the group was listed"
-            );
-            turns.extend(listed.map(|at| (at, group)));
+            if let Some(at) = before {
+                let removed = turns.remove(&at);
+                assert!(removed == Some(group), "the group was listed");
+            }
+            if let Some(at) = listed {
+                turns.insert(at, group);
+            }
         }
+
         if row.messages == 0 && row.group_state.paused_until == Elapsed::MAX {
             self.save_group(group);
             self.groups.remove(group);
             self.charge(queue, -GROUP_BYTES);
+
             self.save_queue(queue);
             let row = self.queues.row_mut(queue);
             row.groups -= 1;
@@ -200,28 +206,28 @@ impl Queues {
     /// weight, a group moves to the back of the order. The ungrouped messages of each priority act
     /// as one group of weight 1.
     pub(super) fn take_turn(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
-        let (queue, group) = (message.queue, message.handle.group);
+        let queue = message.queue;
+        let group = message.handle.group;
         assert!(self.queues[queue].groups > 0, "without groups there are no turns");
+
         if group == NIL {
             self.save_queue(queue);
-            self.queues
-                .row_mut(queue)
-                .ungrouped_turns
-                .insert(message.handle.priority(), registry.issue());
+            let turns = &mut self.queues.row_mut(queue).ungrouped_turns;
+            turns.insert(message.handle.priority(), registry.issue());
             return;
         }
+
         let group_state = self.group_state(group);
         group_state.served = group_state.served.saturating_add(1);
         if group_state.served >= group_state.weight {
-            (group_state.served, group_state.turn) = (0, registry.issue());
+            group_state.served = 0;
+            group_state.turn = registry.issue();
         }
+
         let gap_us = self.queues[queue].policy().group_gap_us;
         if gap_us > 0 {
-            self.pause_group(
-                registry,
-                group,
-                registry.clock() + Duration::from_micros(gap_us.into()),
-            );
+            let until = registry.clock() + Duration::from_micros(gap_us.into());
+            self.pause_group(registry, group, until);
         }
     }
 
@@ -253,8 +259,8 @@ impl Queues {
         until: Elapsed,
     ) {
         let group_state = self.group_state(group);
-        registry
-            .disarm(core::mem::replace(&mut group_state.paused_until, until), group_state.number);
+        let before = core::mem::replace(&mut group_state.paused_until, until);
+        registry.disarm(before, group_state.number);
         registry.arm(until, group_state.number, Timer::Queue(QueueTimer::Group, group));
     }
 
@@ -263,9 +269,12 @@ impl Queues {
     pub(super) fn group_due(&mut self, registry: &mut SessionRegistry, group: u32) -> u32 {
         let MessageGroup { queue, group_state, ref pending, .. } = self.groups[group];
         assert!(group_state.paused_until <= registry.clock(), "a group never wakes early");
+
         if let Some(id) = pending.first().filter(|id| *id <= group_state.dead_letter_through) {
             let mut message = self.message(queue, id);
+            // The timer stays due, so that the next step continues with the next message.
             self.pause_group(registry, group, registry.clock());
+
             self.unlink(registry, &message);
             self.record_event(registry, &message, Event::Followed, 0);
             self.record_failure(registry, &mut message, Event::Followed);

@@ -38,38 +38,42 @@ impl Queues {
     /// When an invariant does not hold.
     pub(in crate::machine) fn verify(&self, registry: &SessionRegistry, census: &mut Census) {
         for (slot, queue) in self.queues.iter() {
-            assert!(
-                queue.memory > 0
-                    || queue.sub_queues.is_some()
-                    || queue.is_awaited()
-                    || queue.is_held,
-                "an unused queue has no row"
-            );
+            let is_used = queue.memory > 0
+                || queue.sub_queues.is_some()
+                || queue.is_awaited()
+                || queue.is_held;
+            assert!(is_used, "an unused queue has no row");
+
             let next = self.servable(registry, queue).map_or(0, |waiter| waiter.ticket);
             registry.verify_waitlist(&queue.waitlist, Resource::Queue(slot), next, census);
             registry.verify_waitlist(&queue.overflow, Resource::Queue(slot), 0, census);
+
             let due = queue.partition.as_ref().map(|it| it.armed);
             assert!(
                 due.is_none_or(|due| due == self.partition_deadline(queue)),
                 "a partition's timer matches its deadline"
             );
             census.timers += usize::from(due.is_some_and(|due| due != Elapsed::MAX));
+
             self.verify_queue(slot, queue);
         }
+
         self.verify_topics();
         self.verify_subscriptions(registry);
-        for (_, it) in self.message_rows.iter() {
-            assert_eq!(self.queues[it.queue].backlog.get(it.handle.id), Some(it.handle));
-            census.timers += usize::from(it.due() != Elapsed::MAX);
-            if let MessageState::InFlight { session, .. } = it.state {
+
+        for (_, row) in self.message_rows.iter() {
+            assert_eq!(self.queues[row.queue].backlog.get(row.handle.id), Some(row.handle));
+            census.timers += usize::from(row.due() != Elapsed::MAX);
+            if let MessageState::InFlight { session, .. } = row.state {
                 census.messages += 1;
                 assert_eq!(
-                    registry.owned(session, it.handle.id),
+                    registry.owned(session, row.handle.id),
                     Some(Owned::Message),
                     "a session knows its messages"
                 );
             }
         }
+
         for (slot, group) in self.groups.iter() {
             let is_paused = group.group_state.paused_until != Elapsed::MAX;
             assert!(group.messages > 0 || is_paused, "an unused group has no row");
@@ -77,25 +81,31 @@ impl Queues {
             assert!(group.listed.is_none_or(|at| self.queues[group.queue].turns[&at] == slot));
             census.timers += usize::from(is_paused);
         }
+
         census.timers += self.memos.len();
+        self.verify_usage();
+    }
+
+    /// Checks the totals of bodies, messages and memory against the rows.
+    fn verify_usage(&self) {
         let paged = self.all_messages().filter(|it| it.handle.body != BodyAt::INLINE);
         assert_eq!(
             paged.map(|it| u64::from(it.handle.bytes())).sum::<u64>(),
             self.bodies.bytes() + self.bodies.shared_bytes,
             "each reference to a body belongs to one message"
         );
+
         let messages = self.all_messages().count();
         assert_eq!(messages, self.rows(QueueTable::Messages), "messages are counted");
-        let rows = [
-            messages,
-            self.message_rows.len(),
-            self.groups.len(),
-            self.memos.len(),
-            self.schedules.table.len(),
+
+        let tables = [
+            (messages, HANDLE_BYTES),
+            (self.message_rows.len(), MESSAGE_ROW_BYTES),
+            (self.groups.len(), GROUP_BYTES),
+            (self.memos.len(), MEMO_BYTES),
+            (self.schedules.table.len(), SCHEDULE_BYTES),
         ];
-        let each = [HANDLE_BYTES, MESSAGE_ROW_BYTES, GROUP_BYTES, MEMO_BYTES, SCHEDULE_BYTES];
-        let memory: u64 =
-            rows.into_iter().zip(each).map(|(rows, each)| rows as u64 * each as u64).sum();
+        let memory: u64 = tables.into_iter().map(|(rows, each)| rows as u64 * each as u64).sum();
         assert_eq!(memory, self.memory, "rows are counted");
         assert_eq!(
             memory,
@@ -105,28 +115,33 @@ impl Queues {
     }
 
     fn verify_topics(&self) {
-        let (mut due_partitions, mut managed, mut memos) = (BTreeMap::new(), 0, BTreeMap::new());
-        for (_, it) in self.memos.iter().filter(|(_, it)| it.number > self.queues[it.queue].voided)
-        {
-            *memos.entry(it.queue).or_insert(0) += 1;
+        let mut memos = BTreeMap::new();
+        for (_, memo) in self.memos.iter() {
+            if memo.number > self.queues[memo.queue].voided {
+                *memos.entry(memo.queue).or_insert(0) += 1;
+            }
         }
+
+        let mut due_partitions = BTreeMap::new();
+        let mut managed = 0;
         for (slot, row) in self.queues.iter() {
             assert_eq!(row.memos, memos.get(&slot).copied().unwrap_or(0), "memos are counted");
-            let (Some(it), Some(side)) = (&row.partition, row.side(SubQueue::Dead)) else {
-                continue;
-            };
+
+            let Some(partition) = &row.partition else { continue };
+            let Some(side) = row.side(SubQueue::Dead) else { continue };
             let mut dead = DeadLetters::default();
             for handle in self.queues[side].backlog.from(0) {
-                dead.count(
-                    self.extras(&self.message_of(side, handle))
-                        .expect("a dead letter has a history"),
-                    1,
-                );
+                let extras = self.extras(&self.message_of(side, handle));
+                dead.count(extras.expect("a dead letter has a history"), 1);
             }
-            assert_eq!(dead, it.dead, "dead letters are counted");
-            due_partitions.extend((it.due != Elapsed::MAX).then_some(((it.due, it.number), slot)));
-            managed += usize::from(it.is_managed);
+            assert_eq!(dead, partition.dead, "dead letters are counted");
+
+            if partition.due != Elapsed::MAX {
+                due_partitions.insert((partition.due, partition.number), slot);
+            }
+            managed += usize::from(partition.is_managed);
         }
+
         assert_eq!(
             (&due_partitions, managed),
             (&self.due_partitions, self.managed),
@@ -153,7 +168,8 @@ impl Queues {
     }
 
     fn verify_queue(&self, slot: u32, queue: &Queue) {
-        let (mut counts, mut ungrouped) = (Counts::default(), Vec::new());
+        let mut counts = Counts::default();
+        let mut ungrouped = Vec::new();
         for handle in queue.backlog.from(0) {
             counts.bytes += u64::from(handle.bytes());
             let state = self.state(&self.message_of(slot, handle));
@@ -162,6 +178,7 @@ impl Queues {
                 MessageState::InFlight { .. } => counts.in_flight += 1,
                 MessageState::Delayed { .. } => counts.delayed += 1,
             }
+
             if handle.group == NIL {
                 ungrouped.extend((state == MessageState::Ready).then(|| handle.order()));
             } else {
@@ -172,6 +189,7 @@ impl Queues {
                 assert_eq!(self.groups[handle.group].pending.get(handle.id).is_some(), is_pending);
             }
         }
+
         let tried = self.message_rows.iter().filter(|(_, it)| it.queue == slot && it.delivery > 0);
         let retries = tried.filter(|(_, it)| matches!(it.state, MessageState::Delayed { .. }));
         assert_eq!(
@@ -179,12 +197,14 @@ impl Queues {
             queue.retries,
             "retries are counted"
         );
+
         ungrouped.sort_unstable();
         assert!(queue.ungrouped.from(0).eq(ungrouped), "a ready message is in its queue's order");
+
         assert_eq!(counts, queue.counts, "messages are counted where they are");
         assert_eq!(
             counts.ready,
-            queue.depths.iter().map(|it| it.1).sum::<u64>(),
+            queue.depths.iter().map(|it| it.ready).sum::<u64>(),
             "ready messages are counted by priority"
         );
     }
@@ -196,19 +216,33 @@ impl Queues {
         table: QueueTable,
         out: &mut Vec<u8>,
     ) {
-        let (level, mut places) = (registry.level(), Places::default());
+        let level = registry.level();
         let mut queues: Vec<_> = self
             .queues
             .iter()
             .map(|(slot, it)| (row(|out| put_queue(out, it, level)), slot))
             .collect();
         queues.sort_unstable();
-        queues.iter().for_each(|(_, slot)| places.put(*slot));
+
+        // The other rows refer to a queue by its position in this order.
+        let mut places = Places::default();
+        for (_, slot) in &queues {
+            places.put(*slot);
+        }
+
         let mut rows: Vec<Vec<u8>> = match table {
             QueueTable::Common => {
-                return self.common(registry).iter().for_each(|row| put_bytes(out, row));
+                if let Some(row) = self.common(registry) {
+                    put_bytes(out, &row);
+                }
+                return;
             }
-            QueueTable::Queues => return queues.iter().for_each(|(row, _)| out.extend(row)),
+            QueueTable::Queues => {
+                for (row, _) in &queues {
+                    out.extend(row);
+                }
+                return;
+            }
             QueueTable::Groups => {
                 self.groups.iter().map(|(_, it)| row(|out| put_group(out, it))).collect()
             }
@@ -226,7 +260,10 @@ impl Queues {
                 .map(|(_, it)| row(|out| put_schedule(out, it)))
                 .collect(),
         };
-        rows.iter_mut().for_each(|row| places.slot_to_position(&mut row[LENGTH_BYTES..]));
+
+        for row in &mut rows {
+            places.slot_to_position(&mut row[LENGTH_BYTES..]);
+        }
         put_sorted(out, rows.into_iter());
     }
 }

@@ -52,7 +52,9 @@ impl Queues {
         if label.is_empty() {
             return None;
         }
-        let memo = &self.memos[self.memos.find(LabelKey::new(queue, kind as u8, label).get())?];
+
+        let slot = self.memos.find(LabelKey::new(queue, kind as u8, label).get())?;
+        let memo = &self.memos[slot];
         (now < memo.until && memo.number > self.queues[queue].voided).then_some(memo.id)
     }
 
@@ -64,7 +66,8 @@ impl Queues {
             self.save_queue(queue);
             let row = self.queues.row_mut(queue);
             assert!(row.voided < registry.issued(), "its memos are newer than its last topic");
-            (row.voided, row.memos) = (registry.issued(), 0);
+            row.voided = registry.issued();
+            row.memos = 0;
         }
     }
 
@@ -85,11 +88,9 @@ impl Queues {
 
     /// True if a reader has a stored offset.
     pub(super) fn has_offset(&self, name: &[u8], reader: &[u8]) -> bool {
-        let key = self
-            .queues
-            .find(name)
-            .map(|queue| LabelKey::new(queue, MemoKind::Position as u8, reader));
-        key.is_some_and(|key| self.memos.find(key.get()).is_some())
+        let Some(queue) = self.queues.find(name) else { return false };
+        let key = LabelKey::new(queue, MemoKind::Position as u8, reader);
+        self.memos.find(key.get()).is_some()
     }
 
     /// Stores a reader's offset.
@@ -103,9 +104,12 @@ impl Queues {
         if mark.reader.is_empty() {
             return Err(Code::BadMessage);
         }
+
+        // Replacing a stored offset takes no more memory.
         if self.recall(registry.clock(), queue, MemoKind::Position, mark.reader).is_none() {
             self.validate_memory(Some(queue))?;
         }
+
         let for_ms = self.queues[queue].policy().retain_ms + POSITION_SLACK_MS;
         self.remember(registry, queue, MemoKind::Position, mark.reader, mark.id, for_ms);
         Ok(())
@@ -121,17 +125,22 @@ impl Queues {
         for_ms: u32,
     ) {
         assert!(!label.is_empty() && for_ms > 0, "there is something to remember");
+
         let key = LabelKey::new(queue, kind as u8, label);
         if let Some(before) = self.memos.find(key.get()) {
             self.forget(registry, before);
         }
-        let (number, until) = (registry.issue(), registry.clock() + millis(for_ms));
+
+        let number = registry.issue();
+        let until = registry.clock() + millis(for_ms);
         self.insert_memo(registry, Memo { key: key.get().into(), queue, number, id, until });
     }
 
     pub(super) fn insert_memo(&mut self, registry: &mut SessionRegistry, memo: Memo) {
         let Memo { queue, number, until, .. } = memo;
-        registry.arm(until, number, Timer::Queue(QueueTimer::Memo, self.memos.insert(memo)));
+        let slot = self.memos.insert(memo);
+        registry.arm(until, number, Timer::Queue(QueueTimer::Memo, slot));
+
         self.charge(queue, MEMO_BYTES);
         let row = &mut self.queues.rows_mut()[queue];
         row.memos += u64::from(number > row.voided);
@@ -142,6 +151,7 @@ impl Queues {
         self.save_memo(slot);
         let memo = self.memos.remove(slot);
         registry.disarm(memo.until, memo.number);
+
         self.charge(memo.queue, -MEMO_BYTES);
         let row = &mut self.queues.rows_mut()[memo.queue];
         row.memos -= u64::from(memo.number > row.voided);

@@ -6,7 +6,7 @@
 
 use super::bodies::BodyAt;
 use super::capacity::{HANDLE_BYTES, MESSAGE_ROW_BYTES};
-use super::{Queue, Queues};
+use super::{Depth, Queue, Queues};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::sorted::Ranked;
 use crate::machine::collections::table::Row;
@@ -158,10 +158,12 @@ impl Queue {
     /// Adds 1 or -1 to the count of ready messages at a priority.
     #[inline]
     fn adjust_depth(&mut self, priority: u8, by: i64) {
-        match self.depths.iter().position(|depth| depth.0 == priority) {
-            None => self.depths.push((priority, 1)),
-            Some(at) if by < 0 && self.depths[at].1 == 1 => drop(self.depths.swap_remove(at)),
-            Some(at) => self.depths[at].1 = self.depths[at].1.wrapping_add_signed(by),
+        match self.depths.iter().position(|depth| depth.priority == priority) {
+            None => self.depths.push(Depth { priority, ready: 1 }),
+            Some(at) if by < 0 && self.depths[at].ready == 1 => {
+                self.depths.swap_remove(at);
+            }
+            Some(at) => add(&mut self.depths[at].ready, by),
         }
     }
 }
@@ -210,6 +212,7 @@ impl Queues {
                 extras: None,
             })
         });
+
         &mut self.message_rows.rows_mut()[slot]
     }
 
@@ -229,13 +232,18 @@ impl Queues {
         let QueueMessage { queue, handle, message_row } = *message;
         self.queues.rows_mut()[queue].backlog.remove(handle.id);
         self.count(queue, &handle, -1);
+
         // Refresh the group's round-robin entry, because its next message may now be deliverable.
         if handle.group != NIL {
             self.refresh_group(handle.group);
         }
+
         let message_row = self.message_rows.remove(message_row?);
         self.charge(queue, -MESSAGE_ROW_BYTES);
-        message_row.extras.inspect(|extras| self.count_dead(queue, extras, -1))
+
+        let extras = message_row.extras?;
+        self.count_dead(queue, &extras, -1);
+        Some(extras)
     }
 
     /// Deletes a message and releases its body. The message must already be unlinked from its
@@ -256,12 +264,14 @@ impl Queues {
         extras: Option<Box<MessageExtras>>,
     ) -> u64 {
         assert!(self.queues[queue].sub_queues.is_some(), "messages move within a partition");
+
         let handle = MessageHandle { id: registry.issue(), pushed: registry.clock(), ..was };
         let mut message = self.insert(queue, handle);
         if let Some(extras) = extras {
             self.count_dead(queue, &extras, 1);
             self.message_row(&mut message).extras = Some(extras);
         }
+
         self.link(registry, &message);
         handle.id
     }
@@ -294,17 +304,20 @@ impl Queues {
     /// -1 if it is removed.
     #[inline(always)]
     fn count(&mut self, queue: u32, handle: &MessageHandle, by: i64) {
-        let (row, bytes) = (&mut self.queues.rows_mut()[queue], by * i64::from(handle.bytes()));
+        let row = &mut self.queues.rows_mut()[queue];
+        let bytes = by * i64::from(handle.bytes());
         add(&mut row.counts.bytes, bytes);
         add(&mut self.counts[row.side as usize].bytes, bytes);
         add(&mut row.memory, by * HANDLE_BYTES);
         add(&mut self.memory, by * HANDLE_BYTES);
+
         if let Some(quota) = row.quota
             && !self.is_temporary(queue)
         {
             add(&mut self.quotas[quota].messages, by);
             add(&mut self.quotas[quota].bytes, bytes);
         }
+
         if handle.group != NIL {
             add(&mut self.groups.rows_mut()[handle.group].messages, by);
         }
@@ -321,7 +334,8 @@ impl Queues {
     /// counts and delivery order.
     #[inline(always)]
     pub(super) fn link(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
-        let (id, mut state) = (message.handle.id, MessageState::Ready);
+        let id = message.handle.id;
+        let mut state = MessageState::Ready;
         if let Some(slot) = message.message_row {
             let message_row = &self.message_rows[slot];
             state = message_row.state;
@@ -332,6 +346,7 @@ impl Queues {
                 registry.arm(message_row.due(), id, Timer::MessageExpiry);
             }
         }
+
         self.place(message, state, 1);
         if message.handle.group != NIL {
             self.refresh_group(message.handle.group);
@@ -343,7 +358,9 @@ impl Queues {
     #[inline(always)]
     pub(super) fn unlink(&mut self, registry: &mut SessionRegistry, message: &QueueMessage) {
         self.save_message(registry, message);
-        let (id, mut state) = (message.handle.id, MessageState::Ready);
+
+        let id = message.handle.id;
+        let mut state = MessageState::Ready;
         if let Some(slot) = message.message_row {
             let message_row = &self.message_rows[slot];
             state = message_row.state;
@@ -354,6 +371,7 @@ impl Queues {
                 registry.disarm_expiry(message_row.due(), id);
             }
         }
+
         self.place(message, state, -1);
     }
 
@@ -361,7 +379,8 @@ impl Queues {
     /// is -1.
     #[inline(always)]
     fn place(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
-        let (row, handle) = (&mut *self.queues.rows_mut()[message.queue], &message.handle);
+        let row = &mut *self.queues.rows_mut()[message.queue];
+        let handle = &message.handle;
         for counts in [&mut self.counts[row.side as usize], &mut row.counts] {
             match state {
                 MessageState::Ready => add(&mut counts.ready, by),
@@ -369,6 +388,7 @@ impl Queues {
                 MessageState::Delayed { .. } => add(&mut counts.delayed, by),
             }
         }
+
         if state == MessageState::Ready {
             row.adjust_depth(handle.priority(), by);
         } else if matches!(state, MessageState::Delayed { .. })
@@ -376,11 +396,15 @@ impl Queues {
         {
             add(&mut row.retries, by);
         }
+
+        // An ungrouped message is listed only while it is ready. A group also lists the delayed
+        // messages that block it, and counts those in flight.
         let (pending, rank) = match (handle.group, state) {
             (NIL, MessageState::Ready) => (&mut row.ungrouped, handle.order()),
             (NIL, _) | (_, MessageState::Delayed { blocks: false, .. }) => return,
             (group, MessageState::InFlight { .. }) => {
-                return add(&mut self.groups.rows_mut()[group].in_flight, by);
+                add(&mut self.groups.rows_mut()[group].in_flight, by);
+                return;
             }
             (group, _) => (&mut self.groups.rows_mut()[group].pending, handle.id),
         };

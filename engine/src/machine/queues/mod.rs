@@ -164,6 +164,13 @@ impl Counts {
     }
 }
 
+/// The number of a queue's ready messages at one priority.
+#[derive(Clone, Copy)]
+struct Depth {
+    priority: u8,
+    ready: u64,
+}
+
 /// The row of a plain queue that is in use, or of one sub-queue of a partition.
 struct Queue {
     name: SmallBytes,
@@ -181,7 +188,7 @@ struct Queue {
     /// as 0, ahead of every group.
     ungrouped_turns: BTreeMap<u8, u64>,
     /// The number of ready messages at each priority.
-    depths: Vec<(u8, u64)>,
+    depths: Vec<Depth>,
     counts: Counts,
     /// The number of messages that are delayed after a failed delivery.
     retries: u64,
@@ -278,8 +285,9 @@ impl LabelKey {
 
     fn new(queue: u32, kind: u8, label: &[u8]) -> LabelKey {
         assert!(label.len() <= LABEL_BYTES_MAX, "the label was validated");
-        let (mut bytes, length) =
-            ([kind; LabelKey::LABEL_AT + LABEL_BYTES_MAX], LabelKey::LABEL_AT + label.len());
+
+        let length = LabelKey::LABEL_AT + label.len();
+        let mut bytes = [kind; LabelKey::LABEL_AT + LABEL_BYTES_MAX];
         wire::bytes::put_u32_at(&mut bytes, 0, queue);
         bytes[LabelKey::LABEL_AT..length].copy_from_slice(label);
         LabelKey { bytes, length }
@@ -327,7 +335,8 @@ impl Queues {
 
     /// Sets the maximum number of plain queues, and of waiters per queue.
     pub(super) fn set_limits(&mut self, queues_max: usize, waiters_max: usize) {
-        (self.queues_max, self.waiters_max) = (queues_max, waiters_max);
+        self.queues_max = queues_max;
+        self.waiters_max = waiters_max;
     }
 
     pub(super) fn bodies(&self) -> &Bodies {
@@ -356,12 +365,13 @@ impl Queues {
     ) -> Verdict {
         let done = |token| Outcome::Done { token };
         let outcome = match request {
-            QueueRequest::QueuePop(it) => {
-                let ask = WaitRequest::Pop { visibility_ms: it.visibility_ms };
-                return self.receive(registry, call, it.name, it.wait_ms, ask, context);
+            QueueRequest::QueuePop(pop) => {
+                let ask = WaitRequest::Pop { visibility_ms: pop.visibility_ms };
+                return self.receive(registry, call, pop.name, pop.wait_ms, ask, context);
             }
-            QueueRequest::QueuePush(it) => {
-                self.push(registry, it, context).map(done).or_else(|it| self.refuse(registry, it))
+            QueueRequest::QueuePush(push) => {
+                let pushed = self.push(registry, push, context);
+                pushed.map(done).or_else(|refusal| self.refuse(registry, refusal))
             }
             QueueRequest::QueueAck(it) => {
                 self.ack(registry, call.session, it, context).map(|()| done(0))
@@ -370,24 +380,21 @@ impl Queues {
                 self.nack(registry, call.session, it, context).map(|()| done(0))
             }
             _ if registry.level() < Level::TOPICS => Err(Code::UnknownKind),
-            QueueRequest::QueueReceive(it) => {
+            QueueRequest::QueueReceive(receive) => {
                 if registry.level() >= Level::TOPIC_INCARNATIONS {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
-                return self.receive(
-                    registry,
-                    call,
-                    it.name,
-                    it.wait_ms,
-                    WaitRequest::Receive(ReceiveOptions::of(it)),
-                    context,
-                );
+
+                let ask = WaitRequest::Receive(ReceiveOptions::of(receive));
+                return self.receive(registry, call, receive.name, receive.wait_ms, ask, context);
             }
-            QueueRequest::QueueSend(it) => {
-                self.send(registry, it, None, context).or_else(|it| self.refuse(registry, it))
+            QueueRequest::QueueSend(send) => {
+                let sent = self.send(registry, send, None, context);
+                sent.or_else(|refusal| self.refuse(registry, refusal))
             }
-            QueueRequest::QueueSendKeyed(it) => {
-                self.send_keyed(registry, it, context).or_else(|it| self.refuse(registry, it))
+            QueueRequest::QueueSendKeyed(send) => {
+                let sent = self.send_keyed(registry, send, context);
+                sent.or_else(|refusal| self.refuse(registry, refusal))
             }
             QueueRequest::QueueSettle(it) => self.ack_or_nack(registry, call.session, it, context),
             QueueRequest::QueueChange(it) => self.change(registry, it, context),
@@ -409,6 +416,7 @@ impl Queues {
             | QueueRequest::SubscriptionShow(_)
             | QueueRequest::SubscriptionList(_) => Err(Code::UnknownKind),
         };
+
         match outcome {
             Ok(outcome) => Verdict::Now(outcome),
             Err(Code::Busy) => Verdict::NotYet,
@@ -430,18 +438,18 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
         match write {
-            QueueRequest::QueuePush(it) => self
-                .validate_push(registry, it, self.queues.find(it.name), pushed)
-                .map_err(|it| self.note_refusal(registry, it)),
-            QueueRequest::QueueSend(it) => self
-                .validate_send_in_batch(registry, it, pushed)
-                .map_err(|it| self.note_refusal(registry, it)),
-            QueueRequest::QueueAck(it) => {
-                self.delivered(registry, Some(by), it.name, it.id, it.delivery, context).map(drop)
-            }
-            QueueRequest::QueueNack(it) => {
-                self.delivered(registry, Some(by), it.name, it.id, it.delivery, context).map(drop)
-            }
+            QueueRequest::QueuePush(push) => self
+                .validate_push(registry, push, self.queues.find(push.name), pushed)
+                .map_err(|refusal| self.note_refusal(registry, refusal)),
+            QueueRequest::QueueSend(send) => self
+                .validate_send_in_batch(registry, send, pushed)
+                .map_err(|refusal| self.note_refusal(registry, refusal)),
+            QueueRequest::QueueAck(ack) => self
+                .delivered(registry, Some(by), ack.name, ack.id, ack.delivery, context)
+                .map(drop),
+            QueueRequest::QueueNack(nack) => self
+                .delivered(registry, Some(by), nack.name, nack.id, nack.delivery, context)
+                .map(drop),
             _ => Err(Code::UnknownKind),
         }
     }
@@ -483,10 +491,12 @@ impl Queues {
             QueueTimer::Partition => self.partition_due(registry, slot),
             QueueTimer::Memo => self.forget(registry, slot),
         };
+
         if timer == QueueTimer::Partition && self.is_drained(queue) {
             self.delete(registry, queue, context).expect("it is empty");
             return;
         }
+
         self.advance(registry, queue, context);
     }
 
@@ -544,8 +554,10 @@ impl Queues {
     #[inline]
     fn make_queue(&mut self, probe: Probe, name: &[u8], side: SubQueue) -> u32 {
         let mut row = self.spare.pop().unwrap_or_else(|| Queue::empty(probe));
-        (row.name, row.side, row.probe, row.quota) =
-            (name.into(), side, probe, self.quota_of(name));
+        row.name = name.into();
+        row.side = side;
+        row.probe = probe;
+        row.quota = self.quota_of(name);
         self.queues.insert_at(probe, row)
     }
 
@@ -555,10 +567,13 @@ impl Queues {
         let row = &self.queues[queue];
         if row.memory == 0 && row.sub_queues.is_none() && !row.is_awaited() && !row.is_held {
             assert!(row.backlog.is_empty(), "a message takes memory");
+
             let probe = row.probe;
             self.save_queue(queue);
             let mut row = self.queues.remove_at(probe, queue);
-            (row.totals, row.voided) = (Totals::NONE, 0);
+
+            row.totals = Totals::NONE;
+            row.voided = 0;
             if self.spare.len() < QUEUES_SPARE_MAX {
                 self.spare.push(row);
             }

@@ -17,19 +17,28 @@ impl Queues {
     /// loads within each loop are independent, so their cache misses overlap.
     pub(in crate::machine) fn warm(&self, ids: &[u64]) {
         assert!(ids.len() <= PREFETCH_MAX, "the prefetch batch is bounded");
+
+        // Step 1: the hash buckets of the ids.
         let probes = ids.iter().map(|id| self.message_rows.probe(id));
         black_box(
             probes.clone().map(|probe| self.message_rows.touch_bucket(&probe)).sum::<usize>(),
         );
-        let (mut slots, mut groups) = ([None; PREFETCH_MAX], [None; PREFETCH_MAX]);
+
+        // Step 2: the slots that those buckets point to.
+        let mut slots = [None; PREFETCH_MAX];
         for (slot, probe) in slots.iter_mut().zip(probes) {
             *slot = self.message_rows.guess(&probe);
         }
         let slots = slots[..ids.len()].iter().flatten().map(|slot| **slot);
         black_box(slots.clone().fold(0, |all, slot| all ^ slot));
+
+        // Step 3: the message rows, which name their groups.
+        let mut groups = [None; PREFETCH_MAX];
         for (group, slot) in groups.iter_mut().zip(slots) {
             *group = self.message_rows.get(slot).map(|it| it.handle.group);
         }
+
+        // Steps 4 and 5: the groups' rows, and then their first pending ids.
         let groups = groups[..ids.len()].iter().flatten().filter_map(|slot| self.groups.get(*slot));
         black_box(groups.clone().fold(0, |all, it| all ^ it.in_flight ^ it.group_state.turn));
         black_box(groups.fold(0, |all, it| all ^ it.pending.first().unwrap_or(0)));

@@ -43,8 +43,10 @@ impl Queues {
         if registry.level() < Level::TOPICS {
             return self.push_inline(registry, push, context);
         }
+
         let found = self.find_cached(push.name, SubQueue::Live);
         self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;
+
         let queue = found.unwrap_or_else(|probe| self.make_queue(probe, push.name, SubQueue::Live));
         let draft = Draft { priority: push.priority, ..Draft::of(push.payload) };
         let id = self.enqueue(registry, queue, &draft);
@@ -60,8 +62,10 @@ impl Queues {
         queue: Option<u32>,
         pushed: &mut Pushed,
     ) -> Result<(), Refusal> {
-        let (draft, before) = (Draft::of(push.payload), *pushed);
+        let draft = Draft::of(push.payload);
+        let before = *pushed;
         pushed.add(&draft);
+
         if registry.level() < Level::TOPICS {
             return Ok(self.validate_room_inline(queue, pushed)?);
         }
@@ -95,11 +99,13 @@ impl Queues {
         if key.is_empty() {
             return Err(Code::BadMessage.into());
         }
+
         let recall = |queue| self.recall(registry.clock(), queue, MemoKind::Dedup, key);
         // `key` is the deduplication id of the batch's first message. If this partition remembers
         // it, the request is a retry. The earlier attempt may have put some of the messages in
         // other partitions (see `BatchKey::is_retry`), and those must not be queued here again.
         let is_retry = self.queues.find(name).and_then(recall).is_some();
+
         let batch = Some(&BatchKey { prefix, key, is_retry });
         self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
     }
@@ -115,6 +121,7 @@ impl Queues {
         warm_rows(send.drafts);
         let found = self.find_cached(send.name, SubQueue::Live).ok();
         let count = self.validate_send(registry, send, batch, found, &mut Pushed::default())?;
+
         let queue = found.unwrap_or_else(|| self.queue(send.name, SubQueue::Live));
         let receipts = self.gather(|queues, receipts| {
             for draft in Draft::each(send.drafts).flatten() {
@@ -123,6 +130,7 @@ impl Queues {
             }
         });
         assert_eq!(receipts.iter().len(), count, "each has a receipt");
+
         self.advance_after_send(registry, queue, count, context);
         Ok(Outcome::Receipts(receipts))
     }
@@ -137,7 +145,8 @@ impl Queues {
         queue: Option<u32>,
         pushed: &mut Pushed,
     ) -> Result<usize, Refusal> {
-        let (mut count, before) = (0, *pushed);
+        let before = *pushed;
+        let mut count = 0;
         for draft in Draft::each(send.drafts) {
             let draft = draft.map_err(|_| Code::BadMessage)?;
             draft.validate()?;
@@ -150,40 +159,63 @@ impl Queues {
         if count == 0 {
             return Err(Code::BadMessage.into());
         }
-        let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
+
         // Refuse the send if it was routed by a policy version that this partition does not have
         // yet, or by the policy of a deleted topic.
+        let partition = queue.and_then(|queue| self.queues[queue].partition.as_ref());
         if send.version > partition.map_or(0, |it| it.version)
             || partition.is_some_and(|it| it.is_newer_than(send.version))
         {
             return Err(Code::TopicBehind.into());
         }
+
         let drafts = || Draft::each(send.drafts).flatten();
-        let fits = self.validate_capacity(send.name, queue, (before, pushed), drafts);
-        fits.map(|()| count).or_else(|full| {
-            // The whole send does not fit. Check again, counting only the messages that would
-            // really be queued. A producer that retries then learns that its messages were already
-            // accepted, even if the queue is full.
-            let queue = queue.filter(|_| full.code != Code::SendTooWide).ok_or(full)?;
-            let (mut needed, mut remembers) = (before, false);
-            for draft in drafts() {
-                match self.send_status(registry, queue, &draft, batch).0 {
-                    SendStatus::Queued => needed.add(&draft),
-                    SendStatus::Coalesced => remembers |= remembers_coalesced(registry, &draft),
-                    SendStatus::Duplicate | SendStatus::Moved | SendStatus::Refused => {}
-                }
+        let Err(full) = self.validate_capacity(send.name, queue, (before, pushed), drafts) else {
+            return Ok(count);
+        };
+
+        // The whole send does not fit. Check again, counting only the messages that would really be
+        // queued. A producer that retries then learns that its messages were already accepted, even
+        // if the queue is full.
+        let queue = queue.filter(|_| full.code != Code::SendTooWide).ok_or(full)?;
+        self.validate_queued(registry, send, batch, queue, before)?;
+        Ok(count)
+    }
+
+    /// Checks the capacity for only those messages of a send that would be queued. `before` totals
+    /// the messages of a batch's earlier writes.
+    fn validate_queued(
+        &self,
+        registry: &SessionRegistry,
+        send: &QueueSend<'_>,
+        batch: Option<&BatchKey<'_>>,
+        queue: u32,
+        before: Pushed,
+    ) -> Result<(), Refusal> {
+        let drafts = || Draft::each(send.drafts).flatten();
+        let status_of = |draft: &Draft<'_>| {
+            let (status, _) = self.send_status(registry, queue, draft, batch);
+            status
+        };
+
+        let mut needed = before;
+        let mut remembers = false;
+        for draft in drafts() {
+            match status_of(&draft) {
+                SendStatus::Queued => needed.add(&draft),
+                SendStatus::Coalesced => remembers |= remembers_coalesced(registry, &draft),
+                SendStatus::Duplicate | SendStatus::Moved | SendStatus::Refused => {}
             }
-            if needed.count > before.count {
-                let is_queued = |it: &Draft<'_>| {
-                    self.send_status(registry, queue, it, batch).0 == SendStatus::Queued
-                };
-                let queued = || drafts().filter(is_queued);
-                self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
-            } else if remembers && !self.is_batch {
-                self.validate_memory(Some(queue))?;
-            }
-            Ok(count)
-        })
+        }
+
+        if needed.count > before.count {
+            let queued = || drafts().filter(|draft| status_of(draft) == SendStatus::Queued);
+            self.validate_capacity(send.name, Some(queue), (before, &mut needed), queued)?;
+        } else if remembers && !self.is_batch {
+            // Nothing is queued, but recording a deduplication id takes memory.
+            self.validate_memory(Some(queue))?;
+        }
+        Ok(())
     }
 
     /// Validates a send within a batch of writes. A batch has no per-message receipts, so the whole
@@ -196,14 +228,17 @@ impl Queues {
     ) -> Result<(), Refusal> {
         let queue = self.queues.find(send.name);
         self.validate_send(registry, send, None, queue, pushed)?;
+
         let Some(queue) = queue else { return Ok(()) };
-        Draft::each(send.drafts).flatten().try_for_each(|it| {
-            match self.send_status(registry, queue, &it, None).0 {
-                SendStatus::Moved => Err(Code::TopicChanged.into()),
-                SendStatus::Refused => Err(Code::NotUnique.into()),
-                SendStatus::Queued | SendStatus::Duplicate | SendStatus::Coalesced => Ok(()),
+        for draft in Draft::each(send.drafts).flatten() {
+            let (status, _) = self.send_status(registry, queue, &draft, None);
+            match status {
+                SendStatus::Moved => return Err(Code::TopicChanged.into()),
+                SendStatus::Refused => return Err(Code::NotUnique.into()),
+                SendStatus::Queued | SendStatus::Duplicate | SendStatus::Coalesced => {}
             }
-        })
+        }
+        Ok(())
     }
 
     /// Returns the status that sending `draft` would have, without queuing it. Also returns the id
@@ -220,12 +255,17 @@ impl Queues {
         if draft.key().is_empty() {
             return (SendStatus::Queued, 0);
         }
+
         if let Some(id) = self.recall(registry.clock(), queue, MemoKind::Dedup, draft.dedup) {
             return (SendStatus::Duplicate, id);
         }
+
         if batch.is_some_and(|it| it.is_retry && draft.follows_batch_key(it.prefix)) {
             return (SendStatus::Moved, 0);
         }
+
+        // A key that the policy assigns to another partition goes there, unless its message group
+        // must stay here.
         let key = routing_key(draft, batch);
         if !self.is_batch
             && self.is_unmigrated_key(queue, key)
@@ -233,8 +273,10 @@ impl Queues {
         {
             return (SendStatus::Moved, 0);
         }
-        let conflict = match draft.unique != Unique::No && self.queues[queue].subscribers.is_some()
-        {
+
+        let asks_subscriptions =
+            draft.unique != Unique::No && self.queues[queue].subscribers.is_some();
+        let conflict = match asks_subscriptions {
             true => self.conflict_in_all(queue, draft),
             false => self.conflicting_message(queue, draft),
         };
@@ -264,13 +306,14 @@ impl Queues {
         if draft.unique == Unique::No {
             return None;
         }
+
         let group_state = &self.groups[self.find_group(queue, draft.group)?].group_state;
         let last = Some(group_state.last).filter(|last| *last > group_state.dead_letter_through)?;
         self.queues[queue].backlog.get(last)?;
-        self.message_rows
-            .find(&last)
-            .is_none_or(|it| self.message_rows[it].delivery == 0)
-            .then_some(last)
+
+        let message_row = self.message_rows.find(&last);
+        let is_undelivered = message_row.is_none_or(|slot| self.message_rows[slot].delivery == 0);
+        is_undelivered.then_some(last)
     }
 
     fn admit(
@@ -286,15 +329,17 @@ impl Queues {
                 self.remember_push(registry, queue, draft.dedup, existing);
                 self.note_key(registry, queue, draft.key());
             }
-            self.total(queue, |it| {
-                it.duplicates += u64::from(send_status == SendStatus::Duplicate)
-            });
+            let is_duplicate = send_status == SendStatus::Duplicate;
+            self.total(queue, |it| it.duplicates += u64::from(is_duplicate));
             return (send_status, existing);
         }
+
         let id = self.enqueue(registry, queue, draft);
         if existing > 0 {
+            // The new message replaces the one that it conflicts with.
             self.remove(registry, &self.message(queue, existing));
         }
+
         if !draft.key().is_empty() {
             self.remember_push(registry, queue, draft.dedup, id);
             self.note_key(registry, queue, routing_key(draft, batch));
@@ -331,20 +376,25 @@ impl Queues {
         body: BodyAt,
         draft: &Draft<'_>,
     ) {
-        let (pushed, mut group) = (registry.clock(), NIL);
+        let pushed = registry.clock();
+        let mut group = NIL;
         if !draft.group.is_empty() {
             group = self.group(registry, queue, draft.group);
             self.join_group(group, id, draft);
         }
+
         let packed = MessageHandle::pack(draft.body(id).bytes(), draft.priority);
         let mut message = self.insert(queue, MessageHandle { id, body, pushed, group, packed });
+
         if draft.delay_ms > 0 {
             self.message_row(&mut message).state =
                 self.delayed(queue, registry.expiry_clock() + millis(draft.delay_ms));
         }
+
         let ttl_ms =
             if draft.ttl_ms > 0 { draft.ttl_ms } else { self.queues[queue].policy().ttl_ms };
         if ttl_ms > 0 || !draft.tag.is_empty() {
+            // The time to live starts when the delay ends.
             let expires = expires(registry.expiry_clock() + millis(draft.delay_ms), ttl_ms);
             self.message_row(&mut message).extras = Some(Box::new(MessageExtras {
                 expires,
@@ -352,6 +402,7 @@ impl Queues {
                 ..MessageExtras::default()
             }));
         }
+
         self.link(registry, &message);
         self.record_event(registry, &message, Event::Pushed, 0);
     }

@@ -40,7 +40,9 @@ impl ScheduleTick {
     /// Encodes the entry's payload.
     pub fn encode(self) -> Vec<u8> {
         let mut out = Vec::new();
-        [self.schedule, self.tick_ms, self.next_ms].into_iter().for_each(|it| out.put_u64(it));
+        out.put_u64(self.schedule);
+        out.put_u64(self.tick_ms);
+        out.put_u64(self.next_ms);
         out.put_u8(self.pushes.into());
         out
     }
@@ -48,8 +50,12 @@ impl ScheduleTick {
     /// Decodes the entry's payload.
     pub fn decode(bytes: &[u8]) -> Option<ScheduleTick> {
         let mut from = Reader::new(bytes);
-        let (schedule, tick_ms, next_ms) = (from.u64().ok()?, from.u64().ok()?, from.u64().ok()?);
-        Some(ScheduleTick { schedule, tick_ms, next_ms, pushes: from.u8().ok()? > 0 })
+        Some(ScheduleTick {
+            schedule: from.u64().ok()?,
+            tick_ms: from.u64().ok()?,
+            next_ms: from.u64().ok()?,
+            pushes: from.u8().ok()? > 0,
+        })
     }
 }
 
@@ -110,12 +116,14 @@ impl Queues {
     pub(super) fn schedule(
         &mut self,
         registry: &mut SessionRegistry,
-        it: &QueueSchedule<'_>,
+        request: &QueueSchedule<'_>,
     ) -> Result<(), Code> {
-        let &QueueSchedule { priority, missed, name, label, when, zone, payload, .. } = it;
+        let &QueueSchedule { priority, missed, name, label, when, zone, payload, .. } = request;
         let found = self.queues.find(name);
         let before =
             found.and_then(|queue| self.schedules.table.find(LabelKey::new(queue, 0, label).get()));
+
+        // An empty `when` asks to remove the schedule. Only a new schedule needs room.
         match before {
             None if when.is_empty() => return Err(Code::ScheduleUnknown),
             None if found.is_some_and(|it| self.queues[it].subscription().is_some()) => {
@@ -125,19 +133,20 @@ impl Queues {
             None if !self.quota(name).creates && self.version(found) == 0 => {
                 return Err(Code::TopicUnknown);
             }
-            None => self
-                .validate_queues(usize::from(found.is_none()))
-                .and(self.validate_memory(found))?,
+            None => {
+                self.validate_queues(usize::from(found.is_none()))?;
+                self.validate_memory(found)?;
+            }
             Some(_) => {}
         }
-        let (queue, before) = (
-            self.queue(name, wire::queues::SubQueue::Live),
-            before.map(|slot| self.take_schedule(slot)),
-        );
+
+        let queue = self.queue(name, wire::queues::SubQueue::Live);
+        let before = before.map(|slot| self.take_schedule(slot));
         if when.is_empty() {
             self.prune_queue(queue);
             return Ok(());
         }
+
         let same =
             before.as_ref().map(Scheduled::get).filter(|it| (it.when, it.zone) == (when, zone));
         let (next_ms, pushed, skipped) =
@@ -157,30 +166,38 @@ impl Queues {
     ) {
         let found = self.schedules.by_tick.get(&(tick.tick_ms, tick.schedule)).copied();
         let Some(slot) = found.filter(|_| tick.next_ms > tick.tick_ms) else { return };
+
         let row = self.take_schedule(slot);
         let mut schedule = Schedule { next_ms: tick.next_ms, ..row.get() };
-        let (draft, mut pushed) = (
-            Draft { priority: schedule.priority, ..Draft::of(schedule.payload) },
-            Pushed::default(),
-        );
+
+        let draft = Draft { priority: schedule.priority, ..Draft::of(schedule.payload) };
+        let mut pushed = Pushed::default();
         pushed.add(&draft);
-        let pushes = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
         let totals = (Pushed::default(), &mut pushed);
         let room = self.validate_capacity(&[], Some(row.queue), totals, || [draft].into_iter());
-        if pushes && room.map_err(|it| self.note_refusal(registry, it)).is_ok() {
+
+        let pushes = tick.pushes && !registry.is_foreign_row(&self.queues[row.queue].name);
+        if pushes && let Err(refusal) = room {
+            self.note_refusal(registry, refusal);
+        }
+
+        if pushes && room.is_ok() {
             self.enqueue(registry, row.queue, &draft);
             schedule.pushed += 1;
-        } else {
-            schedule.skipped += u64::from(tick.tick_ms > 0);
+        } else if tick.tick_ms > 0 {
+            // An entry with a `tick_ms` of 0 only sets the first tick, and skips nothing.
+            schedule.skipped += 1;
         }
+
         self.insert_schedule(row.queue, row.number, &schedule);
         self.advance_after_send(registry, row.queue, 1, context);
     }
 
     pub(super) fn insert_schedule(&mut self, queue: u32, number: u64, schedule: &Schedule<'_>) {
-        let (key, bytes) =
-            (LabelKey::new(queue, 0, schedule.label).get().into(), schedule.to_bytes());
+        let key = LabelKey::new(queue, 0, schedule.label).get().into();
+        let bytes = schedule.to_bytes();
         let slot = self.schedules.table.insert(Scheduled { key, queue, number, bytes });
+
         self.schedules.by_tick.insert((schedule.next_ms, number), slot);
         self.schedules.by_queue.insert((queue, number), slot);
         self.charge(queue, SCHEDULE_BYTES);
@@ -200,8 +217,12 @@ impl Queues {
     fn take_schedule(&mut self, slot: u32) -> Scheduled {
         self.save_schedule(slot);
         let row = self.schedules.table.remove(slot);
-        assert_eq!(self.schedules.by_tick.remove(&(row.get().next_ms, row.number)), Some(slot));
-        assert_eq!(self.schedules.by_queue.remove(&(row.queue, row.number)), Some(slot));
+
+        let by_tick = self.schedules.by_tick.remove(&(row.get().next_ms, row.number));
+        assert_eq!(by_tick, Some(slot));
+        let by_queue = self.schedules.by_queue.remove(&(row.queue, row.number));
+        assert_eq!(by_queue, Some(slot));
+
         self.charge(row.queue, -SCHEDULE_BYTES);
         row
     }

@@ -8,7 +8,8 @@ use crate::machine::tenancy::{SharedTable, Tally};
 use crate::share::Fill;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
 use wire::message::{
-    QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueRequest, QueueSend, QueueSendKeyed,
+    QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueRequest, QueueSchedule, QueueSend,
+    QueueSendKeyed, QueueSubscribe,
 };
 use wire::queues::subscription::Address;
 use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
@@ -45,6 +46,7 @@ impl Queues {
             let own = |slot| self.queues.get(slot).filter(|it| is_own(&it.name));
             tally.step(self.queues.slots(), |slot| own(slot).map(|it| weigh(it)))
         };
+
         match table {
             SharedTable::Queues => sum(|it| it.sub_queues.is_none().into()),
             SharedTable::Partitions => sum(|it| it.partition.is_some().into()),
@@ -54,7 +56,8 @@ impl Queues {
                 Tally::complete(self.changes.keys().filter(|it| is_own(it)).count() as u64)
             }
             SharedTable::Schedules => tally.step(self.schedules.table.slots(), |slot| {
-                Some(is_own(&self.queues[self.schedules.table.get(slot)?.queue].name).into())
+                let queue = self.schedules.table.get(slot)?.queue;
+                Some(is_own(&self.queues[queue].name).into())
             }),
             SharedTable::QueueNamespaces => {
                 let verbs = Verb::QueueManage.into();
@@ -75,6 +78,7 @@ impl Queues {
     ) {
         use QueueRequest as Q;
         let new_queues = |name| u64::from(self.queues.find(name).is_none());
+
         match *request {
             Q::QueuePush(QueuePush { name, payload: bytes, .. })
             | Q::QueueSend(QueueSend { name, drafts: bytes, .. })
@@ -89,13 +93,13 @@ impl Queues {
             Q::QueueReceive(QueueReceive { name, wait_ms: 1.., side, .. }) => {
                 add(SharedTable::Queues, self.find(name, side).is_none().into());
             }
-            Q::QueueSchedule(it) if !it.when.is_empty() => {
-                let key = self
-                    .find(it.name, SubQueue::Live)
-                    .map(|queue| LabelKey::new(queue, 0, it.label));
-                if key.is_none_or(|key| self.schedules.table.find(key.get()).is_none()) {
+            Q::QueueSchedule(QueueSchedule { name, label, when, .. }) if !when.is_empty() => {
+                let queue = self.find(name, SubQueue::Live);
+                let key = queue.map(|queue| LabelKey::new(queue, 0, label));
+                let is_new = key.is_none_or(|key| self.schedules.table.find(key.get()).is_none());
+                if is_new {
                     add(SharedTable::Schedules, 1);
-                    add(SharedTable::Queues, new_queues(it.name));
+                    add(SharedTable::Queues, new_queues(name));
                     add(SharedTable::QueueMemory, SCHEDULE_BYTES as u64);
                 }
             }
@@ -103,12 +107,15 @@ impl Queues {
                 add(SharedTable::QueueMemory, MEMO_BYTES as u64);
             }
             Q::QueueConfigure(it) => self.topic_growth(&it, add),
-            Q::QueueSubscribe(it) if it.how == SubscriptionAction::Set && it.version == 0 => {
-                let topic = Address::parse(it.name).and_then(|it| self.coordinator(it.topic));
-                add(
-                    SharedTable::Partitions,
-                    topic.map_or(0, |(_, it)| it.policy.partitions.into()),
-                );
+            Q::QueueSubscribe(QueueSubscribe {
+                how: SubscriptionAction::Set,
+                version: 0,
+                name,
+                ..
+            }) => {
+                let topic = Address::parse(name).and_then(|it| self.coordinator(it.topic));
+                let partitions = topic.map_or(0, |(_, it)| it.policy.partitions.into());
+                add(SharedTable::Partitions, partitions);
             }
             Q::QueueQuota(it) if !it.quota.is_empty() => {
                 add(SharedTable::QueueNamespaces, self.find_quota(it.namespace).is_err().into());
@@ -120,19 +127,23 @@ impl Queues {
     /// Calls `add` with the table growth that a topic change would cause. All new partitions are
     /// charged in the shard of partition 0 (the coordinator), because the other shards do not know
     /// which principal made the request.
-    fn topic_growth(&self, it: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
-        if self.changes.contains_key(it.name) {
+    fn topic_growth(&self, request: &QueueConfigure<'_>, add: &mut dyn FnMut(SharedTable, u64)) {
+        if self.changes.contains_key(request.name) {
             return;
         }
-        let found = self.queues.find(it.name);
+
+        let found = self.queues.find(request.name);
         let topic = found.and_then(|queue| self.queues[queue].partition.as_ref());
         let before = topic.map_or(0, |it| it.policy.partitions);
-        match it.how {
+
+        match request.how {
             PolicyAction::Adopt => {}
             PolicyAction::Open if before > 0 => {}
             PolicyAction::Delete => add(SharedTable::TopicChanges, (before > 1).into()),
             PolicyAction::Open | PolicyAction::Set => {
-                let after = self.requested_policy(it, found).map_or(0, |it| it.partitions);
+                let after = self.requested_policy(request, found).map_or(0, |it| it.partitions);
+
+                // Each new partition of the topic brings one for each named subscription.
                 let each = 1 + found.map_or(0, |queue| self.queues[queue].subscriptions().len());
                 add(SharedTable::Partitions, u64::from(after.saturating_sub(before)) * each as u64);
                 add(SharedTable::TopicChanges, (after > before.max(1)).into());

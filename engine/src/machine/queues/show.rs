@@ -3,6 +3,7 @@
 use super::bodies::BodyAt;
 use super::change::MessageFilter;
 use super::delivery::ReplyBudget;
+use super::groups::MessageGroup;
 use super::labels::MemoKind;
 use super::messages::{MessageState, QueueMessage};
 use super::{Queue, Queues};
@@ -44,6 +45,7 @@ impl Queues {
         let message_row = &self.message_rows[slot];
         let is_this = matches!(message_row.state, MessageState::InFlight { .. })
             && message_row.delivery == delivery;
+
         if is_this {
             Some(self.view(registry, &self.message_at(slot), registry.clock()))
         } else {
@@ -80,7 +82,10 @@ impl Queues {
         message: &QueueMessage,
         now: Elapsed,
     ) -> MessageView<'_> {
-        let (handle, state, extras) = (message.handle, self.state(message), self.extras(message));
+        let handle = message.handle;
+        let state = self.state(message);
+        let extras = self.extras(message);
+
         let due = match state {
             MessageState::InFlight { deadline, .. } => deadline,
             MessageState::Delayed { deadline, .. } => registry.group_time(deadline),
@@ -97,6 +102,7 @@ impl Queues {
             tag: extras.map_or(&[], |it| &it.tag),
             history: extras.map_or(&[], |it| &it.history),
         };
+
         let body = match handle.body {
             BodyAt::INLINE => Ok(Draft::of(extras.map_or(&[], |it| &it.inline)).body(handle.id)),
             at if at.page() == self.bodies.open_page() => {
@@ -104,6 +110,7 @@ impl Queues {
             }
             at => Err(at),
         };
+
         MessageView { label, body }
     }
 
@@ -117,10 +124,13 @@ impl Queues {
         let &QueuePeek { from, within_ms, most, side, states, group, tag, reader, name } = peek;
         let Some(queue) = self.find(name, side) else { return (Vec::new(), 0) };
         let row = &self.queues[queue];
+
+        // A reader continues after its stored offset.
         let read = row
             .side(SubQueue::Live)
             .and_then(|live| self.recall(registry.clock(), live, MemoKind::Position, reader));
         let mut from = from.max(read.map_or(0, |id| id.saturating_add(1)));
+
         // Advance `from` past the messages that are older than `within_ms`. Ids increase with push
         // time, so a binary search over ids finds the boundary.
         let mut young = if within_ms > 0 { registry.issued() + 1 } else { 0 };
@@ -131,15 +141,22 @@ impl Queues {
                 None => young = middle,
             }
         }
-        let (chosen, next) =
-            self.choose(queue, &MessageFilter { ids: (from, u64::MAX), most, states, group, tag });
-        let mut load = ReplyBudget::default();
-        let views: Vec<_> = chosen
-            .iter()
-            .take_while(|it| load.try_add(it))
-            .map(|it| self.view(registry, it, now))
-            .collect();
+
+        let filter = MessageFilter { ids: (from, u64::MAX), most, states, group, tag };
+        let (chosen, next) = self.choose(queue, &filter);
+
+        let mut budget = ReplyBudget::default();
+        let mut views = Vec::new();
+        for message in &chosen {
+            let fits = budget.try_add(message);
+            if !fits {
+                break;
+            }
+            views.push(self.view(registry, message, now));
+        }
         assert!(chosen.is_empty() || !views.is_empty(), "each page makes progress");
+
+        // If the reply is full, the next page starts at the first message that did not fit.
         let next = chosen.get(views.len()).map_or(next, |it| it.handle.id);
         (views, next)
     }
@@ -162,54 +179,58 @@ impl Queues {
             }
             _ => return NOTHING,
         };
+
         let mut body = Vec::new();
         QueueRows { cursor, rows: &rows }.encode(&mut body);
         View::Answer { kind: QueueRows::KIND, body }
     }
 
     fn list(&self, registry: &SessionRegistry, list: &QueueList<'_>, at: ReadAt) -> (u64, Vec<u8>) {
-        let page = ListPage::read(
-            list.cursor,
-            at.tenure,
-            self.queues.slots(),
-            &LIST_LIMITS,
-            |slot, out| {
-                if let Some(row) = self
-                    .queues
-                    .get(slot)
-                    .filter(|it| it.side == SubQueue::Live && it.name.starts_with(list.prefix))
-                    .filter(|it| !registry.is_foreign_row(&it.name) && it.subscription().is_none())
-                    .filter(|it| it.sub_queues.is_some() || it.is_awaited() || self.has_rows(slot))
-                {
-                    self.standing(registry, row, at.clock).write(out);
-                }
-            },
-        );
+        let is_listed = |slot, row: &Queue| {
+            let is_match = row.side == SubQueue::Live && row.name.starts_with(list.prefix);
+            is_match
+                && !registry.is_foreign_row(&row.name)
+                && row.subscription().is_none()
+                && (row.sub_queues.is_some() || row.is_awaited() || self.has_rows(slot))
+        };
+
+        let slots = self.queues.slots();
+        let page = ListPage::read(list.cursor, at.tenure, slots, &LIST_LIMITS, |slot, out| {
+            if let Some(row) = self.queues.get(slot).filter(|row| is_listed(slot, row)) {
+                self.standing(registry, row, at.clock).write(out);
+            }
+        });
         (page.cursor, page.rows)
     }
 
     fn show(&self, registry: &SessionRegistry, show: &QueueShow<'_>, at: ReadAt) -> (u64, Vec<u8>) {
-        let (name, now, mut cursor, mut out) = (show.name, at.clock, 0, Vec::new());
-        let has_ended = |it: &u32| self.queues[*it].subscription().is_some_and(|it| it.has_ended());
-        match (show.shown, self.queues.find(name).filter(|it| !has_ended(it))) {
+        let name = show.name;
+        let now = at.clock;
+        let has_ended =
+            |queue: &u32| self.queues[*queue].subscription().is_some_and(|it| it.has_ended());
+        let found = self.queues.find(name).filter(|queue| !has_ended(queue));
+
+        let mut cursor = 0;
+        let mut out = Vec::new();
+        match (show.shown, found) {
             (QueueReport::Quota, _) => self.quota(name).write(&mut out),
             (QueueReport::Standing, Some(queue)) => {
                 self.standing(registry, &self.queues[queue], now).write(&mut out)
             }
             (QueueReport::Standing, None) => {
-                QueueState {
-                    name,
-                    ..self.standing(registry, &Queue::empty(self.queues.probe(name)), now)
-                }
-                .write(&mut out);
+                let empty = Queue::empty(self.queues.probe(name));
+                QueueState { name, ..self.standing(registry, &empty, now) }.write(&mut out);
             }
             (_, None) => {}
             (QueueReport::Priorities, Some(queue)) if show.cursor > 0 => {
                 let most = show.cursor.min(RECEIVE_MESSAGES_MAX.into());
-                self.deliverable(queue, most, now).for_each(|it| it.write(&mut out));
+                for tally in self.deliverable(queue, most, now) {
+                    tally.write(&mut out);
+                }
             }
             (QueueReport::Priorities, Some(queue)) => {
-                for (priority, messages) in BTreeMap::from_iter(self.queues[queue].depths.clone()) {
+                let depths = self.queues[queue].depths.iter().map(|it| (it.priority, it.ready));
+                for (priority, messages) in BTreeMap::from_iter(depths) {
                     Tally { number: priority.into(), messages, ..Tally::NONE }.write(&mut out);
                 }
             }
@@ -221,13 +242,16 @@ impl Queues {
             }
             (QueueReport::Schedules, Some(queue)) => {
                 let mut all = self.schedules.of(queue, show.cursor);
-                all.by_ref().take(QUEUE_ROWS_SHOWN_MAX).for_each(|it| out.extend(&it.bytes));
+                for schedule in all.by_ref().take(QUEUE_ROWS_SHOWN_MAX) {
+                    out.extend(&schedule.bytes);
+                }
                 cursor = all.next().map_or(0, |it| it.number);
             }
             (QueueReport::Transitions, Some(queue)) => {
                 cursor = self.put_transitions(queue, show.cursor, now, &mut out)
             }
         }
+
         (cursor, out)
     }
 
@@ -243,6 +267,7 @@ impl Queues {
     ) -> ListPage {
         let slots =
             if self.queues[queue].counts.in_flight > 0 { self.message_rows.slots() } else { 0 };
+
         let mut tallies = BTreeMap::new();
         let mut page = ListPage::read(cursor, at.tenure, slots, &TALLY_LIMITS, |slot, _| {
             if let Some(message_row) = self.message_rows.get(slot).filter(|it| it.queue == queue)
@@ -253,7 +278,10 @@ impl Queues {
                 tally.oldest_ms = tally.oldest_ms.max(message_row.handle.age_us(at.clock) / 1_000);
             }
         });
-        tallies.values().for_each(|it| it.write(&mut page.rows));
+
+        for tally in tallies.values() {
+            tally.write(&mut page.rows);
+        }
         page
     }
 
@@ -261,14 +289,13 @@ impl Queues {
     fn message_groups(&self, queue: u32, cursor: u64, at: ReadAt) -> ListPage {
         let slots = if self.queues[queue].groups > 0 { self.groups.slots() } else { 0 };
         ListPage::read(cursor, at.tenure, slots, &TALLY_LIMITS, |slot, out| {
-            if let Some(it) =
-                self.groups.get(slot).filter(|it| it.queue == queue && it.messages > 0)
-            {
-                let first = it.pending.first().map(|id| self.message(queue, id).handle);
-                let oldest_ms = first.map_or(0, |first| first.age_us(at.clock) / 1_000);
-                let (messages, dwell_us, name) = (it.messages, it.dwell_us, it.name());
-                Tally { number: 0, messages, oldest_ms, dwell_us, name }.write(out);
-            }
+            let is_listed = |group: &&MessageGroup| group.queue == queue && group.messages > 0;
+            let Some(group) = self.groups.get(slot).filter(is_listed) else { return };
+
+            let first = group.pending.first().map(|id| self.message(queue, id).handle);
+            let oldest_ms = first.map_or(0, |first| first.age_us(at.clock) / 1_000);
+            let MessageGroup { messages, dwell_us, .. } = *group;
+            Tally { number: 0, messages, oldest_ms, dwell_us, name: group.name() }.write(out);
         })
     }
 
@@ -279,6 +306,7 @@ impl Queues {
         now: Elapsed,
     ) -> QueueState<'q> {
         assert!(row.side == SubQueue::Live, "the live sub-queue represents the partition");
+
         let of_side = |side| row.side(side).map_or(0, |slot| self.queues[slot].counts.messages());
         QueueState {
             version: row.partition.as_ref().map_or(0, |it| it.version),

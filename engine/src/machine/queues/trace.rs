@@ -73,6 +73,7 @@ impl Queues {
                 _ => {}
             }
         }
+
         if let Some([live, ..]) = row.sub_queues {
             self.trace(registry, live, message, event, other);
         }
@@ -86,25 +87,26 @@ impl Queues {
         event: Event,
         other: u64,
     ) {
-        let (it, id) = (
-            self.queues[live].partition.as_ref().expect("the queue is a partition"),
-            message.handle.id,
-        );
+        let partition = self.queues[live].partition.as_ref().expect("the queue is a partition");
+        let id = message.handle.id;
+
         // Hash the id before sampling, because a queue's ids may have a regular stride.
         let drawn = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u32;
-        if drawn.checked_rem(it.policy.trace_one_in) != Some(0) {
+        if drawn.checked_rem(partition.policy.trace_one_in) != Some(0) {
             return;
         }
+
         let other =
             if event == Event::Delivered { self.consumer(registry, message) } else { other };
         let Transitions { index, noted } = &mut self.transitions;
         let cursor = noted.back().map_or(0, |last| last.cursor + 1).max(*index << NTH_BITS);
+
         if noted.len() == TRANSITIONS_MAX {
             noted.pop_front();
         }
         noted.push_back(NotedTransition {
             cursor,
-            partition: it.number,
+            partition: partition.number,
             at: registry.clock(),
             id,
             other,
@@ -135,8 +137,10 @@ impl Queues {
         if delivery > 1 {
             return self.total(message.queue, |it| it.redelivered += 1);
         }
+
         let dwell_us = message.handle.age_us(registry.clock());
         self.total(message.queue, |it| it.dwell_us = it.dwell_us.wrapping_add(dwell_us));
+
         if message.handle.group != NIL {
             let average = &mut self.groups.rows_mut()[message.handle.group].dwell_us;
             *average = if *average == 0 { dwell_us } else { (*average * 7 + dwell_us) / 8 };
@@ -152,16 +156,21 @@ impl Queues {
         now: Elapsed,
         out: &mut Vec<u8>,
     ) -> u64 {
-        let (noted, number) =
-            (&self.transitions.noted, self.queues[queue].partition.as_ref().map(|it| it.number));
+        let noted = &self.transitions.noted;
+        let number = self.queues[queue].partition.as_ref().map(|it| it.number);
         let later = noted.range(noted.partition_point(|it| it.cursor < from)..);
-        for (count, it) in later.filter(|it| Some(it.partition) == number).enumerate() {
+
+        for (count, transition) in later.filter(|it| Some(it.partition) == number).enumerate() {
+            let NotedTransition { cursor, at, id, event, other, .. } = *transition;
             if count == MESSAGES_SCANNED_MAX {
-                return it.cursor;
+                return cursor;
             }
-            let (index, ago_us) = (it.cursor >> NTH_BITS, now.0.saturating_sub(it.at.0) / 1_000);
-            Transition { index, ago_us, id: it.id, event: it.event, other: it.other }.write(out);
+
+            let index = cursor >> NTH_BITS;
+            let ago_us = now.0.saturating_sub(at.0) / 1_000;
+            Transition { index, ago_us, id, event, other }.write(out);
         }
+
         noted.back().map_or(from, |last| from.max(last.cursor + 1))
     }
 }

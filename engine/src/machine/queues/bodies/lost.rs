@@ -43,13 +43,16 @@ impl PageLoss {
         out.put_u8(self.side.number());
         out.put_u32(self.queue.len() as u32);
         out.put(&self.queue);
-        self.ids.iter().for_each(|id| out.put_u64(*id));
+        for id in &self.ids {
+            out.put_u64(*id);
+        }
         out
     }
 
     fn decode(bytes: &[u8]) -> Option<PageLoss> {
         let mut from = Reader::new(bytes);
-        let (page, side) = (from.u64().ok()?, SubQueue::from_number(from.u8().ok()?)?);
+        let page = from.u64().ok()?;
+        let side = SubQueue::from_number(from.u8().ok()?)?;
         let length = from.u32().ok()?;
         let queue = from.take(length as usize).ok()?.to_vec();
         let ids = core::iter::from_fn(|| from.u64().ok()).take(REMOVED_MAX).collect();
@@ -97,7 +100,9 @@ impl fmt::Display for LostMessages {
             SubQueue::Dead => "dead letters",
             SubQueue::Kept => "retained messages",
         };
-        let (queue, (first, last)) = (String::from_utf8_lossy(&self.queue), self.ids);
+
+        let queue = String::from_utf8_lossy(&self.queue);
+        let (first, last) = self.ids;
         write!(f, "{} {what} of queue {queue:?} with ids from {first} to {last}", self.count)
     }
 }
@@ -105,30 +110,42 @@ impl fmt::Display for LostMessages {
 /// The position of a scan for the messages stored in a page: a queue's slot and a message id. After
 /// the last queue, the scan wraps around.
 #[derive(Clone, Copy, Default, Debug)]
-pub struct LossCursor(u32, u64);
+pub struct LossCursor {
+    slot: u32,
+    id: u64,
+}
 
 impl Queues {
     /// Scans up to `SCANNED_MAX` queues and messages from cursor `at`, and advances the cursor.
     /// Returns messages of one queue whose bodies are in `page`, or `None` if this call found none.
     pub(in crate::machine) fn find_lost(&self, page: u64, at: &mut LossCursor) -> Option<PageLoss> {
         let mut left = SCANNED_MAX;
-        while left > 0 && at.0 < self.queues.slots() {
-            let LossCursor(slot, from) = core::mem::replace(at, LossCursor(at.0 + 1, 0));
+        while left > 0 && at.slot < self.queues.slots() {
+            let LossCursor { slot, id: from } = *at;
+            *at = LossCursor { slot: slot + 1, id: 0 };
             left -= 1;
-            let (Some(row), mut ids) = (self.queues.get(slot), Vec::new()) else { continue };
+            let Some(row) = self.queues.get(slot) else { continue };
+
+            let mut ids = Vec::new();
             for handle in row.backlog.from(from) {
                 if left == 0 || ids.len() == REMOVED_MAX {
-                    *at = LossCursor(slot, handle.id);
+                    // The next call continues within this queue.
+                    *at = LossCursor { slot, id: handle.id };
                     break;
                 }
+
                 left -= 1;
-                ids.extend((handle.body.page() == page).then_some(handle.id));
+                if handle.body.page() == page {
+                    ids.push(handle.id);
+                }
             }
+
             if !ids.is_empty() {
                 return Some(PageLoss { page, side: row.side, queue: row.name.to_vec(), ids });
             }
         }
-        if at.0 >= self.queues.slots() {
+
+        if at.slot >= self.queues.slots() {
             *at = LossCursor::default();
         }
         None
@@ -144,6 +161,7 @@ impl Queues {
     ) {
         let Some(loss) = PageLoss::decode(payload) else { return };
         let Some(queue) = self.find(&loss.queue, loss.side) else { return };
+
         for id in loss.ids {
             let handle = self.queues[queue].backlog.get(id);
             if let Some(handle) = handle.filter(|it| it.body.page() == loss.page) {
@@ -151,6 +169,7 @@ impl Queues {
                 self.bodies.lost += 1;
             }
         }
+
         self.advance(registry, queue, context);
     }
 

@@ -37,7 +37,7 @@ use super::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use super::schedules::Scheduled;
 use super::topics::coordinator::{Change, Phase};
 use super::topics::subscriptions::codec::{put_subscriber, put_subscribers};
-use super::topics::{Breaker, Partition, PolicyId};
+use super::topics::{Breaker, Partition, PolicyId, UnmigratedKeys};
 use super::{Counts, LabelKey, Queue, Queues};
 use crate::level::Level;
 use crate::machine::codec::{
@@ -87,10 +87,18 @@ pub(super) struct QueuesWalk {
     /// write. `saved` keeps the original encoding of each message that changed before it was
     /// written. It is empty for a message that was added meanwhile under a reserved id.
     upto: u64,
-    at: (u32, u64),
-    saved: BTreeMap<(u32, u64), Vec<u8>>,
+    at: MessageKey,
+    saved: BTreeMap<MessageKey, Vec<u8>>,
     /// The slots of the queues read so far, by their position in the snapshot.
     read: Vec<u32>,
+}
+
+/// A message's position in the order in which a snapshot writes messages: by its queue's slot, then
+/// by id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+struct MessageKey {
+    queue: u32,
+    id: u64,
 }
 
 /// Maps each queue's slot to the queue's position in the snapshot being written.
@@ -187,7 +195,8 @@ impl Queues {
             QueueTable::Common => {
                 let Some(row) = common.take() else { return SliceProgress::Done };
                 put_bytes(out, &row);
-                if slice.spend(1, row.len()) { SliceProgress::Done } else { SliceProgress::More }
+                let has_budget = slice.spend(1, row.len());
+                if has_budget { SliceProgress::Done } else { SliceProgress::More }
             }
             QueueTable::Queues => walk(&mut self.queues, slice, out, |table, owed, out| {
                 put_owed(out, owed, |out| put_queue(out, &table[owed.slot], *level));
@@ -210,77 +219,105 @@ impl Queues {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        while (self.walk.at.0 as usize) < self.walk.places.by_slot.len() {
-            let ((queue, from), upto) = (self.walk.at, self.walk.upto);
-            let saved = self.walk.saved.keys().next().filter(|at| at.0 == queue).map(|at| at.1);
-            let unchanged =
-                self.queues.get(queue).into_iter().flat_map(|row| row.backlog.from(from));
-            let unchanged = unchanged.take_while(|it| it.id < saved.unwrap_or(upto + 1));
-            let (mut unchanged, mut written) =
-                (unchanged.map(|it| self.message_of(queue, it)).peekable(), 0_usize);
-            while let Some(first) = unchanged.next() {
-                let at = begin_row(out);
-                let (count, last) = if first.message_row.is_none()
-                    && self.walk.level >= Level::BACKLOG_BUDGETS
-                {
-                    self.put_run(
-                        out,
-                        first,
-                        core::iter::from_fn(|| unchanged.next_if(|it| it.message_row.is_none())),
-                    )
-                } else {
-                    self.put_message(out, &first, registry, self.walk.level);
-                    (1, first.handle.id)
-                };
-                end_row(out, at);
-                self.walk.places.slot_to_position(&mut out[at..]);
-                let rows = (written + count).div_ceil(MESSAGES_PER_ROW)
-                    - written.div_ceil(MESSAGES_PER_ROW);
-                written += count;
-                if !slice.spend(rows, out.len() - at + LENGTH_BYTES) {
-                    drop(unchanged);
-                    self.walk.at.1 = last + 1;
-                    return SliceProgress::More;
-                }
+        while (self.walk.at.queue as usize) < self.walk.places.by_slot.len() {
+            let queue = self.walk.at.queue;
+            let saved = self.walk.saved.keys().next().copied().filter(|key| key.queue == queue);
+
+            // The unchanged messages before the queue's next saved one come first.
+            let end = saved.map_or(self.walk.upto + 1, |key| key.id);
+            let stopped_at = self.put_unchanged(registry, end, slice, out);
+            if let Some(id) = stopped_at {
+                self.walk.at.id = id;
+                return SliceProgress::More;
             }
-            drop(unchanged);
+
             let before = out.len();
-            self.walk.at = saved.map_or((queue + 1, 0), |id| (queue, id + 1));
-            let row = saved.and_then(|id| self.walk.saved.remove(&(queue, id)));
-            if let Some(mut row) = row.filter(|row| !row.is_empty()) {
-                self.walk.places.slot_to_position(&mut row);
-                put_bytes(out, &row);
+            if let Some(key) = saved {
+                self.walk.at = MessageKey { queue, id: key.id + 1 };
+                let row = self.walk.saved.remove(&key);
+                if let Some(mut row) = row.filter(|row| !row.is_empty()) {
+                    self.walk.places.slot_to_position(&mut row);
+                    put_bytes(out, &row);
+                }
+            } else {
+                self.walk.at = MessageKey { queue: queue + 1, id: 0 };
             }
-            if !slice.spend(1, out.len() - before) {
+
+            let has_budget = slice.spend(1, out.len() - before);
+            if !has_budget {
                 return SliceProgress::More;
             }
         }
+
         self.walk.upto = 0;
         SliceProgress::Done
+    }
+
+    /// Writes one queue's messages from `walk.at` up to, but excluding, the id `end`. If `slice` is
+    /// used up, returns the id at which to continue.
+    fn put_unchanged(
+        &self,
+        registry: &SessionRegistry,
+        end: u64,
+        slice: &mut Slice,
+        out: &mut Vec<u8>,
+    ) -> Option<u64> {
+        let MessageKey { queue, id: from } = self.walk.at;
+        let handles = self.queues.get(queue).into_iter().flat_map(|row| row.backlog.from(from));
+        let handles = handles.take_while(|it| it.id < end);
+        let mut unchanged = handles.map(|it| self.message_of(queue, it)).peekable();
+
+        let mut written = 0_usize;
+        while let Some(first) = unchanged.next() {
+            let at = begin_row(out);
+            let starts_run =
+                first.message_row.is_none() && self.walk.level >= Level::BACKLOG_BUDGETS;
+            let (count, last) = if starts_run {
+                let others =
+                    core::iter::from_fn(|| unchanged.next_if(|it| it.message_row.is_none()));
+                self.put_run(out, first, others)
+            } else {
+                self.put_message(out, &first, registry, self.walk.level);
+                (1, first.handle.id)
+            };
+            end_row(out, at);
+            self.walk.places.slot_to_position(&mut out[at..]);
+
+            // The budget is charged one row for each `MESSAGES_PER_ROW` messages that are begun.
+            let rows_before = written.div_ceil(MESSAGES_PER_ROW);
+            written += count;
+            let rows = written.div_ceil(MESSAGES_PER_ROW) - rows_before;
+            let has_budget = slice.spend(rows, out.len() - at + LENGTH_BYTES);
+            if !has_budget {
+                return Some(last + 1);
+            }
+        }
+        None
     }
 
     /// Preserves a message's current state for the snapshot in progress. Must be called before the
     /// message changes.
     #[inline]
     pub(super) fn save_message(&mut self, registry: &SessionRegistry, message: &QueueMessage) {
-        let at = (message.queue, message.handle.id);
-        if at.1 <= self.walk.upto && at >= self.walk.at {
+        let at = MessageKey { queue: message.queue, id: message.handle.id };
+        if at.id <= self.walk.upto && at >= self.walk.at {
             self.save_for_snapshot(registry, at);
         }
     }
 
     /// Keeps a new message out of the snapshot in progress, although its id was reserved before
     /// that began.
-    pub(super) fn omit_from_snapshot(&mut self, at: (u32, u64)) {
-        if at.1 <= self.walk.upto && at >= self.walk.at {
+    pub(super) fn omit_from_snapshot(&mut self, (queue, id): (u32, u64)) {
+        let at = MessageKey { queue, id };
+        if at.id <= self.walk.upto && at >= self.walk.at {
             self.walk.saved.insert(at, Vec::new());
         }
     }
 
     #[cold]
-    fn save_for_snapshot(&mut self, registry: &SessionRegistry, at: (u32, u64)) {
+    fn save_for_snapshot(&mut self, registry: &SessionRegistry, at: MessageKey) {
         if !self.walk.saved.contains_key(&at) {
-            let message = &self.message(at.0, at.1);
+            let message = &self.message(at.queue, at.id);
             let bytes = saved_row(|out| self.put_message(out, message, registry, self.walk.level));
             self.walk.saved.insert(at, bytes);
         }
@@ -311,10 +348,14 @@ impl Queues {
             out.put_u64(self.bodies.lost);
         }
         put_bytes(&mut out, &self.bodies.open.bytes);
+
         if registry.level() >= Level::TOPIC_INCARNATIONS {
             put_count(&mut out, self.changes.len());
-            self.changes.iter().for_each(|(topic, change)| put_change(&mut out, topic, change));
+            for (topic, change) in &self.changes {
+                put_change(&mut out, topic, change);
+            }
         }
+
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
             row.quota.write(&mut out);
@@ -322,6 +363,7 @@ impl Queues {
                 out.put_u32(row.setter.0.0);
             }
         }
+
         (registry.level() >= Level::TOPICS).then_some(out)
     }
 
@@ -332,8 +374,10 @@ impl Queues {
         registry: &SessionRegistry,
         level: Level,
     ) {
-        let (handle, is_new) = (message.handle, level >= Level::TOPICS);
+        let handle = message.handle;
+        let is_new = level >= Level::TOPICS;
         assert!(is_new || handle.body == BodyAt::INLINE, "older levels have no pages");
+
         out.put_u64(handle.id);
         out.put_u32(message.queue);
         out.put_u8(handle.priority());
@@ -343,6 +387,7 @@ impl Queues {
             out.put_u64(handle.pushed.0);
             put_bytes(out, if handle.group == NIL { &[] } else { self.group_name(message) });
         }
+
         let Some(message_row) = message.message_row.map(|slot| &self.message_rows[slot]) else {
             return;
         };
@@ -355,17 +400,20 @@ impl Queues {
         | MessageState::Delayed { deadline, blocks: flag } = message_row.state
         {
             out.put_u64(deadline.0);
-            out.extend(is_new.then_some(u8::from(flag)));
+            if is_new {
+                out.put_u8(flag.into());
+            }
         }
+
         let Some(extras) = &message_row.extras else { return };
         put_bytes(out, &extras.inline);
         if is_new {
             out.put_u64(message_row.expires().0);
             out.put_u32(extras.failures);
             out.put_u8(two_flags(extras.is_suspect, extras.keeps_group));
-            [&extras.history[..], &extras.tag, &extras.group]
-                .into_iter()
-                .for_each(|it| put_bytes(out, it));
+            put_bytes(out, &extras.history);
+            put_bytes(out, &extras.tag);
+            put_bytes(out, &extras.group);
         }
     }
 }
@@ -375,12 +423,14 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     if level < Level::TOPICS {
         return;
     }
+
     out.put_u8(queue.side.number());
     put_count(out, queue.ungrouped_turns.len());
     for (priority, turn) in &queue.ungrouped_turns {
         out.put_u8(*priority);
         out.put_u64(*turn);
     }
+
     if level >= Level::TOPIC_INCARNATIONS {
         out.put_u8(queue.is_held.into());
         out.put_u64(queue.voided);
@@ -388,23 +438,30 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     if level >= Level::SUBSCRIPTIONS {
         put_subscribers(out, queue.subscribers.as_deref());
     }
-    let Some(it) = &queue.partition else { return };
-    out.put_u64(it.number);
-    out.put_u64(it.version);
-    out.put_u32(it.place);
-    it.policy.write(out);
-    out.put_u64(it.breaker.until.0);
-    out.put_u8(it.breaker.is_open.into());
-    [it.breaker.ended, it.breaker.failed, it.unmigrated_keys.0, it.unmigrated_keys.1.0]
-        .into_iter()
-        .for_each(|it| out.put_u64(it));
-    out.put_u32(it.dedup_ms_max);
+
+    let Some(partition) = &queue.partition else { return };
+    out.put_u64(partition.number);
+    out.put_u64(partition.version);
+    out.put_u32(partition.place);
+    partition.policy.write(out);
+
+    out.put_u64(partition.breaker.until.0);
+    out.put_u8(partition.breaker.is_open.into());
+    out.put_u64(partition.breaker.ended);
+    out.put_u64(partition.breaker.failed);
+
+    out.put_u64(partition.unmigrated_keys.upto);
+    out.put_u64(partition.unmigrated_keys.until.0);
+    out.put_u32(partition.dedup_ms_max);
+
     if level >= Level::TOPIC_INCARNATIONS {
-        out.put_u64(it.incarnation);
-        out.put_u8(it.is_managed.into());
-        out.put_u64(it.due.0);
+        out.put_u64(partition.incarnation);
+        out.put_u8(partition.is_managed.into());
+        out.put_u64(partition.due.0);
     }
-    it.subscription.iter().for_each(|it| put_subscriber(out, it));
+    if let Some(subscriber) = &partition.subscription {
+        put_subscriber(out, subscriber);
+    }
 }
 
 fn put_change(out: &mut Vec<u8>, topic: &[u8], change: &Change) {
@@ -413,6 +470,7 @@ fn put_change(out: &mut Vec<u8>, topic: &[u8], change: &Change) {
     out.put_u8(change.deletes.into());
     out.put_u32(change.places.start);
     out.put_u32(change.places.end);
+
     let (phase, number) = match change.phase {
         Phase::Unsent => (0, 0),
         Phase::Voting { missing } => (1, missing),
@@ -429,25 +487,18 @@ fn two_flags(first: bool, second: bool) -> u8 {
 }
 
 pub(super) fn put_group(out: &mut Vec<u8>, group: &MessageGroup) {
-    let GroupState {
-        number,
-        turn,
-        weight,
-        served,
-        in_flight_max,
-        last,
-        dead_letter_through,
-        paused_until,
-        ..
-    } = group.group_state;
-    out.put_u64(number);
+    let state = &group.group_state;
+    out.put_u64(state.number);
     out.put_u32(group.queue);
     put_bytes(out, group.name());
-    out.put_u64(turn);
-    out.put(&[weight, served]);
-    out.put_u32(in_flight_max);
-    out.put_u8(two_flags(group.group_state.is_unique, group.group_state.is_detached));
-    [last, dead_letter_through, paused_until.0].into_iter().for_each(|it| out.put_u64(it));
+
+    out.put_u64(state.turn);
+    out.put(&[state.weight, state.served]);
+    out.put_u32(state.in_flight_max);
+    out.put_u8(two_flags(state.is_unique, state.is_detached));
+    out.put_u64(state.last);
+    out.put_u64(state.dead_letter_through);
+    out.put_u64(state.paused_until.0);
 }
 
 pub(super) fn put_memo(out: &mut Vec<u8>, memo: &Memo) {
@@ -483,9 +534,10 @@ impl Queues {
                     0 => self.read_run(registry, queue, from)?,
                     _ => self.read_message(registry, id, queue, from)?,
                 };
-                if let Some(live) =
-                    self.queues[queue].side(SubQueue::Live).filter(|live| *live != queue)
-                {
+
+                // Dead letters can halt a partition, and retained messages set its timer.
+                let live = self.queues[queue].side(SubQueue::Live);
+                if let Some(live) = live.filter(|live| *live != queue) {
                     self.refresh_partition(registry, live);
                 }
                 return Ok(part);
@@ -493,7 +545,8 @@ impl Queues {
             QueueTable::Memos => {
                 let (number, queue) = self.read_head(from)?;
                 let (kind, label) = from.bytes()?.split_first().ok_or(Corrupt::Malformed)?;
-                let (key, id) = (LabelKey::new(queue, *kind, label).get().into(), from.u64()?);
+                let key = LabelKey::new(queue, *kind, label).get().into();
+                let id = from.u64()?;
                 self.insert_memo(registry, Memo { key, queue, number, id, until: from.time()? });
             }
             QueueTable::Schedules => {
@@ -506,11 +559,15 @@ impl Queues {
 
     /// Reads the start of a row. Returns the row's number and its queue's slot.
     fn read_head(&self, from: &mut RowReader<'_>) -> Result<(u64, u32), Corrupt> {
-        Ok((from.u64()?, *self.walk.read.get(from.u32()? as usize).ok_or(Corrupt::Malformed)?))
+        let number = from.u64()?;
+        let position = from.u32()? as usize;
+        let queue = self.walk.read.get(position).ok_or(Corrupt::Malformed)?;
+        Ok((number, *queue))
     }
 
     fn read_common(&mut self, from: &mut RowReader<'_>) -> Result<(), Corrupt> {
         self.room = QueueRoom::decode(from.bytes()?).ok_or(Corrupt::Malformed)?;
+
         self.bodies.count = from.u64()?;
         if from.version >= crate::machine::codec::VERSION_OUTAGES {
             self.bodies.lost = from.u64()?;
@@ -518,9 +575,12 @@ impl Queues {
         for body in Body::each(from.bytes()?) {
             self.bodies.open.push(&body.map_err(|_| Corrupt::Malformed)?);
         }
-        for _ in 0..if from.version >= VERSION_OUTAGES { from.u32()? } else { 0 } {
+
+        let changes = if from.version >= VERSION_OUTAGES { from.u32()? } else { 0 };
+        for _ in 0..changes {
             self.changes.insert(from.bytes()?.into(), read_change(from)?);
         }
+
         while from.left() > 0 {
             self.quotas.push(QuotaRow {
                 name: from.bytes()?.into(),
@@ -542,20 +602,29 @@ impl Queues {
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
         let name = from.bytes()?;
-        let (side, turns) =
-            if from.version < VERSION_TOPICS { (0, 0) } else { (from.u8()?, from.u32()?) };
+        let mut side = 0;
+        let mut turns = 0;
+        if from.version >= VERSION_TOPICS {
+            side = from.u8()?;
+            turns = from.u32()?;
+        }
+
         let queue = self.queue(name, SubQueue::from_number(side).ok_or(Corrupt::Malformed)?);
         self.walk.read.push(queue);
+
         for _ in 0..turns {
             self.queues.row_mut(queue).ungrouped_turns.insert(from.u8()?, from.u64()?);
         }
         if from.version >= VERSION_OUTAGES {
             let row = self.queues.row_mut(queue);
-            (row.is_held, row.voided) = (from.row()?, from.u64()?);
+            row.is_held = from.row()?;
+            row.voided = from.u64()?;
         }
         if from.version >= VERSION_SUBSCRIPTIONS {
             self.read_subscribers(queue, from)?;
         }
+
+        // Only a partition's row has more fields, and a subscription's has more still.
         if from.left() > 0 {
             self.make_partition(queue, read_partition(from)?);
             if from.left() > 0 {
@@ -571,28 +640,28 @@ impl Queues {
         registry: &mut SessionRegistry,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
-        let ((number, queue), name) = (self.read_head(from)?, from.bytes()?);
-        let (turn, weight, served, in_flight_max) =
-            (from.u64()?, from.u8()?, from.u8()?, from.u32()?);
-        let ((is_unique, is_detached), last, dead_letter_through, paused_until) =
-            (read_two_flags(from)?, from.u64()?, from.u64()?, from.time()?);
-        self.make_group(
-            registry,
-            queue,
-            name,
-            GroupState {
-                number,
-                turn,
-                weight,
-                served,
-                in_flight_max,
-                is_unique,
-                is_detached,
-                last,
-                dead_letter_through,
-                paused_until,
-            },
-        );
+        let (number, queue) = self.read_head(from)?;
+        let name = from.bytes()?;
+
+        let turn = from.u64()?;
+        let weight = from.u8()?;
+        let served = from.u8()?;
+        let in_flight_max = from.u32()?;
+        let (is_unique, is_detached) = read_two_flags(from)?;
+        let group_state = GroupState {
+            number,
+            turn,
+            weight,
+            served,
+            in_flight_max,
+            is_unique,
+            is_detached,
+            last: from.u64()?,
+            dead_letter_through: from.u64()?,
+            paused_until: from.time()?,
+        };
+
+        self.make_group(registry, queue, name, group_state);
         Ok(())
     }
 
@@ -614,30 +683,36 @@ impl Queues {
         let priority = from.u8()?;
         let mut handle = None;
         if from.version >= VERSION_TOPICS {
-            let (body, bytes, pushed) = (BodyAt(from.u64()?), from.u32()?, from.time()?);
+            let body = BodyAt(from.u64()?);
+            let bytes = from.u32()?;
+            let pushed = from.time()?;
             let group = self.group_named(queue, from.bytes()?)?;
+
             if body != BodyAt::INLINE {
                 self.bodies.hold(body, bytes);
             }
-            handle = Some(MessageHandle {
-                id,
-                body,
-                pushed,
-                group,
-                packed: MessageHandle::pack(bytes as usize, priority),
-            });
+            let packed = MessageHandle::pack(bytes as usize, priority);
+            handle = Some(MessageHandle { id, body, pushed, group, packed });
         }
+
+        // A message without a `MessageRow` ends here, and one without extras after its state.
         let delivery_state =
             if from.left() > 0 { Some((from.u32()?, read_state(registry, from)?)) } else { None };
-        let extras = (from.left() > 0).then(|| read_extras(from)).transpose()?;
+        let extras = if from.left() > 0 { Some(read_extras(from)?) } else { None };
+
+        // Before `VERSION_TOPICS`, the handle is derived from the inline payload.
         let inline = || Some(MessageHandle::inline(id, priority, &extras.as_ref()?.inline));
         let mut message = self.insert(queue, handle.or_else(inline).ok_or(Corrupt::Malformed)?);
         if let Some((delivery, state)) = delivery_state {
-            extras.iter().for_each(|extras| self.count_dead(queue, extras, 1));
+            if let Some(extras) = &extras {
+                self.count_dead(queue, extras, 1);
+            }
             let message_row = self.message_row(&mut message);
-            (message_row.delivery, message_row.state, message_row.extras) =
-                (delivery, state, extras);
+            message_row.delivery = delivery;
+            message_row.state = state;
+            message_row.extras = extras;
         }
+
         self.link(registry, &message);
         if let MessageState::InFlight { session, .. } = self.state(&message) {
             registry.note_if_ended(session);
@@ -666,15 +741,7 @@ impl Queues {
                 free_map_slice(&mut self.walk.saved, slice)
                     && free_map_slice(&mut self.due_partitions, slice)
             }
-            QueueTable::Queues => self.queues.free_slice(slice, |row, slice| {
-                row.backlog.free_slice(slice)
-                    && row.ungrouped.free_slice(slice)
-                    && free_map_slice(&mut row.turns, slice)
-                    && row
-                        .partition
-                        .as_mut()
-                        .is_none_or(|it| free_map_slice(&mut it.dead.groups, slice))
-            }),
+            QueueTable::Queues => self.queues.free_slice(slice, |row, slice| row.free_slice(slice)),
             QueueTable::Groups => {
                 self.groups.free_slice(slice, |row, slice| row.pending.free_slice(slice))
             }
@@ -687,24 +754,47 @@ impl Queues {
     }
 }
 
+impl Queue {
+    /// Frees as much of the queue's collections as `slice` allows. Returns true once the queue is
+    /// cheap to drop.
+    fn free_slice(&mut self, slice: &mut Slice) -> bool {
+        let is_freed = self.backlog.free_slice(slice)
+            && self.ungrouped.free_slice(slice)
+            && free_map_slice(&mut self.turns, slice);
+        match &mut self.partition {
+            Some(partition) if is_freed => free_map_slice(&mut partition.dead.groups, slice),
+            _ => is_freed,
+        }
+    }
+}
+
 fn read_partition(from: &mut RowReader<'_>) -> Result<Partition, Corrupt> {
-    let (number, version, place) = (from.u64()?, from.u64()?, from.u32()?);
-    let mut it = Partition::new(number, PolicyId { incarnation: 0, version, place }, from.row()?);
-    it.breaker = Breaker {
+    let number = from.u64()?;
+    let id = PolicyId { incarnation: 0, version: from.u64()?, place: from.u32()? };
+    let mut partition = Partition::new(number, id, from.row()?);
+
+    partition.breaker = Breaker {
         until: from.time()?,
         is_open: from.row()?,
         ended: from.u64()?,
         failed: from.u64()?,
     };
-    (it.unmigrated_keys, it.dedup_ms_max) = ((from.u64()?, from.time()?), from.u32()?);
+    partition.unmigrated_keys = UnmigratedKeys { upto: from.u64()?, until: from.time()? };
+    partition.dedup_ms_max = from.u32()?;
+
     if from.version >= VERSION_OUTAGES {
-        (it.incarnation, it.is_managed, it.due) = (from.u64()?, from.row()?, from.time()?);
+        partition.incarnation = from.u64()?;
+        partition.is_managed = from.row()?;
+        partition.due = from.time()?;
     }
-    Ok(it)
+    Ok(partition)
 }
 
 fn read_change(from: &mut RowReader<'_>) -> Result<Change, Corrupt> {
-    let (attempt, deletes, places) = (from.u64()?, from.row()?, from.u32()?..from.u32()?);
+    let attempt = from.u64()?;
+    let deletes = from.row()?;
+    let places = from.u32()?..from.u32()?;
+
     let phase = match (from.u8()?, from.u32()?) {
         (0, _) => Phase::Unsent,
         (1, missing) => Phase::Voting { missing },
@@ -715,6 +805,7 @@ fn read_change(from: &mut RowReader<'_>) -> Result<Change, Corrupt> {
         (3, _) => Phase::Ended,
         _ => return Err(Corrupt::Malformed),
     };
+
     Ok(Change { attempt, deletes, places, phase, due: from.time()? })
 }
 
@@ -729,6 +820,7 @@ fn read_state(
     let flag = |from: &mut RowReader<'_>| {
         if from.version < VERSION_TOPICS { Ok(true) } else { from.row() }
     };
+
     Ok(match from.u8()? {
         0 => MessageState::Ready,
         1 => MessageState::InFlight {
@@ -745,10 +837,11 @@ fn read_extras(from: &mut RowReader<'_>) -> Result<Box<MessageExtras>, Corrupt> 
     let mut extras = MessageExtras::of_inline(from.bytes()?.into());
     if from.version >= VERSION_TOPICS {
         extras.expires = Some(from.time()?).filter(|at| *at != Elapsed::MAX);
-        (extras.failures, (extras.is_suspect, extras.keeps_group)) =
-            (from.u32()?, read_two_flags(from)?);
-        (extras.history, extras.tag, extras.group) =
-            (from.bytes()?.into(), from.bytes()?.into(), from.bytes()?.into());
+        extras.failures = from.u32()?;
+        (extras.is_suspect, extras.keeps_group) = read_two_flags(from)?;
+        extras.history = from.bytes()?.into();
+        extras.tag = from.bytes()?.into();
+        extras.group = from.bytes()?.into();
     }
     Ok(extras)
 }

@@ -42,24 +42,34 @@ impl QueueRows {
         if matches!(table, QueueTable::Common | QueueTable::Queues) {
             return each(row);
         }
+
         assert!(row.len() >= AFTER_QUEUE, "a row begins with its number and its queue");
-        let (number, queue) = (u64_at(row, 0), self.queues[u32_at(row, QUEUE_AT) as usize]);
-        let (out, rest) = (&mut self.scratch, &row[AFTER_QUEUE..]);
+        let number = u64_at(row, 0);
+        let queue = self.queues[u32_at(row, QUEUE_AT) as usize];
+        let rest = &row[AFTER_QUEUE..];
+
+        let out = &mut self.scratch;
         let begin = |out: &mut Vec<u8>, number| {
             out.clear();
             out.put_u64(number);
             out.put_u64(queue);
         };
-        if table != QueueTable::Messages || number != 0 {
+
+        // A run has 0 in place of a message id.
+        let is_run = table == QueueTable::Messages && number == 0;
+        if !is_run {
             begin(out, number);
             out.put(rest);
             return each(out);
         }
-        let (mut from, mut run, mut group) =
-            (RowReader::new(rest, VERSION), RunReader::new(), &[][..]);
+
+        let mut from = RowReader::new(rest, VERSION);
+        let mut run = RunReader::new();
+        let mut group = &[][..];
         while from.left() > 0 {
             let (handle, named) = run.next(&mut from).expect("this replica has just written it");
             group = named.unwrap_or(group);
+
             begin(out, handle.id);
             out.put_u8(handle.priority());
             out.put_u64(handle.body.0);

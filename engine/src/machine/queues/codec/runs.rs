@@ -48,27 +48,36 @@ impl Queues {
     ) -> (usize, u64) {
         out.put_u64(0);
         out.put_u32(first.queue);
-        let (mut count, mut before) = (0, BEFORE_FIRST);
+
+        let mut count = 0;
+        let mut before = BEFORE_FIRST;
         for message in [first].into_iter().chain(others).take(RUN_MESSAGES_MAX) {
             assert!(message.message_row.is_none(), "a message in a run has no row");
             assert!(message.handle.id > before.id, "ids rise");
-            let (handle, bits_at) = (message.handle, out.len());
+
+            // The bits are set below, as each field turns out to differ.
+            let handle = message.handle;
+            let bits_at = out.len();
             out.put_u8(0);
-            for (bit, (is, guess)) in
-                handle.numbers(0).into_iter().zip(before.numbers(1)).enumerate()
-            {
-                if is != guess {
+
+            let numbers = handle.numbers(0).into_iter().zip(before.numbers(1));
+            for (bit, (actual, guess)) in numbers.enumerate() {
+                if actual != guess {
                     out[bits_at] |= 1 << bit;
-                    put_varint(out, is ^ guess);
+                    put_varint(out, actual ^ guess);
                 }
             }
+
             // An ungrouped message that follows a grouped one is written with an empty group name.
             if handle.group != before.group {
                 out[bits_at] |= GROUP_DIFFERS;
                 put_bytes(out, self.group_name(&message));
             }
-            (count, before) = (count + 1, handle);
+
+            count += 1;
+            before = handle;
         }
+
         (count, before.id)
     }
 
@@ -79,20 +88,25 @@ impl Queues {
         queue: u32,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
-        let (mut run, mut group) = (RunReader::new(), NIL);
+        let mut run = RunReader::new();
+        let mut group = NIL;
         for more in 0..RUN_MESSAGES_MAX as u32 {
             let (handle, named) = run.next(from)?;
             if let Some(name) = named {
                 group = self.group_named(queue, name)?;
             }
+
             let handle = MessageHandle { group, ..handle };
             self.bodies.hold(handle.body, handle.bytes());
             let message = self.insert(queue, handle);
             self.link(registry, &message);
+
             if from.left() == 0 {
                 return Ok(Part::LastWith(more));
             }
         }
+
+        // A run has at most `RUN_MESSAGES_MAX` messages.
         Err(Corrupt::Malformed)
     }
 }
@@ -111,10 +125,14 @@ impl RunReader {
         &mut self,
         from: &mut RowReader<'a>,
     ) -> Result<(MessageHandle, Option<&'a [u8]>), Corrupt> {
-        let (bits, mut numbers) = (from.u8()?, self.0.numbers(1));
-        for (_, number) in numbers.iter_mut().enumerate().filter(|(bit, _)| bits >> bit & 1 > 0) {
-            *number ^= from.varint()?;
+        let bits = from.u8()?;
+        let mut numbers = self.0.numbers(1);
+        for (bit, number) in numbers.iter_mut().enumerate() {
+            if bits >> bit & 1 > 0 {
+                *number ^= from.varint()?;
+            }
         }
+
         let [id, body, pushed, packed] = numbers;
         if id <= self.0.id || id >> ID_BITS > 0 || BodyAt(body) == BodyAt::INLINE {
             return Err(Corrupt::Malformed);
@@ -122,6 +140,8 @@ impl RunReader {
         let packed = packed.try_into().map_err(|_| Corrupt::Malformed)?;
         self.0 =
             MessageHandle { id, body: BodyAt(body), pushed: Elapsed(pushed), group: NIL, packed };
-        Ok((self.0, (bits & GROUP_DIFFERS > 0).then(|| from.bytes()).transpose()?))
+
+        let group_name = if bits & GROUP_DIFFERS > 0 { Some(from.bytes()?) } else { None };
+        Ok((self.0, group_name))
     }
 }

@@ -26,6 +26,7 @@ impl Queues {
         if registry.level() < Level::TOPICS {
             return self.ack_inline(registry, ack, context);
         }
+
         let message =
             self.delivered(registry, Some(by), ack.name, ack.id, ack.delivery, context)?;
         self.finish(registry, message);
@@ -43,6 +44,7 @@ impl Queues {
         if registry.level() < Level::TOPICS {
             return self.nack_inline(registry, nack, context);
         }
+
         let message =
             self.delivered(registry, Some(by), nack.name, nack.id, nack.delivery, context)?;
         self.fail(registry, message, Event::Nacked, nack.delay_ms);
@@ -66,16 +68,22 @@ impl Queues {
         if count > RECEIVE_MESSAGES_MAX as usize {
             return Err(Code::TooLarge);
         }
+
         let receipts = self.gather(|queues, receipts| {
             for Receipt { id, number } in Receipt::each(request.receipts).flatten() {
                 let message = queues.delivered(registry, None, request.name, id, number, context);
-                let done =
-                    message.and_then(|it| queues.ack_or_nack_one(registry, session, it, request));
+                let done = message.and_then(|message| {
+                    queues.ack_or_nack_one(registry, session, message, request)
+                });
+
+                // In the reply, `number` is the error code, or 0 for success.
                 let number = done.err().map_or(0, |code| code.number().into());
                 receipts.push(Receipt { id, number });
             }
         });
-        if let Ok(queue) = self.find_cached(request.name, SubQueue::Live) {
+
+        let found = self.find_cached(request.name, SubQueue::Live);
+        if let Ok(queue) = found {
             self.advance(registry, queue, context);
         }
         Ok(Outcome::Receipts(receipts))
@@ -94,6 +102,7 @@ impl Queues {
         if by != session {
             return Err(Code::NotConsumer);
         }
+
         let row = &self.queues[message.queue];
         match request.how {
             Settlement::Ack => self.finish(registry, message),
@@ -140,10 +149,13 @@ impl Queues {
             let waits = self.queues.find(name).and_then(|queue| self.queues[queue].backlog.get(id));
             return Err(waits.map_or(Code::MessageUnknown, |_| Code::StaleDelivery));
         };
-        let (message_row, message) = (&self.message_rows[slot], self.message_at(slot));
+
+        let message_row = &self.message_rows[slot];
+        let message = self.message_at(slot);
         if *self.queues[message.queue].name != *name {
             return Err(Code::MessageUnknown);
         }
+
         let MessageState::InFlight { session, deadline, .. } = message_row.state else {
             // Report a retained message (acknowledged, and kept in `SubQueue::Kept`) as
             // `MessageUnknown`. The lookup above returns that code if the message has no
@@ -152,6 +164,7 @@ impl Queues {
                 && registry.level() >= Level::TOPIC_INCARNATIONS;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
         };
+
         if deadline <= context.now {
             self.fail(registry, message, Event::TimedOut, 0);
         } else if registry.is_session_over(session, context.now) {
@@ -167,6 +180,8 @@ impl Queues {
         } else {
             return Ok(message);
         }
+
+        // The delivery has just been failed, so a waiter may now get the message.
         self.advance(registry, message.queue, context);
         Err(Code::StaleDelivery)
     }
@@ -187,10 +202,13 @@ impl Queues {
         id: u64,
     ) -> u32 {
         let slot = self.message_rows.find(&id).expect("a message that has a timer has a row");
-        let (message_row, mut message) = (&self.message_rows[slot], self.message_at(slot));
+        let message_row = &self.message_rows[slot];
+        let mut message = self.message_at(slot);
+
         let is_in_flight = matches!(message_row.state, MessageState::InFlight { .. });
         let now = if is_in_flight { registry.clock() } else { registry.expiry_clock() };
         assert!(message_row.due() <= now, "nothing happens to a message early");
+
         if is_in_flight {
             self.fail(registry, message, Event::TimedOut, 0);
         } else if message_row.expires() <= now {
@@ -211,26 +229,28 @@ impl Queues {
         message: QueueMessage,
     ) {
         self.unlink(registry, &message);
-        let (row, mut retained) = (&self.queues[message.queue], 0);
+
+        let row = &self.queues[message.queue];
         let retained_queue = row.side(SubQueue::Kept).filter(|_| row.policy().retain_ms > 0);
         if row.policy().breaker_percent > 0 {
             self.count_for_breaker(registry, message.queue, 0);
         }
+
+        let mut retained = 0;
         if let Some(side) = retained_queue {
             if !self.backfills.is_empty() {
                 self.copy_before_retention(registry, &message);
             }
+
+            // A retained message keeps no group, and of its extras only an inline payload.
             let extras = self.take(&message).filter(|_| message.handle.body == BodyAt::INLINE);
+            let extras = extras.map(|it| MessageExtras::of_inline(it.inline));
             let handle = MessageHandle { group: NIL, ..message.handle };
-            retained = self.append(
-                registry,
-                side,
-                handle,
-                extras.map(|it| MessageExtras::of_inline(it.inline)),
-            );
+            retained = self.append(registry, side, handle, extras);
         } else {
             self.discard(&message);
         }
+
         self.record_event(registry, &message, Event::Acked, retained);
     }
 
@@ -248,24 +268,33 @@ impl Queues {
         };
         self.unlink(registry, &message);
         self.record_event(registry, &message, event, 0);
-        let (queue, group) = (message.queue, message.handle.group);
+
+        let queue = message.queue;
+        let group = message.handle.group;
         let fails = registry.level() >= Level::TOPICS
             && self.queues[queue].side == SubQueue::Live
             && event != Event::GivenBack;
+
         // A failure does not count against the message while the circuit breaker is open.
-        let is_excused =
-            fails && event != Event::Rejected && self.count_for_breaker(registry, queue, 1);
+        let mut is_excused = false;
+        if fails && event != Event::Rejected {
+            is_excused = self.count_for_breaker(registry, queue, 1);
+        }
+
         if fails && !is_excused {
             let is_lost = matches!(event, Event::TimedOut | Event::Orphaned);
             let extras = self.record_failure(registry, &mut message, event);
             extras.failures = extras.failures.saturating_add(1);
             extras.is_suspect |= is_lost;
-            let (failures, policy) = (extras.failures, self.queues[queue].policy());
+            let failures = extras.failures;
+
             // Dead-letter the message once its failures reach `deliveries_max`. After a timeout or
             // a lost consumer (`is_lost`), do so only if the message was delivered alone
             // (`is_sole`), because another message that was delivered with it may have hung or
             // crashed the consumer.
-            let is_spent = (1..=failures).contains(&policy.deliveries_max) && (!is_lost || is_sole);
+            let policy = self.queues[queue].policy();
+            let is_at_limit = (1..=failures).contains(&policy.deliveries_max);
+            let is_spent = is_at_limit && (!is_lost || is_sole);
             if is_spent || event == Event::Rejected {
                 if policy.on_failure == OnFailure::Bury && group != NIL {
                     self.dead_letter_group(registry, group);
@@ -273,6 +302,7 @@ impl Queues {
                 return self.dead_letter(registry, &message);
             }
         }
+
         self.requeue(registry, &mut message, delay_ms);
     }
 
@@ -312,6 +342,7 @@ impl Queues {
         self.unlink(registry, &message);
         self.record_event(registry, &message, Event::Expired, 0);
         self.total(message.queue, |it| it.expired += 1);
+
         // The subscription's filter may reject this message, so it must not become one of its dead
         // letters.
         if registry.level() >= Level::UNFILTERED_EXPIRY && self.is_unfiltered_copy(&message) {
@@ -326,6 +357,7 @@ impl Queues {
         if partition.is_none_or(|it| it.is_managed && it.dead.expired >= it.policy.dead_max) {
             return self.discard(&message);
         }
+
         self.record_failure(registry, &mut message, Event::Expired);
         self.dead_letter(registry, &message);
     }
@@ -337,16 +369,19 @@ impl Queues {
         message: &mut QueueMessage,
         event: Event,
     ) -> &mut MessageExtras {
-        let (consumer, after_ms) =
-            (self.consumer(registry, message), message.handle.age_us(registry.clock()) / 1_000);
+        let consumer = self.consumer(registry, message);
+        let after_ms = message.handle.age_us(registry.clock()) / 1_000;
+
         let extras = self.message_row(message).extras.get_or_insert_default();
         let before = extras.history.len();
         Failure { event, after_ms, consumer }.write(&mut extras.history);
-        let row = extras.history.len() - before;
-        if before == FAILURES_KEPT_MAX * row {
-            extras.history.drain(..row);
+
+        // All failures have the same encoded size. A full history drops its oldest.
+        let row_bytes = extras.history.len() - before;
+        if before == FAILURES_KEPT_MAX * row_bytes {
+            extras.history.drain(..row_bytes);
         }
-        assert!(extras.history.len() <= FAILURES_KEPT_MAX * row, "a history is short");
+        assert!(extras.history.len() <= FAILURES_KEPT_MAX * row_bytes, "a history is short");
         extras
     }
 
@@ -359,21 +394,23 @@ impl Queues {
         let dead =
             self.queues[message.queue].side(SubQueue::Dead).expect("a partition has dead letters");
         assert!(dead != message.queue, "a dead letter does not fail");
+
         let group = self.group_name(message).into();
         let is_grouped = message.handle.group != NIL
             && !self.groups[message.handle.group].group_state.is_detached;
+
         // Record that this dead letter keeps its message group in this partition even if the topic
         // grows, so that a redrive can return the message to its group.
         let keeps_group = is_grouped && self.partition(message.queue).is_managed;
+
         let mut extras = self.take(message).expect("a dead letter has a history");
-        (extras.group, extras.expires, extras.is_suspect) = (group, None, false);
+        extras.group = group;
+        extras.expires = None;
+        extras.is_suspect = false;
         extras.keeps_group = keeps_group;
-        let id = self.append(
-            registry,
-            dead,
-            MessageHandle { group: NIL, ..message.handle },
-            Some(extras),
-        );
+
+        let handle = MessageHandle { group: NIL, ..message.handle };
+        let id = self.append(registry, dead, handle, Some(extras));
         self.record_event(registry, message, Event::Buried, id);
     }
 }
@@ -386,7 +423,8 @@ impl Queues {
 /// consumer the leader therefore does not know.
 #[inline(never)]
 fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
-    let (by, consumer) = (registry.principal(by), registry.principal(consumer));
+    let by = registry.principal(by);
+    let consumer = registry.principal(consumer);
     by != consumer
         && ![by, consumer].contains(&PrincipalId::ANONYMOUS)
         && registry.level() >= Level::PROVISIONAL_GRANTS

@@ -7,7 +7,7 @@ mod pauses;
 mod restore;
 
 use super::messages::{ID_BITS, MessageState, QueueMessage};
-use super::{Queue, Queues};
+use super::{Depth, Queue, Queues};
 use crate::level::Level;
 use crate::limits::{ANSWER_PAGES_MAX, SESSION_IN_FLIGHT_MAX};
 use crate::machine::collections::slab::NIL;
@@ -36,12 +36,16 @@ pub(super) struct ReplyBudget {
 impl ReplyBudget {
     /// Adds a message to the reply, and returns whether it fits. The first message always fits.
     pub(super) fn try_add(&mut self, message: &QueueMessage) -> bool {
-        let (is_first, page) = (self.bytes == 0, message.handle.body.page());
+        let is_first = self.bytes == 0;
         self.bytes += message.handle.bytes() as usize + LABEL_ROW_BYTES_MAX;
+
+        let page = message.handle.body.page();
         if !self.pages[..self.page_count].contains(&page) {
             let Some(free) = self.pages.get_mut(self.page_count) else { return false };
-            (*free, self.page_count) = (page, self.page_count + 1);
+            *free = page;
+            self.page_count += 1;
         }
+
         is_first || self.bytes <= VALUE_BYTES_MAX
     }
 }
@@ -58,13 +62,20 @@ impl Queues {
         ask: WaitRequest,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        let (SessionCall { session, sequence }, options) = (call, ask.options());
+        let SessionCall { session, sequence } = call;
+        let options = ask.options();
         let refused = |code| Verdict::Now(Outcome::refused(code));
-        if registry.is_overdue(context.now) && !self.expire_named(registry, name, options, context)
-        {
-            return Verdict::NotYet;
+
+        // Timers may be late, and an expired message must not be delivered.
+        if registry.is_overdue(context.now) {
+            let has_caught_up = self.expire_named(registry, name, options, context);
+            if !has_caught_up {
+                return Verdict::NotYet;
+            }
         }
+
         let found = self.find_cached(name, options.side).ok();
+
         // Deliver immediately only if no earlier call is waiting, because a new call must not
         // overtake waiters.
         let serves = |row: &Queue| {
@@ -79,6 +90,7 @@ impl Queues {
             }
             return Verdict::Now(outcome);
         }
+
         if wait_ms == 0 {
             return refused(Code::QueueEmpty);
         }
@@ -87,13 +99,23 @@ impl Queues {
         {
             return refused(code);
         }
+
         let queue = found.unwrap_or_else(|| self.queue(name, options.side));
         if self.waitlist(queue, ask).len() >= self.waiters_max {
             return refused(Code::WaitersFull);
         }
+
         let deadline = registry.clock() + millis(wait_ms);
-        let (name, note, since) = (name.into(), SmallBytes::EMPTY, registry.since());
-        let wait = Wait { session, sequence, deadline, ask, name, note, since, proxy: None };
+        let wait = Wait {
+            session,
+            sequence,
+            deadline,
+            ask,
+            name: name.into(),
+            note: SmallBytes::EMPTY,
+            since: registry.since(),
+            proxy: None,
+        };
         Verdict::Later(registry.start_wait(self.waitlist(queue, ask), Resource::Queue(queue), wait))
     }
 
@@ -112,6 +134,7 @@ impl Queues {
             self.serve(registry, dead, context);
             return self.refresh_partition(registry, live);
         }
+
         if row.is_awaited() || row.waitlist.unserved() > 0 {
             self.serve(registry, queue, context);
         }
@@ -128,16 +151,19 @@ impl Queues {
             && let Some(next) = self.servable(registry, &self.queues[queue])
         {
             let first = next.wait.ask;
-            if self.expire_next(registry, queue, context) {
+            let has_expired = self.expire_next(registry, queue, context);
+            if has_expired {
                 continue;
             }
-            let Some(waiter) = registry.next_waiter(self.waitlist(queue, first), context) else {
-                continue;
-            };
+
+            let waiter = registry.next_waiter(self.waitlist(queue, first), context);
+            let Some(waiter) = waiter else { continue };
+
             let Wait { session, ask, .. } = registry.waiter(waiter).wait;
             let outcome = self.deliver(registry, queue, session, ask, context);
             registry.end_wait(self.waitlist(queue, ask), waiter, outcome, context);
         }
+
         self.update_unserved(registry, queue);
     }
 
@@ -155,8 +181,9 @@ impl Queues {
     /// True if a queue can deliver a message now to a consumer with these options.
     #[inline]
     fn serves(&self, row: &Queue, options: ReceiveOptions) -> bool {
-        let has = !(row.ungrouped.is_empty() && row.turns.is_empty());
-        has && self.halt(row) == Halt::No
+        let has_message = !(row.ungrouped.is_empty() && row.turns.is_empty());
+        has_message
+            && self.halt(row) == Halt::No
             && (!options.is_overflow || row.counts.ready >= row.policy().overflow_min.into())
     }
 
@@ -191,10 +218,14 @@ impl Queues {
     }
 
     fn next_in_turn(&self, queue: u32) -> Option<QueueMessage> {
-        let (row, first) = (&self.queues[queue], self.head_from(queue, 0));
+        let row = &self.queues[queue];
+        let first = self.head_from(queue, 0);
         if !ages(row) {
             return first;
         }
+
+        // A message gains one priority for each `ageing_ms` that it waits, so compare the heads of
+        // all priorities.
         let behind =
             |head: &QueueMessage| self.head_from(queue, head.handle.priority().checked_add(1)?);
         let step = millis(row.policy().ageing_ms);
@@ -208,6 +239,7 @@ impl Queues {
         let row = &self.queues[queue];
         let ungrouped = row.ungrouped.from(u64::from(priority) << ID_BITS).next();
         let group = row.turns.range((priority, 0)..).next();
+
         let goes_first = |order: &u64| {
             let priority = (order >> ID_BITS) as u8;
             let turn = row.ungrouped_turns.get(&priority).copied().unwrap_or(0);
@@ -215,7 +247,10 @@ impl Queues {
         };
         match ungrouped.filter(goes_first) {
             Some(order) => Some(self.message(queue, order % (1 << ID_BITS))),
-            None => self.group_head(*group?.1),
+            None => {
+                let (_, &group) = group?;
+                self.group_head(group)
+            }
         }
     }
 
@@ -233,17 +268,22 @@ impl Queues {
     ) -> impl Iterator<Item = Tally<'static>> {
         let row = &self.queues[queue];
         let depths = if self.halt(row) == Halt::No { &row.depths[..] } else { &[] };
-        depths.iter().filter_map(move |&(priority, ready)| {
+
+        depths.iter().filter_map(move |&Depth { priority, ready }| {
             let head = self.head_from(queue, priority)?.handle;
-            let (number, mut messages) = (u64::from(priority), ready.min(most));
+            let number = u64::from(priority);
+            let mut messages = ready.min(most);
+
             if row.groups > 0 {
                 let ungrouped = row.ungrouped.from(number << ID_BITS).take(messages as usize);
                 let ungrouped =
                     ungrouped.take_while(|order| order >> ID_BITS == number).count() as u64;
+
                 let turns = row.turns.range((priority, 0)..=(priority, u64::MAX));
                 let groups = turns.take(messages as usize).count() as u64;
                 messages = messages.min(ungrouped + groups * u64::from(row.policy().group_flights));
             }
+
             let oldest_ms = head.age_us(now) / 1_000;
             (messages > 0).then_some(Tally { number, messages, oldest_ms, ..Tally::NONE })
         })
@@ -263,8 +303,12 @@ impl Queues {
         queue: u32,
         context: &mut ApplyContext<'_>,
     ) -> bool {
-        let next = registry.is_overdue(context.now).then(|| self.next(queue)).flatten();
+        if !registry.is_overdue(context.now) {
+            return false;
+        }
+        let next = self.next(queue);
         let Some(message) = next.filter(|it| self.is_expired(registry, it)) else { return false };
+
         context.step();
         self.expire(registry, message);
         true
@@ -280,9 +324,12 @@ impl Queues {
         options: ReceiveOptions,
         context: &mut ApplyContext<'_>,
     ) -> bool {
-        while let Some(queue) = self.find(name, options.side)
-            && self.expire_next(registry, queue, context)
-        {
+        while let Some(queue) = self.find(name, options.side) {
+            let has_expired = self.expire_next(registry, queue, context);
+            if !has_expired {
+                break;
+            }
+
             self.advance(registry, queue, context);
             if context.steps == 0 {
                 return false;
@@ -306,10 +353,12 @@ impl Queues {
         if !self.has_room_for(registry, &first) {
             return Outcome::refused(Code::QueueMemory);
         }
+
         let deadline = context.now + millis(ask.options().visibility_ms);
         if let WaitRequest::Receive(options) = ask {
             return self.deliver_several(registry, first, session, deadline, options, context);
         }
+
         let state = MessageState::InFlight { session, deadline, is_sole: true };
         let Receipt { id, number } = self.start_delivery(registry, first, state);
         Outcome::Delivered { id, delivery: number }
@@ -328,18 +377,30 @@ impl Queues {
         if credit == 0 {
             return Outcome::refused(Code::CreditExceeded);
         }
+
+        // A suspect message is delivered alone, and is never prefetched.
         let most = match self.is_suspect(&first) {
             true => usize::from(!options.is_ahead && options.most > 0),
             false => credit.min(options.most.into()),
         };
+
         let state = |is_sole| MessageState::InFlight { session, deadline, is_sole };
         let rows = self.gather(|queues, rows| {
-            let (mut load, mut message) = (ReplyBudget::default(), first);
-            while rows.len() < most && load.try_add(&message) {
+            let mut budget = ReplyBudget::default();
+            let mut message = first;
+            while rows.len() < most {
+                let fits = budget.try_add(&message);
+                if !fits {
+                    break;
+                }
+
                 context.step();
                 rows.push(queues.start_delivery(registry, message, state(false)));
-                let next = (rows.len() < most).then(|| queues.next_in_reply(&first, options.fill));
-                let Some(next) = next.flatten() else { break };
+                if rows.len() >= most {
+                    break;
+                }
+
+                let Some(next) = queues.next_in_reply(&first, options.fill) else { break };
                 message = queues.message(first.queue, next);
                 if queues.is_suspect(&message)
                     || queues.is_expired(registry, &message)
@@ -350,6 +411,8 @@ impl Queues {
             }
         });
         assert!(most == 0 || rows.iter().len() > 0, "the first one fits");
+
+        // Only now is it known whether the first message was delivered alone.
         if rows.iter().len() == 1 && !options.is_ahead {
             let slot = self.message_rows.find(&first.handle.id).expect("it is in flight");
             self.message_rows.rows_mut()[slot].state = state(true);
@@ -403,11 +466,14 @@ impl Queues {
         if self.queues[message.queue].groups > 0 {
             self.take_turn(registry, &message);
         }
+
         let message_row = self.message_row(&mut message);
         assert!(message_row.state == MessageState::Ready, "only what is ready is delivered");
         let delivery = message_row.delivery.saturating_add(1);
-        (message_row.state, message_row.delivery) = (state, delivery);
+        message_row.state = state;
+        message_row.delivery = delivery;
         self.link(registry, &message);
+
         self.record_event(registry, &message, Event::Delivered, 0);
         self.note_dwell(registry, &message, delivery);
         Receipt { id: message.handle.id, number: delivery }

@@ -17,10 +17,10 @@ impl Queues {
         for id in ids {
             let slot = self.message_rows.find(&id).expect("a message in flight has a row");
             let mut message = self.message_at(slot);
+
             self.unlink(registry, &message);
-            if let MessageState::InFlight { deadline, .. } =
-                &mut self.message_row(&mut message).state
-            {
+            let state = &mut self.message_row(&mut message).state;
+            if let MessageState::InFlight { deadline, .. } = state {
                 *deadline = *deadline + paused;
             }
             self.link(registry, &message);

@@ -22,10 +22,15 @@ impl From<&[Receipt]> for Receipts {
     fn from(all: &[Receipt]) -> Receipts {
         let Receipt { id: first, number } =
             all.first().copied().unwrap_or(Receipt { id: 0, number: 0 });
-        let consecutive =
-            u16::try_from(all.len()).map(|count| Receipts(Packed::InRow { first, number, count }));
-        let consecutive = consecutive.ok().filter(|it| it.iter().eq(all.iter().copied()));
-        consecutive.unwrap_or_else(|| Receipts(Packed::Listed(all.into())))
+
+        if let Ok(count) = u16::try_from(all.len()) {
+            let consecutive = Receipts(Packed::InRow { first, number, count });
+            if consecutive.iter().eq(all.iter().copied()) {
+                return consecutive;
+            }
+        }
+
+        Receipts(Packed::Listed(all.into()))
     }
 }
 
@@ -43,6 +48,7 @@ impl Receipts {
             Packed::InRow { count, .. } => usize::from(*count),
             Packed::Listed(all) => all.len(),
         };
+
         (0..count).map(|nth| match self.0 {
             // Use wrapping addition, because the ids can come from a client and may overflow.
             Packed::InRow { first, number, .. } => {

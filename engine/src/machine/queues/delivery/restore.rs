@@ -16,12 +16,14 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         assert!(!registry.has_waiters(), "no message is delivered again");
+
         let rows = self
             .message_rows
             .iter()
             .filter(|(_, it)| matches!(it.state, MessageState::InFlight { .. }));
         let mut in_flight: Vec<_> = rows.map(|(slot, _)| self.message_at(slot)).collect();
         in_flight.sort_unstable_by_key(|message| message.handle.id);
+
         for mut message in in_flight {
             self.unlink(registry, &message);
             self.requeue(registry, &mut message, 0);

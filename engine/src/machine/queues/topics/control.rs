@@ -102,9 +102,12 @@ impl<'a> Control<'a> {
 
     pub(in crate::machine) fn encode(&self) -> Vec<u8> {
         assert!(self.place > 0, "partition 0 sends nothing to itself");
+
+        // The first byte is the kind, which is filled in below.
         let mut out = alloc::vec![0];
         self.topic.write(&mut out);
         out.put_u32(self.place);
+
         out[0] = match self.verb {
             Verb::Reserve { attempt } => {
                 out.put_u64(attempt);
@@ -154,7 +157,10 @@ impl<'a> Control<'a> {
     /// Returns `None` if the bytes are not a valid control message.
     pub(in crate::machine) fn decode(bytes: &'a [u8]) -> Option<Control<'a>> {
         let from = &mut Reader::new(bytes);
-        let (kind, topic, place) = (from.u8().ok()?, <&[u8]>::read(from).ok()?, from.u32().ok()?);
+        let kind = from.u8().ok()?;
+        let topic = <&[u8]>::read(from).ok()?;
+        let place = from.u32().ok()?;
+
         let policy = |from: &mut Reader<'_>| {
             Policy::read(from).ok().filter(|it| it.is_valid() && place < it.partitions)
         };
@@ -181,6 +187,7 @@ impl<'a> Control<'a> {
             },
             _ => return None,
         };
+
         let is_named = name::is_valid(topic) && (1..partitions_named(topic)).contains(&place);
         (is_named && from.is_empty()).then_some(Control { topic, place, verb })
     }

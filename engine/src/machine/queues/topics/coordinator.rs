@@ -101,6 +101,8 @@ impl Queues {
         if before.is_none() {
             self.validate_partition()?;
         }
+
+        // New partitions must agree before the policy includes them.
         let added = before.map_or(1, |(_, partitions)| partitions)..policy.partitions;
         if !added.is_empty() {
             let subscriptions =
@@ -108,9 +110,13 @@ impl Queues {
             self.validate_subscription_partitions(subscriptions * added.len())?;
             self.poll_change(registry, topic, false, added)?;
         }
-        let (queue, version) = (self.queue(topic, SubQueue::Live), registry.issue());
-        let incarnation = before.map(|it| it.0).or(incarnation).unwrap_or(version);
+
+        let queue = self.queue(topic, SubQueue::Live);
+        let version = registry.issue();
+        let current = before.map(|(incarnation, _)| incarnation);
+        let incarnation = current.or(incarnation).unwrap_or(version);
         self.set_policy(registry, queue, PolicyId { incarnation, version, place: 0 }, policy);
+
         self.schedule_announcement(registry, queue);
         self.advance(registry, queue, context);
         Ok(version)
@@ -123,7 +129,8 @@ impl Queues {
         registry: &SessionRegistry,
         queue: u32,
     ) {
-        let (topic, policy) = (&self.queues[queue].name, self.queues[queue].policy());
+        let topic = &self.queues[queue].name;
+        let policy = self.queues[queue].policy();
         let announces = policy.partitions > 1 && !self.will_announce(topic);
         self.set_due(queue, if announces { registry.clock() } else { Elapsed::MAX });
     }
@@ -136,22 +143,25 @@ impl Queues {
     pub(in crate::machine::queues) fn delete_topic(
         &mut self,
         registry: &mut SessionRegistry,
-        it: &QueueConfigure<'_>,
+        request: &QueueConfigure<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        let Some((queue, topic)) = self.coordinator(it.name) else { return Ok(0) };
-        if topic.is_newer_than(it.version) {
+        let Some((queue, topic)) = self.coordinator(request.name) else { return Ok(0) };
+        if topic.is_newer_than(request.version) {
             return Ok(0);
         }
-        let others = 1..topic.policy.partitions.min(partitions_named(it.name));
+
+        let others = 1..topic.policy.partitions.min(partitions_named(request.name));
         if self.is_in_use(queue) {
-            if self.changes.get(it.name).is_some_and(|change| change.deletes) {
-                self.end_change(registry, it.name);
+            // Abort a pending deletion, so that the partitions that agreed accept messages again.
+            if self.changes.get(request.name).is_some_and(|change| change.deletes) {
+                self.end_change(registry, request.name);
             }
             return Err(Code::TopicInUse);
         }
+
         if !others.is_empty() {
-            self.poll_change(registry, it.name, true, others)?;
+            self.poll_change(registry, request.name, true, others)?;
         }
         self.delete(registry, queue, context)
     }
@@ -168,15 +178,27 @@ impl Queues {
         places: Range<u32>,
     ) -> Result<(), Code> {
         assert!(places.start > 0 && !places.is_empty(), "other partitions vote");
+
         let Some(change) = self.changes.get(topic) else {
             if self.changes.len() < TOPIC_CHANGES_MAX {
-                let (attempt, phase, due) = (registry.issue(), Phase::Unsent, registry.clock());
-                self.changes.insert(topic.into(), Change { attempt, deletes, places, phase, due });
+                let change = Change {
+                    attempt: registry.issue(),
+                    deletes,
+                    places,
+                    phase: Phase::Unsent,
+                    due: registry.clock(),
+                };
+                self.changes.insert(topic.into(), change);
             }
             return Err(Code::Busy);
         };
+
+        // A different change of this topic must end first.
+        if change.deletes != deletes || change.places != places {
+            return Err(Code::Busy);
+        }
+
         let result = match change.phase {
-            _ if (change.deletes, &change.places) != (deletes, &places) => return Err(Code::Busy),
             Phase::Voting { missing: 0 } => Ok(()),
             Phase::Refused(code) => Err(code),
             Phase::Unsent | Phase::Voting { .. } | Phase::Ended => return Err(Code::Busy),
@@ -187,7 +209,8 @@ impl Queues {
 
     fn end_change(&mut self, registry: &SessionRegistry, topic: &[u8]) {
         let change = self.changes.get_mut(topic).expect("the caller found it");
-        (change.phase, change.due) = (Phase::Ended, change.due.min(registry.clock()));
+        change.phase = Phase::Ended;
+        change.due = change.due.min(registry.clock());
     }
 
     /// True if a pending `Change` will announce the topic's policy to the partitions, in which case
@@ -210,6 +233,7 @@ impl Queues {
         {
             change.phase = refusal.map_or(Phase::Voting { missing: missing - 1 }, Phase::Refused);
             assert!(missing as usize <= change.places.len(), "each partition votes once");
+
             // Each vote extends the timeout, so that a change on a slow cluster is not aborted
             // while it makes progress.
             change.due = now + millis(TOPIC_CHANGE_MS_MAX);
@@ -240,6 +264,7 @@ impl Queues {
             // policy.
             return None;
         }
+
         let is_free = self.queues.find(topic).is_none_or(|queue| !self.is_taken(queue));
         if let Some((incarnation, theirs)) = orphan
             && (current.is_some() || is_free)
@@ -247,12 +272,14 @@ impl Queues {
             let partitions = theirs.partitions.min(partitions_named(topic));
             let policy = Policy { partitions, ..current.unwrap_or(theirs) };
             let policy = Policy { settled: policy.settled.min(partitions), ..policy };
-            if let Ok(_) | Err(Code::Busy) =
-                self.configure_topic(registry, topic, policy, Some(incarnation), context)
-            {
+
+            let configured =
+                self.configure_topic(registry, topic, policy, Some(incarnation), context);
+            if let Ok(_) | Err(Code::Busy) = configured {
                 return None;
             }
         }
+
         (!self.changes.contains_key(topic)).then_some(Verb::Release)
     }
 
@@ -282,10 +309,9 @@ impl Queues {
             self.drive_change(now, &topic, send);
             return true;
         }
-        let Some((_, &queue)) = self.due_partitions.first_key_value().filter(|(at, _)| at.0 <= now)
-        else {
-            return false;
-        };
+
+        let first = self.due_partitions.first_key_value();
+        let Some((_, &queue)) = first.filter(|((due, _), _)| *due <= now) else { return false };
         match self.partition(queue).place {
             0 => self.drive_coordinator(registry, queue, send, context),
             _ => self.inquire(now, queue, send),
@@ -296,14 +322,21 @@ impl Queues {
     fn drive_change(&mut self, now: Elapsed, topic: &[u8], send: &mut impl FnMut(Control<'_>)) {
         let change = self.changes.get_mut(topic).expect("the caller found it");
         assert!(change.due <= now, "no change is aborted early");
-        let (attempt, places) = (change.attempt, change.places.clone());
+        let attempt = change.attempt;
+        let places = change.places.clone();
+
         if change.phase == Phase::Unsent {
             change.phase = Phase::Voting { missing: places.end - places.start };
             change.due = now + millis(TOPIC_CHANGE_MS_MAX);
+
             let verb =
                 if change.deletes { Verb::Seal { attempt } } else { Verb::Reserve { attempt } };
-            return places.for_each(|place| send(Control { topic, place, verb }));
+            for place in places {
+                send(Control { topic, place, verb });
+            }
+            return;
         }
+
         self.changes.remove(topic);
         // Announce the result even if the change timed out, so that the partitions that voted
         // accept messages again.
@@ -317,19 +350,29 @@ impl Queues {
         send: &mut impl FnMut(Control<'_>),
         context: &mut ApplyContext<'_>,
     ) {
-        let (topic, it) = (self.queues[queue].name.clone(), self.partition(queue));
-        assert!(it.place == 0, "only partition 0 announces");
-        if !it.is_managed {
+        let topic = self.queues[queue].name.clone();
+        let partition = self.partition(queue);
+        assert!(partition.place == 0, "only partition 0 announces");
+
+        if !partition.is_managed {
             // Below feature level 14, clients copied the policy to the partitions, and may have
             // stopped halfway. Reissue the policy under a new version, so that it replaces
             // whichever copy each partition has.
-            let partitions = it.policy.partitions.min(partitions_named(&topic));
-            let policy =
-                Policy { partitions, settled: it.policy.settled.min(partitions), ..it.policy };
-            let id = PolicyId { incarnation: it.incarnation, version: registry.issue(), place: 0 };
+            let partitions = partition.policy.partitions.min(partitions_named(&topic));
+            let policy = Policy {
+                partitions,
+                settled: partition.policy.settled.min(partitions),
+                ..partition.policy
+            };
+            let id = PolicyId {
+                incarnation: partition.incarnation,
+                version: registry.issue(),
+                place: 0,
+            };
             self.set_policy(registry, queue, id, policy);
             self.advance(registry, queue, context);
         }
+
         self.set_due(queue, Elapsed::MAX);
         if !self.will_announce(&topic) {
             self.announce(&topic, 0, send);
@@ -342,6 +385,7 @@ impl Queues {
         let (queue, current) = self.coordinator(topic).unzip();
         let subscriptions = queue.map_or(0, |queue| self.queues[queue].subscriptions_version());
         let partitions = current.map_or(1, |it| it.policy.partitions.min(partitions_named(topic)));
+
         for place in 1..end.max(partitions) {
             let verb = match current.filter(|_| place < partitions) {
                 Some(&Partition { incarnation, version, policy, .. }) => {
@@ -360,10 +404,12 @@ impl Queues {
     /// version, and every other partition will ask whether it still belongs to its topic.
     pub(in crate::machine) fn reconcile_topics(&mut self, registry: &mut SessionRegistry) {
         self.changes.clear();
+
         for queue in 0..self.queues.slots() {
             let Some(row) = self.queues.get(queue).filter(|it| it.subscription().is_none()) else {
                 continue;
             };
+
             if let Some(place) = row.partition.as_ref().map(|it| it.place) {
                 if place == 0 {
                     self.partition_mut(queue).version = registry.issue();
@@ -371,6 +417,7 @@ impl Queues {
                 self.reconcile_subscriptions(registry, queue);
                 self.set_due(queue, Elapsed::ZERO);
             }
+
             self.set_held(queue, false);
             self.prune_queue(queue);
         }

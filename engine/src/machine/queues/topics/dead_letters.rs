@@ -24,11 +24,14 @@ impl DeadLetters {
         if reason.is_some_and(|it| it.event == Event::Expired) {
             self.expired = self.expired.checked_add_signed(by).expect("it was counted");
         }
+
         if !extras.keeps_group {
             return;
         }
         match self.groups.get_mut(&extras.group) {
-            Some(1) if by < 0 => drop(self.groups.remove(&extras.group)),
+            Some(1) if by < 0 => {
+                self.groups.remove(&extras.group);
+            }
             Some(count) => *count = count.wrapping_add_signed(by),
             None => {
                 assert!(by > 0, "a dead letter comes before it goes");
@@ -60,9 +63,9 @@ impl Queues {
     ) {
         let row = &self.queues[queue];
         if let Some(live) = row.side(SubQueue::Live).filter(|_| row.side == SubQueue::Dead) {
-            let it =
+            let partition =
                 self.queues.rows_mut()[live].partition.as_mut().expect("the queue is a partition");
-            it.dead.count(extras, by);
+            partition.dead.count(extras, by);
         }
     }
 }

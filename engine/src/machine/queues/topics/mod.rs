@@ -50,10 +50,7 @@ pub(super) struct Partition {
     pub(super) place: u32,
     pub(super) policy: Policy,
     pub(super) breaker: Breaker,
-    /// Tracks the routing keys that are still in this partition although the topic has grown and
-    /// the policy assigns them to another. The first value is the highest message id that may have
-    /// one of these keys. The second is the time by which all their deduplication ids have expired.
-    pub(super) unmigrated_keys: (u64, Elapsed),
+    pub(super) unmigrated_keys: UnmigratedKeys,
     /// The longest deduplication window that the partition has ever had, in milliseconds.
     pub(super) dedup_ms_max: u32,
     /// The deadline of the partition's armed timer. This and `is_halted` are derived state.
@@ -63,6 +60,16 @@ pub(super) struct Partition {
     /// Set if the partition belongs to a subscription. `incarnation`, `version` and `policy` are
     /// then the subscription's.
     pub(super) subscription: Option<Box<Subscriber>>,
+}
+
+/// Tracks the routing keys that are still in a partition although the topic has grown and the
+/// policy assigns them to another.
+#[derive(Clone, Copy)]
+pub(super) struct UnmigratedKeys {
+    /// The highest message id that may have one of these keys.
+    pub(super) upto: u64,
+    /// The time by which all their deduplication ids have expired.
+    pub(super) until: Elapsed,
 }
 
 /// Identifies a policy, and the partition that gets it.
@@ -87,7 +94,7 @@ impl Partition {
             place: id.place,
             policy,
             breaker: Breaker::CLOSED,
-            unmigrated_keys: (0, Elapsed::ZERO),
+            unmigrated_keys: UnmigratedKeys { upto: 0, until: Elapsed::ZERO },
             dedup_ms_max: 0,
             armed: Elapsed::MAX,
             is_halted: false,
@@ -145,25 +152,27 @@ impl Queues {
     pub(super) fn configure(
         &mut self,
         registry: &mut SessionRegistry,
-        it: &QueueConfigure<'_>,
+        request: &QueueConfigure<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
         if registry.level() < Level::TOPIC_INCARNATIONS {
-            return self.configure_uncoordinated(registry, it, context);
+            return self.configure_uncoordinated(registry, request, context);
         }
-        let found = self.queues.find(it.name);
+
+        let found = self.queues.find(request.name);
         let known = self.version(found);
         if found.is_some_and(|queue| self.queues[queue].subscription().is_some()) {
             return Err(Code::SubscriptionUnfit);
         }
-        match it.how {
-            PolicyAction::Adopt => self.await_policy(it),
-            PolicyAction::Delete if it.partition > 0 => self.await_deletion(it),
-            PolicyAction::Delete => self.delete_topic(registry, it, context),
+
+        match request.how {
+            PolicyAction::Adopt => self.await_policy(request),
+            PolicyAction::Delete if request.partition > 0 => self.await_deletion(request),
+            PolicyAction::Delete => self.delete_topic(registry, request, context),
             PolicyAction::Open if known > 0 => Ok(known),
             PolicyAction::Open | PolicyAction::Set => {
-                let policy = self.requested_policy(it, found)?;
-                self.configure_topic(registry, it.name, policy, None, context)
+                let policy = self.requested_policy(request, found)?;
+                self.configure_topic(registry, request.name, policy, None, context)
             }
         }
     }
@@ -172,23 +181,29 @@ impl Queues {
     /// `found` is that partition's slot, if it exists.
     pub(super) fn requested_policy(
         &self,
-        it: &QueueConfigure<'_>,
+        request: &QueueConfigure<'_>,
         found: Option<u32>,
     ) -> Result<Policy, Code> {
         let known = self.version(found);
-        let mut policy = match it.how {
+        let mut policy = match request.how {
             PolicyAction::Open => {
-                Some(self.quota(it.name)).filter(|it| it.creates).ok_or(Code::TopicUnknown)?.policy
+                let quota = self.quota(request.name);
+                if !quota.creates {
+                    return Err(Code::TopicUnknown);
+                }
+                quota.policy
             }
-            _ if it.version != known => return Err(Code::TopicChanged),
-            _ => decode_policy(it.policy)?,
+            _ if request.version != known => return Err(Code::TopicChanged),
+            _ => decode_policy(request.policy)?,
         };
+
         // Refuse the policy if the queue is a partition of another topic, or if the policy would
         // reduce the number of partitions.
         let before = found.and_then(|queue| self.queues[queue].partition.as_ref());
         if before.is_some_and(|was| was.place != 0 || was.policy.partitions > policy.partitions) {
             return Err(Code::PolicyUnfit);
         }
+
         // `settled` is the number of partitions over which all keys have already been spread. Cap
         // it at the current count, because no key can have moved yet to the partitions that this
         // policy adds.
@@ -232,17 +247,24 @@ impl Queues {
             let new = Partition::new(registry.issue(), id, policy);
             self.make_partition(queue, Partition { dedup_ms_max, ..new });
         }
+
         let is_managed = registry.level() >= Level::TOPIC_INCARNATIONS;
-        self.managed += usize::from(is_managed && !self.partition(queue).is_managed);
-        let it = self.partition_mut(queue);
-        assert!(it.version <= id.version, "versions rise");
-        assert!(it.place == id.place, "a partition keeps its place");
-        (it.incarnation, it.version) = (id.incarnation, id.version);
-        (it.is_managed, it.policy) = (is_managed, policy);
-        it.dedup_ms_max = it.dedup_ms_max.max(policy.dedup_ms);
-        if policy.breaker_percent == 0 {
-            it.breaker = Breaker::CLOSED;
+        if is_managed && !self.partition(queue).is_managed {
+            self.managed += 1;
         }
+
+        let partition = self.partition_mut(queue);
+        assert!(partition.version <= id.version, "versions rise");
+        assert!(partition.place == id.place, "a partition keeps its place");
+        partition.incarnation = id.incarnation;
+        partition.version = id.version;
+        partition.is_managed = is_managed;
+        partition.policy = policy;
+        partition.dedup_ms_max = partition.dedup_ms_max.max(policy.dedup_ms);
+        if policy.breaker_percent == 0 {
+            partition.breaker = Breaker::CLOSED;
+        }
+
         if has_rows && policy.partitions != before.partitions {
             self.note_unmigrated_key(registry, queue);
         }
@@ -252,13 +274,15 @@ impl Queues {
         let name = self.queues[queue].name.clone();
         let sub_queues =
             [queue, self.queue(&name, SubQueue::Dead), self.queue(&name, SubQueue::Kept)];
-        sub_queues
-            .into_iter()
-            .for_each(|side| self.queues.rows_mut()[side].sub_queues = Some(sub_queues));
+        for side in sub_queues {
+            self.queues.rows_mut()[side].sub_queues = Some(sub_queues);
+        }
+
         self.managed += usize::from(partition.is_managed);
         if partition.due != Elapsed::MAX {
             self.due_partitions.insert((partition.due, partition.number), queue);
         }
+
         self.save_queue(queue);
         let before = self.queues.row_mut(queue).partition.replace(Box::new(partition));
         assert!(before.is_none(), "it was a plain queue");
@@ -267,8 +291,10 @@ impl Queues {
 
     /// Sets the time at which a partition next sends control messages.
     pub(super) fn set_due(&mut self, queue: u32, due: Elapsed) {
-        let it = self.partition_mut(queue);
-        let (before, number) = (core::mem::replace(&mut it.due, due), it.number);
+        let partition = self.partition_mut(queue);
+        let before = core::mem::replace(&mut partition.due, due);
+        let number = partition.number;
+
         let listed = self.due_partitions.remove(&(before, number));
         assert!(listed == (before != Elapsed::MAX).then_some(queue), "what is due is listed");
         if due != Elapsed::MAX {
@@ -287,16 +313,19 @@ impl Queues {
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
+
         if registry.level() >= Level::TOPIC_INCARNATIONS {
             self.void_memos(registry, queue);
         }
         self.end_subscribers(registry, queue);
         self.set_due(queue, Elapsed::MAX);
+
         let was = self.queues.row_mut(queue).partition.take().expect("the queue is a partition");
         registry.disarm(was.armed, was.number);
         self.halted -= u64::from(was.is_halted);
         self.managed -= usize::from(was.is_managed);
         self.partitions -= 1;
+
         for side in sub_queues {
             self.queues.rows_mut()[side].sub_queues = None;
             self.advance(registry, side, context);
@@ -316,14 +345,18 @@ impl Queues {
     /// The reason, if any, for which a queue has stopped delivering.
     #[inline]
     pub(super) fn halt(&self, row: &Queue) -> Halt {
-        match (&row.partition, row.side(SubQueue::Dead)) {
-            (Some(it), _) if it.policy.paused => Halt::Paused,
-            (Some(it), _) if it.subscription.as_ref().is_some_and(|it| !it.delivers()) => {
-                Halt::Paused
-            }
-            (Some(it), _) if it.breaker.is_open => Halt::Breaker,
-            (Some(it), Some(dead)) if is_full(&self.queues[dead], it) => Halt::DeadFull,
-            _ => Halt::No,
+        let Some(partition) = &row.partition else { return Halt::No };
+        let subscription = partition.subscription.as_ref();
+        let is_dead_full = |dead: u32| is_full(&self.queues[dead], partition);
+
+        if partition.policy.paused || subscription.is_some_and(|it| !it.delivers()) {
+            Halt::Paused
+        } else if partition.breaker.is_open {
+            Halt::Breaker
+        } else if row.side(SubQueue::Dead).is_some_and(is_dead_full) {
+            Halt::DeadFull
+        } else {
+            Halt::No
         }
     }
 
@@ -338,19 +371,23 @@ impl Queues {
         if self.queues[queue].policy().breaker_percent == 0 {
             return false;
         }
-        let (now, Partition { breaker, policy, .. }) =
-            (registry.clock(), self.partition_mut(queue));
+
+        let now = registry.clock();
+        let Partition { breaker, policy, .. } = self.partition_mut(queue);
         if breaker.is_open {
             return true;
         }
+
         if breaker.until <= now {
             *breaker = Breaker { until: now + millis(policy.breaker_window_ms), ..Breaker::CLOSED };
         }
         breaker.ended += 1;
         breaker.failed += failed;
         assert!(breaker.failed <= breaker.ended, "a delivery fails once");
+
         if failed > 0 && breaker.trips(policy) {
-            (breaker.is_open, breaker.until) = (true, now + millis(policy.breaker_pause_ms));
+            breaker.is_open = true;
+            breaker.until = now + millis(policy.breaker_pause_ms);
         }
         breaker.is_open
     }
@@ -377,36 +414,45 @@ impl Queues {
     /// Updates a partition's timer and halted flag after a change.
     pub(super) fn refresh_partition(&mut self, registry: &mut SessionRegistry, queue: u32) {
         let row = &self.queues[queue];
-        let (due, is_halted) = (
-            self.partition_deadline(row),
-            matches!(self.halt(row), Halt::Breaker | Halt::DeadFull),
-        );
-        let it = self.queues.rows_mut()[queue].partition.as_mut().expect("it is a partition");
-        self.halted = self.halted + u64::from(is_halted) - u64::from(it.is_halted);
-        it.is_halted = is_halted;
-        if it.armed != due {
-            registry.disarm(core::mem::replace(&mut it.armed, due), it.number);
-            registry.arm(due, it.number, Timer::Queue(QueueTimer::Partition, queue));
+        let due = self.partition_deadline(row);
+        let is_halted = matches!(self.halt(row), Halt::Breaker | Halt::DeadFull);
+
+        let partition =
+            self.queues.rows_mut()[queue].partition.as_mut().expect("it is a partition");
+        self.halted += u64::from(is_halted);
+        self.halted -= u64::from(partition.is_halted);
+        partition.is_halted = is_halted;
+
+        if partition.armed != due {
+            registry.disarm(partition.armed, partition.number);
+            partition.armed = due;
+            registry.arm(due, partition.number, Timer::Queue(QueueTimer::Partition, queue));
         }
     }
 
     /// Handles a partition's timer: closes its circuit breaker if due, and drops some expired
     /// retained messages.
     pub(super) fn partition_due(&mut self, registry: &mut SessionRegistry, queue: u32) -> u32 {
-        let (now, it) = (registry.clock(), self.partition_mut(queue));
-        assert!(core::mem::replace(&mut it.armed, Elapsed::MAX) <= now, "it is due");
-        if it.breaker.is_open && it.breaker.until <= now {
-            it.breaker = Breaker::CLOSED;
+        let now = registry.clock();
+        let partition = self.partition_mut(queue);
+        assert!(partition.armed <= now, "it is due");
+        partition.armed = Elapsed::MAX;
+
+        if partition.breaker.is_open && partition.breaker.until <= now {
+            partition.breaker = Breaker::CLOSED;
         }
+
         for _ in 0..RETAINED_EXPIRED_STEP_MAX {
             let over =
                 self.oldest_retained(&self.queues[queue]).filter(|(.., until)| *until <= now);
             let Some((retained, id, _)) = over else { break };
+
             let message = self.message(retained, id);
             self.unlink(registry, &message);
             self.discard(&message);
             self.record_event(registry, &message, Event::Expired, 0);
         }
+
         if self.queues[queue].subscription().is_some_and(|it| it.work_due <= now) {
             self.subscription_due(registry, queue);
         }
@@ -430,8 +476,9 @@ impl Queues {
     /// Records that the partition's current messages and deduplication ids may have keys that the
     /// policy assigns to another partition.
     fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: u32) {
-        let it = self.partition_mut(queue);
-        it.unmigrated_keys = (registry.issued(), registry.clock() + millis(it.dedup_ms_max));
+        let partition = self.partition_mut(queue);
+        let until = registry.clock() + millis(partition.dedup_ms_max);
+        partition.unmigrated_keys = UnmigratedKeys { upto: registry.issued(), until };
     }
 }
 
@@ -444,13 +491,17 @@ impl Queues {
     /// True if the partition or one of its subscriptions may still have a key that the policy
     /// assigns to another partition.
     pub(super) fn has_unmigrated_keys(&self, row: &Queue, now: Elapsed) -> bool {
-        let Some(it) = &row.partition else { return false };
-        let ((upto, until), Policy { partitions, settled, .. }) = (it.unmigrated_keys, it.policy);
+        let Some(partition) = &row.partition else { return false };
+        let UnmigratedKeys { upto, until } = partition.unmigrated_keys;
+        let Policy { partitions, settled, .. } = partition.policy;
+
         let has_messages = |row: &Queue| {
-            let has_dead = |own: &Partition| own.dead.has_unmigrated_keys(it.place, partitions);
+            let has_dead =
+                |own: &Partition| own.dead.has_unmigrated_keys(partition.place, partitions);
             row.backlog.first().is_some_and(|first| first.id <= upto)
                 || (settled < partitions && row.partition.as_deref().is_some_and(has_dead))
         };
+
         (now < until && row.memory > 0)
             || has_messages(row)
             || row.subscriptions().iter().any(|queue| has_messages(&self.queues[*queue]))
@@ -460,7 +511,8 @@ impl Queues {
 /// True if the dead letters have reached `dead_max`, the limit that halts delivery. If the
 /// partition `is_managed`, messages that were dead-lettered because their TTL expired do not count,
 /// as they do not indicate failing consumers.
-fn is_full(dead: &Queue, it: &Partition) -> bool {
-    let failed = dead.counts.messages() - if it.is_managed { it.dead.expired } else { 0 };
-    failed >= it.policy.dead_max
+fn is_full(dead: &Queue, partition: &Partition) -> bool {
+    let expired = if partition.is_managed { partition.dead.expired } else { 0 };
+    let failed = dead.counts.messages() - expired;
+    failed >= partition.policy.dead_max
 }

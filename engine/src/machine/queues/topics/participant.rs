@@ -9,8 +9,8 @@
 //! topic is gone, or has too few partitions to include it. So such a partition keeps asking the
 //! coordinator whether it belongs to the topic, until it receives a policy or is removed.
 
-use super::PolicyId;
 use super::control::{Control, Verb};
+use super::{Partition, PolicyId};
 use crate::limits::{ORPHAN_INQUIRY_MS, TOPIC_INQUIRY_MS};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
@@ -30,13 +30,17 @@ impl Queues {
         buffer: &'a mut Vec<u8>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Control<'a>> {
-        let (Control { topic, place, verb }, name) = (message, &message.partition());
+        let Control { topic, place, verb } = message;
+        let name = &message.partition();
+
         let reply = match verb {
             Verb::Reserve { attempt } => {
-                Some(Verb::Vote { attempt, refusal: self.reserve(name, place).err() })
+                let refusal = self.reserve(name, place).err();
+                Some(Verb::Vote { attempt, refusal })
             }
             Verb::Seal { attempt } => {
-                Some(Verb::Vote { attempt, refusal: self.seal(name, place).err() })
+                let refusal = self.seal(name, place).err();
+                Some(Verb::Vote { attempt, refusal })
             }
             Verb::Adopt { incarnation, version, policy, subscriptions } => {
                 let id = PolicyId { incarnation, version, place };
@@ -68,6 +72,7 @@ impl Queues {
                 self.on_inquiry(registry, topic, place, orphan, context)
             }
         };
+
         reply.map(|verb| Control { topic, place, verb })
     }
 
@@ -75,11 +80,10 @@ impl Queues {
     /// Returns `None` for any other queue.
     fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
         assert!(place > 0, "partition 0 is the coordinator");
-        let is_it = |queue: &u32| {
-            let it = self.queues[*queue].partition.as_ref();
-            it.is_some_and(|it| it.place == place && it.subscription.is_none())
-        };
-        self.queues.find(name).filter(is_it)
+
+        let queue = self.queues.find(name)?;
+        let partition = self.queues[queue].partition.as_ref()?;
+        (partition.place == place && partition.subscription.is_none()).then_some(queue)
     }
 
     /// True if this queue's name is unavailable for a new partition: the queue is already a
@@ -96,6 +100,7 @@ impl Queues {
             }
             self.validate_partition()?;
         }
+
         let queue = self.queue(name, SubQueue::Live);
         self.set_held(queue, true);
         Ok(())
@@ -106,6 +111,7 @@ impl Queues {
         if self.is_in_use(queue) {
             return Err(Code::TopicInUse);
         }
+
         // Block new messages, because a partition that has agreed to its deletion must stay empty.
         self.set_held(queue, true);
         Ok(())
@@ -124,11 +130,13 @@ impl Queues {
         context: &mut ApplyContext<'_>,
     ) {
         assert!((1..policy.partitions).contains(&id.place), "the policy has this partition");
+
         let queue = self.queue(name, SubQueue::Live);
         let before = self.queues[queue].partition.as_ref();
         if before.is_some_and(|it| it.place != id.place) {
             return;
         }
+
         // Skip the coordinator's policy if the partition already has a newer one, which a client
         // may have set while this shard was below feature level 14. The coordinator will send the
         // newer policy too.
@@ -137,10 +145,12 @@ impl Queues {
                 self.void_memos(registry, queue);
                 self.end_subscribers(registry, queue);
             }
+
             self.set_policy(registry, queue, id, policy);
             self.set_due(queue, Elapsed::MAX);
             self.expect_subscriptions(registry, queue, subscriptions);
         }
+
         self.set_held(queue, false);
         self.advance(registry, queue, context);
     }
@@ -154,11 +164,16 @@ impl Queues {
     ) {
         let Some(queue) = self.queues.find(name) else { return };
         self.set_held(queue, false);
+
         if self.participant(name, place).is_none() {
             self.prune_queue(queue);
-        } else if self.delete(registry, queue, context).is_err() {
-            // An orphaned partition that still has messages keeps them, and asks the coordinator
-            // again later.
+            return;
+        }
+
+        // An orphaned partition that still has messages keeps them, and asks the coordinator again
+        // later.
+        let deleted = self.delete(registry, queue, context);
+        if deleted.is_err() {
             self.set_due(queue, registry.clock() + millis(ORPHAN_INQUIRY_MS));
         }
     }
@@ -171,20 +186,24 @@ impl Queues {
         queue: u32,
         send: &mut impl FnMut(Control<'_>),
     ) {
-        let (it, is_empty) = (self.partition(queue), !self.is_in_use(queue));
-        assert!(it.place > 0 && it.due <= now, "another partition than the first is due");
+        let &Partition { incarnation, place, policy, due, .. } = self.partition(queue);
+        let is_empty = !self.is_in_use(queue);
+        assert!(place > 0 && due <= now, "another partition than the first is due");
+
         let verb = match self.queues[queue].changes_missing_after() {
-            Some(after) => Verb::Fetch { incarnation: it.incarnation, after },
-            None => Verb::Inquire { incarnation: it.incarnation, is_empty, policy: it.policy },
+            Some(after) => Verb::Fetch { incarnation, after },
+            None => Verb::Inquire { incarnation, is_empty, policy },
         };
+
         let name = &self.queues[queue].name;
-        let topic = partition::topic(name, it.place);
+        let topic = partition::topic(name, place);
+
         // The topic's name is derived from the partition's name. That can fail, because below
         // feature level 14 a client could turn a queue of any name into a partition. There is then
         // no coordinator to ask, so stop inquiring.
         let has_topic = (1..name.len()).contains(&topic.len());
         if has_topic {
-            send(Control { topic, place: it.place, verb });
+            send(Control { topic, place, verb });
         }
         self.set_due(queue, if has_topic { now + millis(TOPIC_INQUIRY_MS) } else { Elapsed::MAX });
     }
@@ -197,16 +216,17 @@ impl Queues {
     /// with `PolicyUnfit` if the queue is partition 0 or has a different index.
     pub(in crate::machine::queues) fn await_policy(
         &self,
-        it: &QueueConfigure<'_>,
+        request: &QueueConfigure<'_>,
     ) -> Result<u64, Code> {
-        let Some(row) = self.queues.find(it.name).map(|queue| &self.queues[queue]) else {
+        let Some(row) = self.queues.find(request.name).map(|queue| &self.queues[queue]) else {
             return Ok(0);
         };
+
         match &row.partition {
-            Some(found) if found.place != it.partition || found.place == 0 => {
+            Some(found) if found.place != request.partition || found.place == 0 => {
                 Err(Code::PolicyUnfit)
             }
-            Some(found) if found.version >= it.version => Ok(found.version),
+            Some(found) if found.version >= request.version => Ok(found.version),
             None if !row.is_held => Ok(0),
             _ => Err(Code::Busy),
         }
@@ -218,10 +238,10 @@ impl Queues {
     /// partition 0.
     pub(in crate::machine::queues) fn await_deletion(
         &self,
-        it: &QueueConfigure<'_>,
+        request: &QueueConfigure<'_>,
     ) -> Result<u64, Code> {
-        match self.participant(it.name, it.partition) {
-            Some(queue) if self.partition(queue).is_newer_than(it.version) => Ok(0),
+        match self.participant(request.name, request.partition) {
+            Some(queue) if self.partition(queue).is_newer_than(request.version) => Ok(0),
             Some(queue) if self.queues[queue].is_held => Err(Code::Busy),
             Some(queue) if self.is_in_use(queue) => Err(Code::TopicInUse),
             _ => Ok(0),

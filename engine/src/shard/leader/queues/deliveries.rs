@@ -55,9 +55,9 @@ impl Deliveries {
 
     /// Answers all waiting requests. Called when the replica loses leadership.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) {
-        self.cold
-            .iter()
-            .for_each(|cold| step.responder().error(cold.caller, Code::Unavailable, hint));
+        for cold in &self.cold {
+            step.responder().error(cold.caller, Code::Unavailable, hint);
+        }
     }
 
     /// Replies with queue messages. The reply is delayed if their bodies must be loaded from disk,
@@ -79,7 +79,9 @@ impl Deliveries {
         {
             return step.responder().delivery(caller, &label, body.payload);
         }
-        if self.deliver(cx, step, caller, &wanted) == Served::Deferred {
+
+        let served = self.deliver(cx, step, caller, &wanted);
+        if served == Served::Deferred {
             let caller = step.shared.conns.timings.on_deferred(step.now, caller);
             cx.base.deferred.put(Item::Messages { caller, wanted }, &mut step.shared.conns);
         }
@@ -94,12 +96,15 @@ impl Deliveries {
         caller: Caller,
         wanted: &Wanted,
     ) -> Served {
-        let (mut rows, mut pages) = (core::mem::take(&mut step.shared.scratch), Vec::new());
+        let mut rows = core::mem::take(&mut step.shared.scratch);
         rows.clear();
+        let mut pages = Vec::new();
         cx.replica.take_page_updates();
         let cursor = write_messages(cx.replica, step.now, wanted, &mut rows, &mut pages);
         assert!(pages.len() <= ANSWER_PAGES_MAX, "an answer has few pages");
-        let (mut responder, mut served) = (step.responder(), Served::Yes);
+
+        let mut responder = step.responder();
+        let mut served = Served::Yes;
         match (cursor, wanted) {
             // All pages are loaded, yet one lacks a body that the state refers to. The body must
             // have been removed by log entries that this replica has not applied. A newer leader
@@ -109,12 +114,11 @@ impl Deliveries {
             }
             (None, _) => {
                 assert!(!pages.is_empty(), "a missing body lies in some page");
-                let (wanted, until) = (wanted.clone(), step.now + millis(PAGE_WAIT_MS_MAX));
                 self.cold.push_back(ColdAnswer {
                     caller: step.shared.conns.timings.on_deferred(step.now, caller),
-                    wanted,
+                    wanted: wanted.clone(),
                     pages: core::mem::take(&mut pages),
-                    until,
+                    until: step.now + millis(PAGE_WAIT_MS_MAX),
                 });
                 cx.replica.pages.wake();
             }
@@ -129,8 +133,11 @@ impl Deliveries {
                 .reply(caller, QueueRows::KIND, |b| QueueRows { cursor, rows: &rows }.encode(b)),
         }
         step.shared.scratch = rows;
+
         if let Some((&last, earlier)) = pages.split_last() {
-            earlier.iter().for_each(|page| cx.replica.need_page(step, *page));
+            for page in earlier {
+                cx.replica.need_page(step, *page);
+            }
             cx.replica.need_page_and_next(step, last);
         }
         served
@@ -139,15 +146,16 @@ impl Deliveries {
     /// Sends the replies whose message bodies are now in memory, and starts loading the body pages
     /// of the next replies. Returns the pages to keep in memory.
     pub fn serve_cold(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> Vec<u64> {
-        let (mut pinned, mut at) = (Vec::new(), 0);
+        let mut pinned = Vec::new();
+        let mut at = 0;
         while at < COLD_CHECKED_MAX
             && let Some(cold) = self.cold.get(at)
         {
             let bodies = cx.replica.state.machine().bodies();
-            let is_ready = cold
-                .pages
-                .iter()
-                .all(|page| cx.replica.pages.get(*page).is_some() || bodies.is_spent(*page));
+            let pages = &cx.replica.pages;
+            let is_ready =
+                cold.pages.iter().all(|page| pages.get(*page).is_some() || bodies.is_spent(*page));
+
             if is_ready || cold.until <= step.now {
                 let ColdAnswer { caller, wanted, .. } = self.cold.remove(at).expect("it is there");
                 match is_ready {
@@ -156,16 +164,20 @@ impl Deliveries {
                 }
                 continue;
             }
-            if pinned.len() < ANSWER_PAGES_MAX
-                && !cold.pages.iter().any(|page| cx.replica.pages.lacks(*page))
-            {
+
+            // Pin the pages of the oldest replies, except those of a reply that needs a page that
+            // this replica lacks.
+            if pinned.len() < ANSWER_PAGES_MAX && !cold.pages.iter().any(|it| pages.lacks(*it)) {
                 pinned.extend(&cold.pages);
                 pinned.sort_unstable();
                 pinned.dedup();
             }
             at += 1;
         }
-        pinned.iter().for_each(|page| cx.replica.need_page(step, *page));
+
+        for page in &pinned {
+            cx.replica.need_page(step, *page);
+        }
         pinned
     }
 }
@@ -182,29 +194,44 @@ fn write_messages(
     rows: &mut Vec<u8>,
     pages: &mut Vec<u64>,
 ) -> Option<u64> {
-    let (machine, mut is_whole, mut cursor) = (replica.state.machine(), true, 0);
-    let write = |MessageView { label, body }| {
+    let machine = replica.state.machine();
+    let mut is_whole = true;
+    let mut write = |MessageView { label, body }| {
         if let Err(at) = body
             && !pages.contains(&at.page())
         {
             pages.push(at.page());
         }
-        match body.map_or_else(|at| replica.pages.get(at.page())?.body(at.place()), Some) {
+
+        // After a missing body, the remaining messages only add their pages.
+        let body = body.map_or_else(|at| replica.pages.get(at.page())?.body(at.place()), Some);
+        match body {
             Some(body) if is_whole => Envelope { label, body }.write(rows),
             _ => is_whole = false,
         }
     };
+
+    let mut cursor = 0;
     match wanted {
-        Wanted::Popped(delivery) => machine.delivery(*delivery).into_iter().for_each(write),
+        Wanted::Popped(delivery) => {
+            if let Some(view) = machine.delivery(*delivery) {
+                write(view);
+            }
+        }
         Wanted::Received(all) => {
-            all.iter().filter_map(|it| machine.delivery((it.id, it.number))).for_each(write)
+            for view in all.iter().filter_map(|it| machine.delivery((it.id, it.number))) {
+                write(view);
+            }
         }
         Wanted::Peeked(body) => {
             let peek = QueuePeek::decode(body).expect("the request was validated on arrival");
             let (views, next) = machine.peek(&peek, replica.raft.clock(now));
-            views.into_iter().for_each(write);
+            for view in views {
+                write(view);
+            }
             cursor = next;
         }
     }
+
     is_whole.then_some(cursor)
 }

@@ -52,13 +52,12 @@ pub struct Inquiry {
 
 impl Inquiry {
     fn new(page: u64) -> Inquiry {
-        let (missing, cursor) = Default::default();
         Inquiry {
             page,
-            missing,
+            missing: BTreeMap::new(),
             ask_at: Time::ZERO,
             has_more: false,
-            cursor,
+            cursor: LossCursor::default(),
             proposed: Index::ZERO,
         }
     }
@@ -86,6 +85,7 @@ impl Inquiry {
         let page = replica.pages.first_unreadable().filter(|_| may_give_up_pages(replica))?;
         assert!(replica.pages.get(page).is_none(), "a page that is in memory is not lacking");
         let mut inquiry = before.filter(|it| it.page == page).unwrap_or_else(|| Inquiry::new(page));
+
         let members = replica.raft.configuration().members().iter().map(|member| member.node);
         let others = members.filter(|node| *node != replica.node);
         if inquiry.ask_at <= step.now {
@@ -96,8 +96,12 @@ impl Inquiry {
                 wire::frame(step.effects.peers.to(to.0), &header, |b| ask.encode(b));
             }
         }
+
         let is_due = inquiry.proposed <= replica.applied && inquiry.is_unanimous(others, step.now);
-        inquiry.has_more = is_due && inquiry.remove_lost(cx, step);
+        inquiry.has_more = false;
+        if is_due {
+            inquiry.has_more = inquiry.remove_lost(cx, step);
+        }
         Some(inquiry)
     }
 
@@ -107,18 +111,26 @@ impl Inquiry {
     fn remove_lost(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) -> bool {
         assert!(self.proposed <= cx.replica.applied, "the last removal is applied");
         assert!(cx.replica.pages.is_unreadable(self.page), "a readable page is never given up");
-        let (machine, page, mut cursor) = (cx.replica.state.machine(), self.page, self.cursor);
+
+        let machine = cx.replica.state.machine();
+        let page = self.page;
         if machine.bodies().usage(page).is_none() {
             return false;
         }
-        if let Some(loss) = machine.find_lost(page, &mut cursor) {
-            let Some(index) = cx.propose_own(step, kind::PAGE_LOST, &loss.encode()) else {
-                return false;
-            };
+
+        // The cursor is stored only afterwards, so that a refused removal is found again.
+        let mut cursor = self.cursor;
+        let loss = machine.find_lost(page, &mut cursor);
+        if let Some(loss) = loss {
+            let proposed = cx.propose_own(step, kind::PAGE_LOST, &loss.encode());
+            let Some(index) = proposed else { return false };
             self.proposed = index;
-            let (group, messages) = (cx.replica.group, Box::new(loss.messages()));
+
+            let group = cx.replica.group;
+            let messages = Box::new(loss.messages());
             step.effects.notes.push(Note::MessagesLost { group, page, messages });
         }
+
         self.cursor = cursor;
         true
     }

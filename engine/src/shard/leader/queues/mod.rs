@@ -46,9 +46,10 @@ impl Queues {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
-        if let Request::Queue(QueueRequest::QueueSchedule(it)) = request {
-            return schedules::refuses_schedule(replica, step, proposal.caller, it);
+        if let Request::Queue(QueueRequest::QueueSchedule(schedule)) = request {
+            return schedules::refuses_schedule(replica, step, proposal.caller, schedule);
         }
+
         let refuses = may_push(proposal, request)
             && replica.is_backlogged(step.shared.queue_share.pages_bytes);
         if refuses {
@@ -67,8 +68,10 @@ impl Queues {
         {
             pinned.insert(at, page);
         }
+
         cx.replica.maintain_pages(step, &pinned);
         cx.replica.pages.is_used |= !self.deliveries.is_empty();
+
         self.inquiry = Inquiry::advance(self.inquiry.take(), cx, step);
     }
 
@@ -93,6 +96,7 @@ pub fn may_push(proposal: &Proposal<'_>, request: &Request<'_>) -> bool {
         Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
         _ => proposal.kind,
     };
+
     matches!(
         kind,
         QueuePush::KIND

@@ -70,9 +70,12 @@ impl QueueDuties {
 
     /// Warns of queues that are halted or nearly full.
     fn warn_of_queues(&mut self, replica: &Replica, step: &mut Step<'_>) {
-        let (machine, group) = (replica.state.machine(), replica.group);
-        let ((rows, room), bodies, partitions) =
-            (machine.queue_room(), machine.bodies_bytes(), machine.queues_halted());
+        let machine = replica.state.machine();
+        let group = replica.group;
+        let (rows, room) = machine.queue_room();
+        let bodies = machine.bodies_bytes();
+        let partitions = machine.queues_halted();
+
         // True if a budget is nearly used up. The threshold is low enough that the warning comes
         // before pushes are refused.
         let is_short =
@@ -81,6 +84,7 @@ impl QueueDuties {
             step.effects.notes.push(note);
             self.warn_at = step.now + WARN_EVERY;
         };
+
         if is_short(rows, room.rows_bytes) {
             warn(Note::QueuesFull { group, bytes: rows });
         }
@@ -101,9 +105,11 @@ impl QueueDuties {
         entries: &mut Vec<(Kind, Vec<u8>)>,
     ) {
         self.needed_page = None;
-        let (machine, pages) = (replica.state.machine(), &replica.pages);
+        let machine = replica.state.machine();
+        let pages = &replica.pages;
         let steps =
             machine.backfill_steps(self.last_backfill, |at| pages.get(at.page())?.body(at.place()));
+
         for (turn, next) in steps.take(BACKFILLS_AT_ONCE_MAX) {
             self.last_backfill = turn;
             match next {
@@ -111,6 +117,7 @@ impl QueueDuties {
                 Err(page) => self.needed_page = self.needed_page.or(Some(page)),
             }
         }
+
         if let Some(page) = self.needed_page {
             replica.take_page_updates();
             replica.need_page(step, page);
@@ -123,13 +130,19 @@ impl QueueDuties {
         if cx.replica.state.level() < Level::TOPICS {
             return;
         }
+
         if step.now >= self.warn_at {
             self.warn_of_queues(cx.replica, step);
         }
-        let (machine, mut entries) = (cx.replica.state.machine(), Vec::new());
+
+        let machine = cx.replica.state.machine();
+        let mut entries = Vec::new();
         if let Some(room) = budget_to_propose(machine, step.shared.queue_share) {
             entries.push((kind::QUEUE_ROOM, room.encode()));
         }
+
+        // The schedules are ordered by their next ticks, so the first that is not due ends the
+        // loop.
         for (number, schedule) in machine.next_ticks().take(FIRINGS_AT_ONCE_MAX) {
             let now_ms = step.shared.unix_ms(step.now);
             let Some(now_ms) = now_ms.filter(|now_ms| schedule.next_ms <= *now_ms) else {
@@ -141,10 +154,16 @@ impl QueueDuties {
             };
             entries.push((kind::SCHEDULE_FIRE, fire(number, &schedule, now_ms).encode()));
         }
+
         self.advance_backfills(cx.replica, step, &mut entries);
+
         for (kind, payload) in entries {
-            match cx.propose_own(step, kind, &payload) {
-                Some(index) => (self.proposed, self.wake_at) = (index, step.now),
+            let proposed = cx.propose_own(step, kind, &payload);
+            match proposed {
+                Some(index) => {
+                    self.proposed = index;
+                    self.wake_at = step.now;
+                }
                 None => self.wake_at = self.wake_at.min(step.now + RETRY),
             }
         }
@@ -162,15 +181,17 @@ pub fn refuses_schedule(
     replica: &Replica,
     step: &mut Step<'_>,
     caller: Caller,
-    it: &QueueSchedule<'_>,
+    schedule: &QueueSchedule<'_>,
 ) -> bool {
-    let ticks_at =
-        |level| Ticks::read(it.when, it.zone, level).and_then(|it| it.after(0)).is_some();
+    let ticks_at = |level| {
+        Ticks::read(schedule.when, schedule.zone, level).and_then(|it| it.after(0)).is_some()
+    };
     let level = replica.state.level();
-    if it.when.is_empty() || ticks_at(level) {
+    if schedule.when.is_empty() || ticks_at(level) {
         return false;
     }
-    if ticks_at(Level::PAGE_SALVAGE) && cron::read_zone(it.zone, level).is_some() {
+
+    if ticks_at(Level::PAGE_SALVAGE) && cron::read_zone(schedule.zone, level).is_some() {
         replica.refuse_above(step, caller, Level::PAGE_SALVAGE);
     } else {
         step.responder().error(caller, Code::BadSchedule, Hint::NONE);
@@ -187,16 +208,15 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
         .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
     let bodies_bytes =
         if machine.level() >= Level::BACKLOG_BUDGETS { share.disk_bytes } else { u64::MAX };
+
     let matters = |used: u64, new: u64, old: u64| {
         !machine.has_grant() && new != old && used > new.min(old) / 16
     };
+    let bodies_used = || machine.bodies_bytes() + VALUE_BYTES_MAX as u64;
     let is_due = page_bytes != current.page_bytes
         || matters(rows, share.rows_bytes, current.rows_bytes)
-        || matters(
-            machine.bodies_bytes() + VALUE_BYTES_MAX as u64,
-            bodies_bytes,
-            current.bodies_bytes,
-        );
+        || matters(bodies_used(), bodies_bytes, current.bodies_bytes);
+
     // Do not change the budget during a split. With more shards, each gets a smaller share. But
     // this shard may still store the messages that move to the other shard, and they would count
     // against that smaller budget.
@@ -208,12 +228,16 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
 fn fire(number: u64, schedule: &Schedule<'_>, now_ms: u64) -> ScheduleTick {
     let tick_ms = schedule.next_ms;
     assert!(tick_ms <= now_ms, "no tick is proposed early");
+
+    // `from_ms` is the time after which the next tick lies. Continuing from `now_ms` passes over
+    // all missed ticks.
     let is_missed = now_ms - tick_ms > TICK_LATE_MS_MAX;
     let (pushes, from_ms) = match schedule.missed {
         _ if tick_ms == 0 => (false, now_ms),
         Missed::Skip | Missed::Once if is_missed => (schedule.missed == Missed::Once, now_ms),
         _ => (true, tick_ms),
     };
+
     let ticks = Ticks::read(schedule.when, schedule.zone, Level::NEWEST);
     let next_ms = ticks.and_then(|ticks| ticks.after(from_ms));
     ScheduleTick { schedule: number, tick_ms, next_ms: next_ms.unwrap_or(u64::MAX), pushes }

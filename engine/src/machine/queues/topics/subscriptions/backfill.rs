@@ -17,7 +17,7 @@
 //! entry:  partition's name | its number u64 | from u64 | next u64 | ( id u64 | selected u8 | group )...
 //! ```
 
-use super::MESSAGES_PER_STEP;
+use super::{MESSAGES_PER_STEP, Subscriber};
 use crate::machine::ApplyContext;
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
@@ -92,10 +92,20 @@ impl Queues {
     ) -> Option<Backfill> {
         let [live, retained] = [SubQueue::Live, SubQueue::Kept]
             .map(|side| self.queues[self.side_of(topic, side)].counts.messages());
+
         let mark = registry.issued();
         registry.skip_to(mark + retained + live);
-        let (source, next, last) = (Some(SubQueue::Live), mark + retained + 1, registry.issued());
-        (last > mark).then_some(Backfill { source, from: 0, next, mark, last })
+        let last = registry.issued();
+
+        // The live messages are copied first, but the lower ids are left for the retained ones.
+        let next = mark + retained + 1;
+        (last > mark).then_some(Backfill {
+            source: Some(SubQueue::Live),
+            from: 0,
+            next,
+            mark,
+            last,
+        })
     }
 
     fn side_of(&self, topic: u32, side: SubQueue) -> u32 {
@@ -109,20 +119,25 @@ impl Queues {
     /// Copies the next few messages, if the subscription is copying any.
     pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: u32) {
         for _ in 0..MESSAGES_PER_STEP {
-            let it = self.subscriber(queue);
-            let Some(Backfill { source: Some(side), from, mark, .. }) = it.backfill else { return };
-            let source = self.side_of(it.topic, side);
+            let &Subscriber { topic, backfill, .. } = self.subscriber(queue);
+            let Some(Backfill { source: Some(side), from, mark, .. }) = backfill else { return };
+
+            let source = self.side_of(topic, side);
             let next = self.queues[source].backlog.from(from).next().filter(|it| it.id <= mark);
             let Some(handle) = next else {
-                let it = self.backfill_mut(queue);
-                (it.source, it.from) = ((side == SubQueue::Live).then_some(SubQueue::Kept), 0);
-                it.next = mark + 1;
+                // The retained messages follow the live ones, and then sorting begins.
+                let backfill = self.backfill_mut(queue);
+                backfill.source = (side == SubQueue::Live).then_some(SubQueue::Kept);
+                backfill.from = 0;
+                backfill.next = mark + 1;
                 continue;
             };
+
             if self.validate_memory(Some(queue)).is_err() {
                 self.subscriber_mut(queue).work_due = registry.clock() + millis(NO_ROOM_RETRY_MS);
                 return;
             }
+
             self.copy(registry, &self.message_of(source, handle), queue);
             self.backfill_mut(queue).from = handle.id + 1;
         }
@@ -136,42 +151,57 @@ impl Queues {
         registry: &mut SessionRegistry,
         message: &QueueMessage,
     ) {
-        let (topic, id) = (message.queue, message.handle.id);
-        let lacks =
-            |it: Backfill| it.source == Some(SubQueue::Live) && (it.from..=it.mark).contains(&id);
+        let topic = message.queue;
+        let id = message.handle.id;
+        let lacks = |backfill: Backfill| {
+            backfill.source == Some(SubQueue::Live) && (backfill.from..=backfill.mark).contains(&id)
+        };
+
         let all = self.backfills.range((topic, 0)..=(topic, u64::MAX)).map(|(_, queue)| *queue);
         let lacking: Vec<_> =
             all.filter(|queue| self.subscriber(*queue).backfill.is_some_and(lacks)).collect();
-        lacking.into_iter().for_each(|queue| self.copy(registry, message, queue));
+        for queue in lacking {
+            self.copy(registry, message, queue);
+        }
     }
 
     /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and
     /// any delay of its send.
     fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: u32) {
-        let it = self.backfill_mut(queue);
-        let id = it.next;
-        assert!(id <= it.last, "each copy has a reserved id");
-        it.next += 1;
+        let backfill = self.backfill_mut(queue);
+        let id = backfill.next;
+        assert!(id <= backfill.last, "each copy has a reserved id");
+        backfill.next += 1;
+
         let handle = MessageHandle { id, pushed: registry.clock(), group: NIL, ..original.handle };
         let is_new = original.message_row.is_none_or(|it| self.message_rows[it].delivery == 0);
         let state = self.state(original);
-        let mut extras = self.extras(original).map_or_else(MessageExtras::default, |it| {
-            let (tag, inline) = (it.tag.clone(), it.inline.clone());
-            MessageExtras { expires: it.expires, tag, inline, ..MessageExtras::default() }
-        });
+        let mut extras =
+            self.extras(original).map_or_else(MessageExtras::default, |extras| MessageExtras {
+                expires: extras.expires,
+                tag: extras.tag.clone(),
+                inline: extras.inline.clone(),
+                ..MessageExtras::default()
+            });
         let ttl_ms = self.queues[queue].policy().ttl_ms;
+
         self.omit_from_snapshot((queue, id));
-        let (mut message, mut ready_at) = (self.insert(queue, handle), registry.expiry_clock());
+        let mut message = self.insert(queue, handle);
+
+        // A delay after a delivery was a consumer's, and does not apply to the copy.
+        let mut ready_at = registry.expiry_clock();
         if let MessageState::Delayed { deadline, .. } = state
             && is_new
         {
             self.message_row(&mut message).state = self.delayed(queue, deadline);
             ready_at = deadline;
         }
+
         extras.expires = extras.expires.or(expires(ready_at, ttl_ms));
         if extras.expires.is_some() || !extras.tag.is_empty() || handle.body == BodyAt::INLINE {
             self.message_row(&mut message).extras = Some(Box::new(extras));
         }
+
         if handle.body != BodyAt::INLINE {
             self.bodies.hold(handle.body, handle.bytes());
         }
@@ -214,14 +244,20 @@ impl Queues {
         backfill: Backfill,
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
     ) -> Result<Vec<u8>, u64> {
-        let (row, mut rows, mut next) = (&self.queues[queue], Vec::new(), u64::MAX);
+        let row = &self.queues[queue];
         let copies = row.backlog.from(backfill.from).take_while(|it| it.id <= backfill.last);
+
+        let mut rows = Vec::new();
+        let mut next = u64::MAX;
         for (nth, MessageHandle { id, body: at, .. }) in copies.enumerate() {
             let body = match at {
                 BodyAt::INLINE => Some(Draft::of(&[]).body(id)),
                 _ if at.page() == self.bodies.open_page() => self.bodies.open.body(at.place()),
                 _ => sealed(at),
             };
+
+            // The entry ends when it is full, or at a body that is not in memory. If that is the
+            // first body, the caller must load its page.
             let Some(body) = body.filter(|_| nth < SORTED_MAX) else {
                 if nth == 0 {
                     return Err(at.page());
@@ -229,14 +265,17 @@ impl Queues {
                 next = id;
                 break;
             };
+
+            let is_selected = Headers::new(body.headers).satisfy(&self.subscriber(queue).filter);
             id.write(&mut rows);
-            Headers::new(body.headers).satisfy(&self.subscriber(queue).filter).write(&mut rows);
+            is_selected.write(&mut rows);
             body.group.write(&mut rows);
         }
+
         let mut out = (&row.name[..]).to_bytes();
-        [self.partition(queue).number, backfill.from, next]
-            .iter()
-            .for_each(|it| it.write(&mut out));
+        self.partition(queue).number.write(&mut out);
+        backfill.from.write(&mut out);
+        next.write(&mut out);
         out.extend(rows);
         Ok(out)
     }
@@ -250,6 +289,7 @@ impl Queues {
     ) {
         let mut from = Reader::new(payload);
         let Some((queue, next)) = self.read_backfill_head(&mut from) else { return };
+
         let mut row =
             || Ok::<_, WireError>((from.u64()?, bool::read(&mut from)?, Row::read(&mut from)?));
         while let Ok((id, is_selected, group)) = row() {
@@ -257,7 +297,9 @@ impl Queues {
                 self.sort_copy(registry, self.message_of(queue, handle), is_selected, group);
             }
         }
+
         self.backfill_mut(queue).from = next;
+        // `u64::MAX` marks the last entry, after which the partition delivers.
         if next == u64::MAX {
             self.backfills.remove(&(self.subscriber(queue).topic, self.partition(queue).number));
             self.subscriber_mut(queue).backfill = None;
@@ -269,10 +311,13 @@ impl Queues {
     /// the entry is the next one.
     fn read_backfill_head(&self, from: &mut Reader<'_>) -> Option<(u32, u64)> {
         let queue = self.queues.find(<&[u8]>::read(from).ok()?)?;
-        let it = self.queues[queue].subscription()?.backfill.filter(|it| !it.is_copying())?;
-        let is_next =
-            (from.u64().ok()?, from.u64().ok()?) == (self.partition(queue).number, it.from);
-        Some((queue, from.u64().ok().filter(|_| is_next)?))
+        let backfill = self.queues[queue].subscription()?.backfill.filter(|it| !it.is_copying())?;
+
+        let number = from.u64().ok()?;
+        let first = from.u64().ok()?;
+        let next = from.u64().ok()?;
+        let is_next = number == self.partition(queue).number && first == backfill.from;
+        is_next.then_some((queue, next))
     }
 
     fn sort_copy(
@@ -286,11 +331,13 @@ impl Queues {
         if !is_selected {
             return self.discard(&message);
         }
+
         if (1..=LABEL_BYTES_MAX).contains(&name.len()) {
             // Like a redriven message, the copy does not bring back a group that has moved to
             // another partition.
             let topic = self.topic_of(message.queue);
             let joins = !self.is_unmigrated_key(topic, name) || self.must_keep_group(topic, name);
+
             let group = self.group(registry, message.queue, name);
             self.group_state(group).is_detached = !joins;
             self.set_group(&mut message, group);
@@ -298,6 +345,7 @@ impl Queues {
                 self.note_key(registry, topic, name);
             }
         }
+
         self.link(registry, &message);
         self.record_event(registry, &message, Event::Pushed, 0);
     }

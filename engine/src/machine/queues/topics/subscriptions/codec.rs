@@ -21,21 +21,29 @@ use wire::queues::{SubQueue, partition};
 
 pub(in crate::machine::queues) fn put_subscribers(out: &mut Vec<u8>, all: Option<&Subscribers>) {
     out.put_u8(all.is_some().into());
-    if let Some(it) = all {
-        out.put_u8(it.has_default.into());
-        [it.version, it.cursor, it.announced].into_iter().for_each(|it| out.put_u64(it));
+    if let Some(all) = all {
+        out.put_u8(all.has_default.into());
+        out.put_u64(all.version);
+        out.put_u64(all.cursor);
+        out.put_u64(all.announced);
     }
 }
 
-pub(in crate::machine::queues) fn put_subscriber(out: &mut Vec<u8>, it: &Subscriber) {
-    out.put_u32(it.position);
-    out.extend([it.has_ended(), it.from_retained, it.drops_oldest, it.is_temporary].map(u8::from));
-    put_bytes(out, it.owner.as_ref().map_or(&[], |owner| owner));
-    put_bytes(out, &it.filter);
-    out.put_u64(it.work_due.0);
-    if let Some(Backfill { source, from, next, mark, last }) = it.backfill {
+pub(in crate::machine::queues) fn put_subscriber(out: &mut Vec<u8>, subscriber: &Subscriber) {
+    out.put_u32(subscriber.position);
+    out.put_u8(subscriber.has_ended().into());
+    out.put_u8(subscriber.from_retained.into());
+    out.put_u8(subscriber.drops_oldest.into());
+    out.put_u8(subscriber.is_temporary.into());
+    put_bytes(out, subscriber.owner.as_ref().map_or(&[], |owner| owner));
+    put_bytes(out, &subscriber.filter);
+    out.put_u64(subscriber.work_due.0);
+
+    if let Some(Backfill { source, from, next, mark, last }) = subscriber.backfill {
         out.put_u8(source.map_or(u8::MAX, SubQueue::number));
-        [from, next, mark, last].into_iter().for_each(|it| out.put_u64(it));
+        for number in [from, next, mark, last] {
+            out.put_u64(number);
+        }
     }
 }
 
@@ -45,10 +53,13 @@ impl Queues {
         topic: u32,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
-        if from.row()? {
-            let it = self.subscribers_mut(topic);
-            (it.has_default, it.version) = (from.row()?, from.u64()?);
-            (it.cursor, it.announced) = (from.u64()?, from.u64()?);
+        let has_subscribers: bool = from.row()?;
+        if has_subscribers {
+            let subscribers = self.subscribers_mut(topic);
+            subscribers.has_default = from.row()?;
+            subscribers.version = from.u64()?;
+            subscribers.cursor = from.u64()?;
+            subscribers.announced = from.u64()?;
         }
         Ok(())
     }
@@ -58,13 +69,18 @@ impl Queues {
         queue: u32,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
-        let (mut it, has_ended): (_, bool) = (Subscriber::new(from.u32()?), from.row()?);
-        (it.from_retained, it.drops_oldest, it.is_temporary) =
-            (from.row()?, from.row()?, from.row()?);
-        (it.owner, it.filter) = (from.bytes()?.try_into().ok(), from.bytes()?.into());
-        it.work_due = from.time()?;
+        let position = from.u32()?;
+        let has_ended: bool = from.row()?;
+        let mut subscriber = Subscriber::new(position);
+        subscriber.from_retained = from.row()?;
+        subscriber.drops_oldest = from.row()?;
+        subscriber.is_temporary = from.row()?;
+        subscriber.owner = from.bytes()?.try_into().ok();
+        subscriber.filter = from.bytes()?.into();
+        subscriber.work_due = from.time()?;
+
         if from.left() > 0 {
-            it.backfill = Some(Backfill {
+            subscriber.backfill = Some(Backfill {
                 source: SubQueue::from_number(from.u8()?),
                 from: from.u64()?,
                 next: from.u64()?,
@@ -72,13 +88,17 @@ impl Queues {
                 last: from.u64()?,
             });
         }
+
         let address = Address::parse(&self.queues[queue].name).ok_or(Corrupt::Malformed)?;
-        let (topic, position) = (partition::name(address.topic, address.partition), it.position);
-        self.partition_mut(queue).subscription = Some(Box::new(it));
+        let topic = partition::name(address.topic, address.partition);
+        self.partition_mut(queue).subscription = Some(Box::new(subscriber));
+
         if !has_ended {
             // The topic's own row may come later in the snapshot.
             let topic = self.queue(&topic, SubQueue::Live);
-            self.find_position(topic, position).err().ok_or(Corrupt::Malformed)?;
+            if self.find_position(topic, position).is_ok() {
+                return Err(Corrupt::Malformed);
+            }
             self.attach(topic, queue);
         }
         Ok(())

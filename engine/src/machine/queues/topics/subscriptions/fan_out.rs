@@ -64,14 +64,16 @@ impl Queues {
         if self.is_batch {
             return Ok(());
         }
+
         if pushed.copies > FAN_OUT_MAX {
             return Err(Code::SendTooWide.into());
         }
         if row.is_held || row.subscriptions_version() == 0 {
             return Err(Code::Busy.into());
         }
+
         // Filters are evaluated only if some limit has no room for all messages.
-        self.validate_loads(topic, |_| *pushed).or_else(|_| {
+        if self.validate_loads(topic, |_| *pushed).is_err() {
             let mut loads = alloc::vec![before; 1 + row.subscriptions().len()];
             for draft in drafts {
                 let headers = Headers::new(draft.headers);
@@ -81,8 +83,9 @@ impl Queues {
                     }
                 }
             }
-            self.validate_loads(topic, |nth| loads[nth])
-        })?;
+            self.validate_loads(topic, |nth| loads[nth])?;
+        }
+
         self.validate_share(topic, pushed.bytes)
     }
 
@@ -93,28 +96,31 @@ impl Queues {
         if let Some(at) = self.queues[topic].quota {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
             let all = || self.with_subscriptions(topic).enumerate();
-            let loads = || all().filter(|it| !self.is_temporary(it.1)).map(|it| load(it.0));
+            let counted = || all().filter(|&(_, queue)| !self.is_temporary(queue));
+            let loads = || counted().map(|(nth, _)| load(nth));
             let count: u64 = loads().map(|it| it.count as u64).sum();
             let size: u64 = loads().map(|it| it.bytes).sum();
+
             if count > 0
                 && (messages + count > quota.messages_max || bytes + size > quota.bytes_max)
             {
                 return Err(self.when_full(topic, Code::NamespaceFull).into());
             }
         }
+
         for (nth, queue) in self.with_subscriptions(topic).enumerate() {
-            let (row, Pushed { count, bytes, .. }) = (&self.queues[queue], load(nth));
+            let row = &self.queues[queue];
+            let Pushed { count, bytes, .. } = load(nth);
             if count == 0 || row.drops_oldest() {
                 continue;
             }
+
             let has_bytes = self.sum_sub_queues(Some(queue), |side| side.counts.bytes);
             let (messages_max, bytes_max) = self.capacity(queue);
             if row.counts.messages() + count as u64 > messages_max || has_bytes + bytes > bytes_max
             {
-                return Err(Refusal {
-                    code: self.when_full(queue, Code::QueueFull),
-                    full: Some(queue),
-                });
+                let code = self.when_full(queue, Code::QueueFull);
+                return Err(Refusal { code, full: Some(queue) });
             }
         }
         Ok(())
@@ -139,30 +145,37 @@ impl Queues {
     /// shard's disk and memory. A refusal names the subscription that uses the most.
     fn validate_share(&self, topic: u32, bytes: u64) -> Result<(), Refusal> {
         let sizes = |size: fn(&Queue) -> u64| {
-            self.with_subscriptions(topic).map(move |it| (self.sum_sub_queues(Some(it), size), it))
+            let all = self.with_subscriptions(topic);
+            all.map(move |queue| (self.sum_sub_queues(Some(queue), size), queue))
         };
         let refuse = |code, size| {
-            let (_, largest) = sizes(size).max_by_key(|it| it.0).expect("the topic is one of them");
+            let largest = sizes(size).max_by_key(|&(used, _)| used);
+            let (_, largest) = largest.expect("the topic is one of them");
             Err(Refusal { code: self.when_full(largest, code), full: Some(largest) })
         };
+
         // The shard's totals are compared first, because they need no visit to each subscription.
-        let (stored, disk): (u64, fn(&Queue) -> u64) = (self.bodies_bytes(), |it| it.counts.bytes);
+        let stored = self.bodies_bytes();
+        let disk: fn(&Queue) -> u64 = |it| it.counts.bytes;
         let free = self.room.bodies_bytes.saturating_sub(stored + bytes);
         if stored / QUEUE_SHARE_OF_FREE >= free
-            && sizes(disk).any(|it| it.0 / QUEUE_SHARE_OF_FREE >= free)
+            && sizes(disk).any(|(used, _)| used / QUEUE_SHARE_OF_FREE >= free)
         {
             return refuse(Code::QueueDisk, disk);
         }
+
         if self.shortage.has(Shortage::DATA) {
             let is_disk = self.shortage.has(Shortage::DISK);
             let code = if is_disk { Code::QueueDisk } else { Code::QueueMemory };
             return Err(self.when_full(topic, code).into());
         }
+
         let free = self.room.rows_bytes.saturating_sub(self.memory);
-        if self.memory / QUEUE_SHARE_OF_FREE >= free
-            && sizes(|it| it.memory).map(|it| it.0).sum::<u64>() / QUEUE_SHARE_OF_FREE >= free
+        let memory: fn(&Queue) -> u64 = |it| it.memory;
+        let topic_memory = || sizes(memory).map(|(used, _)| used).sum::<u64>();
+        if self.memory / QUEUE_SHARE_OF_FREE >= free && topic_memory() / QUEUE_SHARE_OF_FREE >= free
         {
-            return refuse(Code::QueueMemory, |it| it.memory);
+            return refuse(Code::QueueMemory, memory);
         }
         Ok(())
     }
@@ -179,7 +192,9 @@ impl Queues {
         refusal: Refusal,
     ) -> Result<Outcome, Code> {
         let code = self.note_refusal(registry, refusal);
-        let row = &self.queues[refusal.full.filter(|_| code != Code::Busy).ok_or(code)?];
+        let full = refusal.full.filter(|_| code != Code::Busy).ok_or(code)?;
+
+        let row = &self.queues[full];
         let name = row.subscription().map_or(subscription::DEFAULT, |_| row.address().subscription);
         Ok(registry.refused_for(code, Detail::Subscription(name.to_vec().into())))
     }
@@ -193,6 +208,7 @@ impl Queues {
         refusal: Refusal,
     ) -> Code {
         let Some(queue) = refusal.full else { return refusal.code };
+
         let row = &self.queues[queue];
         if row.drops_oldest() && row.waiting() > 0 {
             let most = (row.waiting() as usize).div_ceil(CROWDING_DROPS_ONE_IN);
@@ -200,6 +216,7 @@ impl Queues {
             self.update_unserved(registry, queue);
             return Code::Busy;
         }
+
         match row.subscription() {
             Some(_) => self.subscriber_mut(queue).refused += 1,
             None => self.subscribers_mut(queue).refused += 1,
@@ -219,6 +236,7 @@ impl Queues {
         let selecting =
             self.with_subscriptions(topic).filter(|it| self.queues[*it].selects(&headers));
         let mut conflicts = selecting.map(|queue| self.conflicting_message(queue, draft));
+
         let first = conflicts.next()??;
         (draft.unique != Unique::Replace && conflicts.all(|it| it.is_some())).then_some(first)
     }
@@ -233,7 +251,10 @@ impl Queues {
         id: u64,
         draft: &Draft<'_>,
     ) {
-        let (headers, body) = (Headers::new(draft.headers), draft.body(id));
+        let headers = Headers::new(draft.headers);
+        let body = draft.body(id);
+
+        // The first copy stores the body, and each later one adds a reference to it.
         let mut stored: Option<BodyAt> = None;
         let mut store = |queues: &mut Queues| match stored {
             Some(at) => {
@@ -242,29 +263,37 @@ impl Queues {
             }
             None => *stored.insert(queues.bodies.put(&body, queues.room.page_bytes)),
         };
+
         if self.queues[topic].retains_sends() {
             let retained = self.queues[topic].side(SubQueue::Kept).expect("it is a partition");
-            let (body, packed) = (store(self), MessageHandle::pack(body.bytes(), draft.priority));
+            let packed = MessageHandle::pack(body.bytes(), draft.priority);
+            let body = store(self);
             let handle = MessageHandle { id, body, pushed: registry.clock(), group: NIL, packed };
             let message = self.insert(retained, handle);
             self.link(registry, &message);
             self.record_event(registry, &message, Event::Pushed, 0);
         }
+
         if !self.queues[topic].has_default() {
             // The topic counts its pushes, although it gets no copy.
             self.queues.rows_mut()[topic].totals.pushed += 1;
         }
+
+        // The topic's own partition comes first, and then its named subscriptions.
         for nth in 0..=self.queues[topic].subscriptions().len() {
             let queue =
                 nth.checked_sub(1).map_or(topic, |at| self.queues[topic].subscriptions()[at]);
             if !self.queues[queue].selects(&headers) {
                 continue;
             }
+
             let replaced = self.conflicting_message(queue, draft);
             if replaced.is_some() && draft.unique != Unique::Replace {
                 continue;
             }
-            let (id, body) = (if queue == topic { id } else { registry.issue() }, store(self));
+
+            let id = if queue == topic { id } else { registry.issue() };
+            let body = store(self);
             self.enqueue_stored(registry, queue, id, body, draft);
             if let Some(replaced) = replaced {
                 self.remove(registry, &self.message(queue, replaced));
@@ -301,6 +330,7 @@ impl Queues {
             if self.queues[queue].is_awaited() {
                 self.advance(registry, queue, context);
             }
+
             if self.has_excess(queue) {
                 // A later write of a batch may acknowledge a message that would be dropped, so a
                 // batch leaves it to the timer.
@@ -316,10 +346,12 @@ impl Queues {
     #[inline]
     pub(super) fn has_excess(&self, queue: u32) -> bool {
         let row = &self.queues[queue];
-        row.drops_oldest() && {
-            let (messages_max, bytes_max) = self.capacity(queue);
-            row.waiting() > messages_max || (row.counts.bytes > bytes_max && row.waiting() > 0)
+        if !row.drops_oldest() {
+            return false;
         }
+
+        let (messages_max, bytes_max) = self.capacity(queue);
+        row.waiting() > messages_max || (row.counts.bytes > bytes_max && row.waiting() > 0)
     }
 
     /// Drops up to `most` of a subscription's oldest messages, as long as `must` holds. To bound
@@ -331,22 +363,26 @@ impl Queues {
         most: usize,
         must: fn(&Queues, u32) -> bool,
     ) {
-        let (mut from, mut dropped, mut spared) = (0, 0, 0);
+        let mut from = 0;
+        let mut dropped = 0;
+        let mut spared = 0;
         while dropped < most && must(self, queue) {
             let Some(handle) = self.queues[queue].backlog.from(from).next() else { break };
             let message = self.message_of(queue, handle);
             from = handle.id + 1;
-            if matches!(self.state(&message), MessageState::InFlight { .. })
-                && spared < MESSAGES_SCANNED_MAX
-            {
+
+            let is_in_flight = matches!(self.state(&message), MessageState::InFlight { .. });
+            if is_in_flight && spared < MESSAGES_SCANNED_MAX {
                 spared += 1;
                 continue;
             }
+
             self.unlink(registry, &message);
             self.discard(&message);
             self.record_event(registry, &message, Event::Expired, 0);
             dropped += 1;
         }
+
         self.subscriber_mut(queue).dropped += dropped as u64;
     }
 }

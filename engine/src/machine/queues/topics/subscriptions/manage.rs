@@ -28,43 +28,54 @@ impl Queues {
         if request.how == SubscriptionAction::Await {
             return self.await_change(address, request.version);
         }
+
         let settings = Subscription::only(request.subscription).ok();
         let settings = settings.filter(|it| it.is_valid() && address.partition == 0);
         let settings = settings.ok_or(Code::SubscriptionUnfit)?;
+
         let (topic, coordinator) = self.coordinator(address.topic).ok_or(Code::TopicUnknown)?;
         if !coordinator.is_managed {
             return Err(Code::Busy);
         }
+
         let deletes = request.how == SubscriptionAction::Delete;
         if address.subscription == subscription::DEFAULT {
             return self.set_default(registry, topic, !deletes, &settings);
         }
+
         let found = self.queues.find(request.name).filter(|it| self.topic_of(*it) == topic);
         let owner = settings.is_temporary.then(|| registry.session_id(session).0);
+
         // A deletion without the session flag needed the permission to manage, so it may end
         // another session's subscription.
-        if found.is_some_and(|it| self.subscriber(it).owner != owner)
-            && !(deletes && owner.is_none())
-        {
+        let has_other_owner = found.is_some_and(|queue| self.subscriber(queue).owner != owner);
+        let is_managers_deletion = deletes && owner.is_none();
+        if has_other_owner && !is_managers_deletion {
             return Err(Code::SubscriptionOwned);
         }
+
         if deletes {
             self.end_subscription(registry, found.ok_or(Code::SubscriptionUnknown)?);
             return Ok(self.note_change(registry, topic));
         }
+
         if request.version != self.version(found) {
             return Err(Code::TopicChanged);
         }
         let (position, incarnation) = match found {
-            Some(it) => (self.subscriber(it).position, Some(self.partition(it).incarnation)),
+            Some(queue) => {
+                (self.subscriber(queue).position, Some(self.partition(queue).incarnation))
+            }
             None => (self.validate_creation(topic, request.name, owner)?, None),
         };
-        let (version, name) = (self.note_change(registry, topic), address.subscription);
+
+        let version = self.note_change(registry, topic);
         let incarnation = incarnation.unwrap_or(version);
-        let it = &Definition { position, incarnation, version, name, settings };
+        let name = address.subscription;
+        let definition = &Definition { position, incarnation, version, name, settings };
         match found {
-            Some(queue) => self.update_subscription(registry, queue, it, context),
-            None => self.create_subscription(registry, topic, it, owner, context),
+            Some(queue) => self.update_subscription(registry, queue, definition, context),
+            None => self.create_subscription(registry, topic, definition, owner, context),
         }
         Ok(version)
     }
@@ -79,17 +90,21 @@ impl Queues {
     ) -> Result<u32, Code> {
         match self.queues.find(name) {
             // The messages of a deleted subscription with this name are still being removed.
-            Some(it) if self.queues[it].subscription().is_some() => return Err(Code::Busy),
-            Some(it) if self.is_taken(it) => return Err(Code::SubscriptionUnfit),
+            Some(queue) if self.queues[queue].subscription().is_some() => return Err(Code::Busy),
+            Some(queue) if self.is_taken(queue) => return Err(Code::SubscriptionUnfit),
             _ => {}
         }
+
         let all = self.queues[topic].subscriptions();
         let owned = owner.map_or(0, |it| self.temporary.range((it, 0)..=(it, u64::MAX)).count());
         if all.len() >= SUBSCRIPTIONS_MAX || owned >= SESSION_SUBSCRIPTIONS_MAX {
             return Err(Code::SubscriptionsFull);
         }
         self.validate_subscription_partitions(self.partition(topic).policy.partitions as usize)?;
-        let taken = (0..).zip(all).take_while(|(at, it)| self.subscriber(**it).position == *at);
+
+        // The list is ordered by position, so the first gap is the lowest free position.
+        let taken =
+            (0..).zip(all).take_while(|(at, queue)| self.subscriber(**queue).position == *at);
         Ok(taken.count() as u32)
     }
 
@@ -119,6 +134,7 @@ impl Queues {
         if self.queues[topic].has_default() == exists {
             return Ok(self.queues[topic].subscriptions_version());
         }
+
         self.subscribers_mut(topic).has_default = exists;
         Ok(self.note_change(registry, topic))
     }
@@ -126,8 +142,12 @@ impl Queues {
     /// Gives a change of the coordinator's subscriptions a version, and announces it to the other
     /// partitions.
     fn note_change(&mut self, registry: &mut SessionRegistry, topic: u32) -> u64 {
-        let (version, it) = (registry.issue(), self.subscribers_mut(topic));
-        (it.version, it.cursor, it.announced) = (version, version, version);
+        let version = registry.issue();
+        let subscribers = self.subscribers_mut(topic);
+        subscribers.version = version;
+        subscribers.cursor = version;
+        subscribers.announced = version;
+
         self.schedule_announcement(registry, topic);
         version
     }
@@ -138,7 +158,9 @@ impl Queues {
     fn await_change(&self, address: Address<'_>, version: u64) -> Result<u64, Code> {
         let topic = self.queues.find(&partition::name(address.topic, address.partition));
         let is_behind = topic.map(|it| &self.queues[it]).is_some_and(|row| match &row.partition {
-            Some(it) => !it.is_newer_than(version) && row.subscriptions_version() < version,
+            Some(partition) => {
+                !partition.is_newer_than(version) && row.subscriptions_version() < version
+            }
             None => row.is_held,
         });
         if is_behind { Err(Code::Busy) } else { Ok(version) }
@@ -169,11 +191,13 @@ impl Queues {
         if self.queues[topic].subscribers.is_none() {
             return;
         }
+
         if self.partition(topic).place > 0 {
-            let it = self.subscribers_mut(topic);
-            it.announced = it.version;
+            let subscribers = self.subscribers_mut(topic);
+            subscribers.announced = subscribers.version;
             return;
         }
+
         for queue in self.queues[topic].subscriptions().to_vec() {
             self.partition_mut(queue).version = registry.issue();
         }

@@ -205,11 +205,12 @@ impl Queues {
     }
 
     fn definition(&self, queue: u32) -> Definition<'_> {
-        let (it, &Partition { incarnation, version, policy, .. }) =
-            (self.subscriber(queue), self.partition(queue));
-        let &Subscriber { position, from_retained, drops_oldest, is_temporary, .. } = it;
-        let settings =
-            Subscription { policy, from_retained, drops_oldest, is_temporary, filter: &it.filter };
+        let subscriber = self.subscriber(queue);
+        let &Subscriber { position, from_retained, drops_oldest, is_temporary, .. } = subscriber;
+        let &Partition { incarnation, version, policy, .. } = self.partition(queue);
+
+        let filter = &subscriber.filter;
+        let settings = Subscription { policy, from_retained, drops_oldest, is_temporary, filter };
         let name = self.queues[queue].address().subscription;
         Definition { position, incarnation, version, name, settings }
     }
@@ -227,16 +228,22 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         topic: u32,
-        it: &Definition<'_>,
+        definition: &Definition<'_>,
         owner: Option<[u8; 16]>,
         context: &mut ApplyContext<'_>,
     ) {
-        let queue = self.queue(&self.name_beside(topic, it.name), SubQueue::Live);
+        let queue = self.queue(&self.name_beside(topic, definition.name), SubQueue::Live);
         let place = self.partition(topic).place;
-        let id = PolicyId { incarnation: it.incarnation, version: it.version, place };
-        let Subscription { policy, from_retained, is_temporary, .. } = it.settings;
-        let subscriber =
-            Subscriber { from_retained, is_temporary, owner, ..Subscriber::new(it.position) };
+        let id =
+            PolicyId { incarnation: definition.incarnation, version: definition.version, place };
+
+        let Subscription { policy, from_retained, is_temporary, .. } = definition.settings;
+        let subscriber = Subscriber {
+            from_retained,
+            is_temporary,
+            owner,
+            ..Subscriber::new(definition.position)
+        };
         let partition = Partition {
             is_managed: true,
             due: Elapsed::MAX,
@@ -244,11 +251,12 @@ impl Queues {
             ..Partition::new(registry.issue(), id, policy)
         };
         self.make_partition(queue, partition);
+
         if from_retained {
             self.subscriber_mut(queue).backfill = self.reserve_backfill(registry, topic);
         }
         self.attach(topic, queue);
-        self.update_subscription(registry, queue, it, context);
+        self.update_subscription(registry, queue, definition, context);
     }
 
     /// Gives a subscription's partition the settings that can change.
@@ -256,15 +264,18 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         queue: u32,
-        it: &Definition<'_>,
+        definition: &Definition<'_>,
         context: &mut ApplyContext<'_>,
     ) {
         let place = self.partition(queue).place;
-        let id = PolicyId { incarnation: it.incarnation, version: it.version, place };
-        self.set_policy(registry, queue, id, it.settings.policy);
+        let id =
+            PolicyId { incarnation: definition.incarnation, version: definition.version, place };
+        self.set_policy(registry, queue, id, definition.settings.policy);
+
         let subscriber = self.subscriber_mut(queue);
-        (subscriber.drops_oldest, subscriber.filter) =
-            (it.settings.drops_oldest, it.settings.filter.into());
+        subscriber.drops_oldest = definition.settings.drops_oldest;
+        subscriber.filter = definition.settings.filter.into();
+
         self.plan_work(registry, queue);
         self.advance(registry, queue, context);
     }
@@ -273,11 +284,19 @@ impl Queues {
     fn attach(&mut self, topic: u32, queue: u32) {
         let at = self.find_position(topic, self.subscriber(queue).position);
         self.subscribers_mut(topic).queues.insert(at.expect_err("the position is free"), queue);
-        let (number, it) = (self.partition(queue).number, self.subscriber_mut(queue));
-        it.topic = topic;
-        let (owner, is_loading) = (it.owner, it.backfill.is_some());
-        self.temporary.extend(owner.map(|owner| ((owner, number), queue)));
-        self.backfills.extend(is_loading.then_some(((topic, number), queue)));
+
+        let number = self.partition(queue).number;
+        let subscriber = self.subscriber_mut(queue);
+        subscriber.topic = topic;
+        let owner = subscriber.owner;
+        let is_loading = subscriber.backfill.is_some();
+
+        if let Some(owner) = owner {
+            self.temporary.insert((owner, number), queue);
+        }
+        if is_loading {
+            self.backfills.insert((topic, number), queue);
+        }
     }
 
     /// Detaches a subscription's partition from its topic, and starts to remove its messages.
@@ -289,11 +308,19 @@ impl Queues {
         let &Subscriber { topic, position, owner, .. } = self.subscriber(queue);
         let at = self.find_position(topic, position).expect("its topic lists it");
         self.subscribers_mut(topic).queues.remove(at);
+
         let number = self.partition(queue).number;
-        owner.and_then(|owner| self.temporary.remove(&(owner, number)));
+        if let Some(owner) = owner {
+            self.temporary.remove(&(owner, number));
+        }
         self.backfills.remove(&(topic, number));
-        let it = self.subscriber_mut(queue);
-        (it.topic, it.owner, it.backfill, it.work_due) = (NIL, None, None, registry.clock());
+
+        let subscriber = self.subscriber_mut(queue);
+        subscriber.topic = NIL;
+        subscriber.owner = None;
+        subscriber.backfill = None;
+        subscriber.work_due = registry.clock();
+
         self.update_unserved(registry, queue);
         self.refresh_partition(registry, queue);
     }
@@ -308,6 +335,7 @@ impl Queues {
         while let Some(&queue) = self.queues[topic].subscriptions().last() {
             self.end_subscription(registry, queue);
         }
+
         if self.queues[topic].subscribers.is_some() {
             self.save_queue(topic);
             self.queues.row_mut(topic).subscribers = None;
@@ -317,11 +345,11 @@ impl Queues {
     /// Makes the partition's timer due if it has messages to copy or to remove. The caller must
     /// then refresh the partition.
     fn plan_work(&mut self, registry: &SessionRegistry, queue: u32) {
-        let it = self.subscriber(queue);
-        let has_work = it.has_ended()
-            || it.backfill.is_some_and(|it| it.is_copying())
+        let subscriber = self.subscriber(queue);
+        let has_work = subscriber.has_ended()
+            || subscriber.backfill.is_some_and(|it| it.is_copying())
             || self.has_excess(queue);
-        if has_work && it.work_due == Elapsed::MAX {
+        if has_work && subscriber.work_due == Elapsed::MAX {
             self.subscriber_mut(queue).work_due = registry.clock();
         }
     }
@@ -333,6 +361,7 @@ impl Queues {
         queue: u32,
     ) {
         self.subscriber_mut(queue).work_due = Elapsed::MAX;
+
         if self.subscriber(queue).has_ended() {
             for side in self.queues[queue].sub_queues.expect("it is a partition") {
                 for _ in 0..MESSAGES_PER_STEP {
@@ -344,6 +373,7 @@ impl Queues {
             self.drop_oldest(registry, queue, MESSAGES_PER_STEP, Queues::has_excess);
             self.continue_copying(registry, queue);
         }
+
         self.plan_work(registry, queue);
     }
 
@@ -357,23 +387,32 @@ impl Queues {
     #[cfg(any(test, feature = "simulator"))]
     pub(in crate::machine::queues) fn verify_subscriptions(&self, registry: &SessionRegistry) {
         use alloc::collections::BTreeMap;
-        let (mut listed, mut temporary, mut backfills) =
-            (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+
+        let mut listed = BTreeMap::new();
+        let mut temporary = BTreeMap::new();
+        let mut backfills = BTreeMap::new();
         for (queue, row) in self.queues.iter() {
             assert!(row.subscribers.is_none() || row.partition.is_some(), "only a topic has them");
-            let Some(it) = row.subscription() else { continue };
+            let Some(subscriber) = row.subscription() else { continue };
             let number = self.partition(queue).number;
-            if it.has_ended() {
-                assert!(it.work_due < Elapsed::MAX, "an ended subscription is being removed");
+
+            if subscriber.has_ended() {
+                assert!(
+                    subscriber.work_due < Elapsed::MAX,
+                    "an ended subscription is being removed"
+                );
                 continue;
             }
-            assert_eq!(*row.name, *self.name_beside(it.topic, row.address().subscription));
+
+            assert_eq!(*row.name, *self.name_beside(subscriber.topic, row.address().subscription));
             let is_live = |id| registry.find_session(crate::ids::SessionId(id)).is_some();
-            assert!(it.owner.is_none_or(is_live), "a subscription ends with its session");
-            listed.insert((it.topic, it.position), queue);
-            temporary.extend(it.owner.map(|owner| ((owner, number), queue)));
-            backfills.extend(it.backfill.map(|_| ((it.topic, number), queue)));
+            assert!(subscriber.owner.is_none_or(is_live), "a subscription ends with its session");
+
+            listed.insert((subscriber.topic, subscriber.position), queue);
+            temporary.extend(subscriber.owner.map(|owner| ((owner, number), queue)));
+            backfills.extend(subscriber.backfill.map(|_| ((subscriber.topic, number), queue)));
         }
+
         let lists = self.queues.iter().flat_map(|(_, row)| row.subscriptions());
         assert!(lists.eq(listed.values()), "a topic lists its subscriptions by position");
         assert_eq!((&temporary, &backfills), (&self.temporary, &self.backfills));

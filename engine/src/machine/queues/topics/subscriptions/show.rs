@@ -34,14 +34,18 @@ impl Queues {
     /// Returns whether a request that sets a subscription would let it select more messages than it
     /// does. Returns `None` if the request names another version than the present one.
     pub(in crate::machine) fn widens_filter(&self, request: &QueueSubscribe<'_>) -> Option<bool> {
-        let is_live = |it: &u32| self.queues[*it].subscription().is_some_and(|it| !it.has_ended());
+        let is_live =
+            |queue: &u32| self.queues[*queue].subscription().is_some_and(|it| !it.has_ended());
         let queue = self.queues.find(request.name).filter(is_live)?;
         if self.version(Some(queue)) != request.version {
             return None;
         }
+
         let old = self.definition(queue).settings.filter;
         let new = Subscription::only(request.subscription);
-        Some(!new.is_ok_and(|it| it.is_valid() && subscription::is_as_narrow(it.filter, old)))
+        let is_as_narrow =
+            new.is_ok_and(|new| new.is_valid() && subscription::is_as_narrow(new.filter, old));
+        Some(!is_as_narrow)
     }
 
     /// Encodes the state of the subscription's partition with this name. Returns no bytes if there
@@ -53,12 +57,13 @@ impl Queues {
         now: Elapsed,
     ) -> Vec<u8> {
         let queue = match Address::parse(name) {
-            Some(it) if it.subscription == subscription::DEFAULT => {
-                let topic = self.queues.find(&partition::name(it.topic, it.partition));
+            Some(address) if address.subscription == subscription::DEFAULT => {
+                let topic = self.queues.find(&partition::name(address.topic, address.partition));
                 topic.filter(|it| self.queues[*it].subscription().is_none())
             }
             _ => self.queues.find(name).filter(|it| self.queues[*it].subscription().is_some()),
         };
+
         let state = queue.and_then(|queue| self.subscription_state(registry, queue, now));
         state.map_or_else(Vec::new, |it| it.to_bytes())
     }
@@ -74,6 +79,7 @@ impl Queues {
                 && row.name.starts_with(list.prefix)
                 && !registry.is_foreign_row(&row.name)
         };
+
         let slots = self.queues.slots();
         let page = ListPage::read(list.cursor, at.tenure, slots, &LIST_LIMITS, |slot, out| {
             if self.queues.get(slot).is_some_and(|row| is_listed(row))
@@ -94,18 +100,20 @@ impl Queues {
         now: Elapsed,
     ) -> Option<SubscriptionState<'_>> {
         let row = &self.queues[queue];
-        let (settings, is_loading, dropped, refused) = match row.subscription() {
-            Some(it) if !it.has_ended() => {
-                (self.definition(queue).settings, it.backfill.is_some(), it.dropped, it.refused)
+        let mut is_loading = false;
+        let mut dropped = 0;
+        let (settings, refused) = match row.subscription() {
+            Some(subscriber) if !subscriber.has_ended() => {
+                is_loading = subscriber.backfill.is_some();
+                dropped = subscriber.dropped;
+                (self.definition(queue).settings, subscriber.refused)
             }
-            None if row.partition.is_some() && row.has_default() => (
-                Subscription::DEFAULT,
-                false,
-                0,
-                row.subscribers.as_ref().map_or(0, |it| it.refused),
-            ),
+            None if row.partition.is_some() && row.has_default() => {
+                (Subscription::DEFAULT, row.subscribers.as_ref().map_or(0, |it| it.refused))
+            }
             _ => return None,
         };
+
         let state = self.standing(registry, row, now);
         let subscription = Subscription { policy: state.policy, ..settings };
         Some(SubscriptionState { subscription, is_loading, dropped, refused, state })

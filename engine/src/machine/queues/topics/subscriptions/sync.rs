@@ -44,9 +44,12 @@ struct Page<'a> {
 
 impl<'a> Row<'a> for Page<'a> {
     fn write(&self, out: &mut Vec<u8>) {
-        [self.after, self.upto].iter().for_each(|it| it.write(out));
-        [self.is_last, self.has_default].iter().for_each(|it| it.write(out));
-        [self.positions, self.definitions].iter().for_each(|it| it.write(out));
+        self.after.write(out);
+        self.upto.write(out);
+        self.is_last.write(out);
+        self.has_default.write(out);
+        self.positions.write(out);
+        self.definitions.write(out);
     }
 
     fn read(from: &mut Reader<'a>) -> Result<Self, WireError> {
@@ -64,7 +67,8 @@ impl<'a> Row<'a> for Page<'a> {
 impl<'a> Row<'a> for Definition<'a> {
     fn write(&self, out: &mut Vec<u8>) {
         self.position.write(out);
-        [self.incarnation, self.version].iter().for_each(|it| it.write(out));
+        self.incarnation.write(out);
+        self.version.write(out);
         self.name.write(out);
         self.settings.write(out);
     }
@@ -106,8 +110,9 @@ impl Queues {
         if version == 0 {
             return self.end_subscribers(registry, topic);
         }
-        let it = self.subscribers_mut(topic);
-        it.announced = it.announced.max(version);
+
+        let subscribers = self.subscribers_mut(topic);
+        subscribers.announced = subscribers.announced.max(version);
         if self.queues[topic].changes_missing_after().is_some() {
             self.set_due(topic, registry.clock());
         }
@@ -122,15 +127,22 @@ impl Queues {
         out: &mut Vec<u8>,
     ) -> Option<()> {
         let all = self.queues[topic].subscribers.as_ref()?;
-        let (mut positions, mut changed) = ([0; SUBSCRIPTIONS_MAX.div_ceil(8)], Vec::new());
+
+        let mut positions = [0; SUBSCRIPTIONS_MAX.div_ceil(8)];
+        let mut changed = Vec::new();
         for &queue in &all.queues {
-            let (position, version) =
-                (self.subscriber(queue).position, self.partition(queue).version);
+            let position = self.subscriber(queue).position;
             positions[position as usize / 8] |= 1 << (position % 8);
-            changed.extend((version > after).then_some((version, queue)));
+
+            let version = self.partition(queue).version;
+            if version > after {
+                changed.push((version, queue));
+            }
         }
         changed.sort_unstable();
-        let (mut definitions, mut upto) = (Vec::new(), all.version);
+
+        let mut definitions = Vec::new();
+        let mut upto = all.version;
         for &(version, queue) in &changed {
             if definitions.len() >= DEFINITIONS_BYTES {
                 upto = version - 1;
@@ -138,16 +150,16 @@ impl Queues {
             }
             self.definition(queue).write(&mut definitions);
         }
-        let (is_last, has_default) = (upto == all.version, all.has_default);
-        Page {
+
+        let page = Page {
             after,
             upto,
-            is_last,
-            has_default,
+            is_last: upto == all.version,
+            has_default: all.has_default,
             positions: &positions,
             definitions: &definitions,
-        }
-        .write(out);
+        };
+        page.write(out);
         Some(())
     }
 
@@ -163,29 +175,33 @@ impl Queues {
         // A repeated fetch gets a second answer, which no longer starts at the cursor.
         let cursor = self.queues[topic].changes_missing_after()?;
         let page = Page::only(page).ok().filter(|it| it.after == cursor)?;
+
         for queue in self.queues[topic].subscriptions().to_vec() {
             if !page.has(self.subscriber(queue).position) {
                 self.end_subscription(registry, queue);
             }
         }
         self.subscribers_mut(topic).has_default = page.has_default;
-        for it in Definition::each(page.definitions).flatten() {
-            if !self.adopt_definition(registry, topic, &it, context) {
-                self.subscribers_mut(topic).cursor = it.version - 1;
+
+        for definition in Definition::each(page.definitions).flatten() {
+            let is_adopted = self.adopt_definition(registry, topic, &definition, context);
+            if !is_adopted {
+                // Its name is still taken, so fetch again later, starting with this definition.
+                self.subscribers_mut(topic).cursor = definition.version - 1;
                 self.set_due(topic, registry.clock() + millis(NAME_TAKEN_RETRY_MS));
                 return None;
             }
         }
-        let it = self.subscribers_mut(topic);
-        it.cursor = page.upto;
+
+        let subscribers = self.subscribers_mut(topic);
+        subscribers.cursor = page.upto;
         if page.is_last {
-            it.version = page.upto;
+            subscribers.version = page.upto;
         }
+
         let next = self.queues[topic].changes_missing_after();
-        self.set_due(
-            topic,
-            next.map_or(Elapsed::MAX, |_| registry.clock() + millis(TOPIC_INQUIRY_MS)),
-        );
+        let due = next.map_or(Elapsed::MAX, |_| registry.clock() + millis(TOPIC_INQUIRY_MS));
+        self.set_due(topic, due);
         next
     }
 
@@ -195,24 +211,29 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         topic: u32,
-        it: &Definition<'_>,
+        definition: &Definition<'_>,
         context: &mut ApplyContext<'_>,
     ) -> bool {
-        if let Ok(at) = self.find_position(topic, it.position) {
+        if let Ok(at) = self.find_position(topic, definition.position) {
             let queue = self.queues[topic].subscriptions()[at];
-            if self.partition(queue).incarnation == it.incarnation {
-                self.update_subscription(registry, queue, it, context);
+            if self.partition(queue).incarnation == definition.incarnation {
+                self.update_subscription(registry, queue, definition, context);
                 return true;
             }
+
+            // The position was reused, so the subscription that had it was deleted.
             self.end_subscription(registry, queue);
         }
-        let named = self.queues.find(&self.name_beside(topic, it.name));
+
+        // An earlier subscription with this name may still be listed, at another position.
+        let named = self.queues.find(&self.name_beside(topic, definition.name));
         if let Some(queue) = named.filter(|queue| self.topic_of(*queue) == topic) {
             self.end_subscription(registry, queue);
         }
+
         let is_free = named.is_none_or(|queue| !self.is_taken(queue));
         if is_free {
-            self.create_subscription(registry, topic, it, None, context);
+            self.create_subscription(registry, topic, definition, None, context);
         }
         is_free
     }
