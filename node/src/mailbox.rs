@@ -71,6 +71,7 @@ pub fn mailbox<T>(messages_max: usize) -> io::Result<(Post<T>, Inbox<T>)> {
     if fd < 0 {
         return Err(io::Error::last_os_error());
     }
+
     // SAFETY: `fd` was just opened here and belongs to nobody else.
     let bell = unsafe { OwnedFd::from_raw_fd(fd) };
     let shared = Arc::new(Shared { queue: ArrayQueue::new(messages_max), bell });

@@ -40,12 +40,15 @@ pub fn measure(
             "the append is larger than a WAL segment",
         ));
     }
+
     segments::ensure(dir, SEGMENT_BYTES, writer)?;
     let mut wal = Wal::open(dir, writer, SEGMENT_BYTES)?;
     let mut ring = Ring::new(SMALL_SIZES).map_err(|error: RingError| io::Error::other(error))?;
     let mut page = MmapMut::map_anon(bytes)?;
+
     let mut taken = Vec::with_capacity(1 << 16);
-    let (mut offset, mut number) = (0, 0u64);
+    let mut offset = 0;
+    let mut number = 0u64;
     let begun = Instant::now();
     while begun.elapsed() < length {
         number += 1;
@@ -55,6 +58,7 @@ pub fn measure(
         }
         let position = Position(number);
         let write = Write { slot: 0, offset, length: bytes, position, high_water_mark: None };
+
         std::thread::sleep(pause);
         let since = Instant::now();
         append(&mut wal, &mut ring, &write, &page)?;
@@ -69,6 +73,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::
     // completion. Each early return from the loop first calls `cancel_all`, after which the write's
     // memory may be freed.
     unsafe { wal.start(ring, write, page, 1) }.map_err(io::Error::other)?;
+
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);
     while completions.is_empty() {
@@ -82,6 +87,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, write: &Write, page: &MmapMut) -> io::
         }
         ring.drain(&mut completions);
     }
+
     wal.on_completion(ring, completions[0].result).map_err(io::Error::other)?;
     Ok(())
 }

@@ -128,7 +128,8 @@ impl Streams {
     pub fn close(&mut self, slot: usize) -> io::Result<()> {
         let stream = &mut self.streams[slot];
         let Some(socket) = &stream.socket else { return Ok(()) };
-        if !std::mem::replace(&mut stream.closing, true) {
+        if !stream.closing {
+            stream.closing = true;
             self.ring.cancel(socket.as_raw_fd(), CANCEL | slot as u64)?;
         }
         Ok(())
@@ -152,6 +153,7 @@ impl Streams {
         let inline = if self.sends == self.sends_new { self.sends_new } else { 0 };
         self.sends_new = 0;
         self.ring.wait(park, inline, timeout)?;
+
         let mut completions = std::mem::take(&mut self.completions);
         self.ring.drain(&mut completions);
         for completion in completions.drain(..) {
@@ -183,6 +185,7 @@ impl Streams {
                 } else if !starved {
                     self.close(slot)?;
                 }
+
                 self.buffers.give_back(completion);
                 if !self.streams[slot].receiving && !self.streams[slot].closing {
                     self.receive(slot)?;
@@ -199,6 +202,8 @@ impl Streams {
                         self.close(slot)?;
                     }
                 }
+
+                // Send the rest after a short send.
                 let stream = &mut self.streams[slot];
                 if stream.sent < stream.in_flight.len() && !stream.closing {
                     self.push_send(slot)?;
@@ -209,6 +214,8 @@ impl Streams {
             }
             _ => {}
         }
+
+        // The socket is closed only once none of its operations is in flight.
         let stream = &mut self.streams[slot];
         if stream.closing && stream.socket.is_some() && !stream.sending && !stream.receiving {
             stream.socket = None;
@@ -231,6 +238,7 @@ impl Streams {
         stream.sending = true;
         self.sends_new += 1;
         self.sends += 1;
+
         // SAFETY: the bytes are in `in_flight`, which is not touched while `sending` is true, and
         // which `drop` frees only after the kernel is done with it.
         unsafe { self.ring.send(socket, rest, SEND | slot as u64) }
@@ -247,6 +255,7 @@ impl Drop for Streams {
                 self.streams[(completion.token & !OPERATION) as usize].sending = false;
             }
         }
+
         for stream in self.streams.iter_mut().filter(|stream| stream.sending) {
             // This send has not completed, so the kernel may still read its buffer. Leak the buffer
             // instead of freeing it.

@@ -25,6 +25,7 @@ impl Channel {
     ) -> io::Result<Channel> {
         let (stream, address) = connect(address, time)?;
         let Some(security) = security else { return Channel::new(stream, None, time) };
+
         let session = security.peer_connector().connect(&address.ip().to_string())?;
         let mut channel = Channel::new(stream, Some(session), time)?;
         match channel.handshake() {
@@ -89,6 +90,7 @@ impl Channel {
             0 => return Err(ErrorKind::UnexpectedEof.into()),
             count => &piece[..count],
         };
+
         let Some(session) = &mut self.tls else {
             plaintext.extend_from_slice(piece);
             return Ok(());
@@ -127,6 +129,7 @@ fn is_plain_text(error: &io::Error) -> bool {
 fn connect(address: impl ToSocketAddrs, time: Duration) -> io::Result<(TcpStream, SocketAddr)> {
     let until = Instant::now() + time;
     let mut last = io::Error::new(ErrorKind::NotFound, "the host name resolves to no address");
+
     let addresses = Vec::from_iter(address.to_socket_addrs()?);
     for (untried, address) in (1..=addresses.len() as u32).rev().zip(addresses) {
         // Split the remaining time among the addresses, so that an unresponsive address cannot use

@@ -91,6 +91,7 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
     let has_cluster = hello.cluster != ClusterId::NONE.0;
     let time = if has_cluster { RESTART_ANSWER_WITHIN } else { ANSWER_WITHIN };
     let security = driver.security.as_deref();
+
     let greet = || {
         let mut exchange = Exchange::open(security, address, time)?;
         let answer = exchange.hello(hello)?;
@@ -102,15 +103,22 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
         }
         Ok(answer)
     };
+
     let answer = match greet() {
         Ok(hello) => PeerAnswer::Hello(hello),
         Err(ExchangeError::Unreachable(_)) => return (PeerAnswer::Silent, None),
         Err(ExchangeError::Refused { code, text }) => {
-            let engines = (!has_cluster).then(|| required_engines(security, address, time));
-            PeerAnswer::Refused { code, text, engines: engines.flatten() }
+            let engines =
+                if has_cluster { None } else { required_engines(security, address, time) };
+            PeerAnswer::Refused { code, text, engines }
         }
     };
-    (answer, question.call.and_then(|it| call(security, address, &it, time).ok()))
+
+    let reply = match &question.call {
+        Some(roll_call) => call(security, address, roll_call, time).ok(),
+        None => None,
+    };
+    (answer, reply)
 }
 
 /// Returns the engine count that this node needs in order to join the cluster of the member at
@@ -121,14 +129,16 @@ pub fn ask(driver: &Arc<Driver>, question: &PeerQuestion) -> (PeerAnswer, Option
 /// count.
 fn required_engines(security: Option<&Security>, address: &str, time: Duration) -> Option<u32> {
     let (mut exchange, welcome) = ask_as_client(security, address, time).ok()?;
-    let mut level = || {
+    let mut read_level = || {
         exchange.send(ClusterRead::KIND, |b| ClusterRead { reserved: 0 }.encode(b)).ok()?;
         // An older build answers `ClusterRead` with an error. The level is then `None`, which
         // counts as below `SCALING`.
         let reply = ClusterState::view(exchange.receive_reply(ClusterState::KIND).ok()?).ok()?;
         Some(Level(State::decode(reply.state).ok()?.level))
     };
-    level().is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
+
+    let level = read_level();
+    level.is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
 }
 
 /// Sends a roll call to the node at `address`, and returns its reply. A roll call says that the
@@ -170,6 +180,7 @@ pub fn identify(
         Err(ExchangeError::Refused { .. }) => {}
         answer => return answer,
     }
+
     let (exchange, welcome) = ask_as_client(security, address, time)?;
     let Welcome { cluster, node, engines, .. } = welcome;
     gate::check_node(gate::admit_peer(None, exchange.channel.remote())?, node)?;
@@ -197,6 +208,7 @@ fn ask_as_client(
         name: b"scout",
         credentials: credentials.as_deref().unwrap_or_default().as_bytes(),
     };
+
     exchange.send(Hello::KIND, |b| hello.encode(b))?;
     let welcome = Welcome::view(exchange.receive_reply(Welcome::KIND)?).map_err(malformed)?;
     Ok((exchange, welcome))
@@ -214,7 +226,9 @@ pub fn announce(
     let mut exchange = Exchange::open(security, address, ANSWER_WITHIN)?;
     exchange.hello(hello)?;
     exchange.channel.write(frames)?;
-    match exchange.receive_hello()?.cluster == hello.cluster {
+
+    let reply = exchange.receive_hello()?;
+    match reply.cluster == hello.cluster {
         true => Ok(()),
         false => Err(malformed("the node did not join the cluster")),
     }
@@ -225,7 +239,8 @@ pub fn answer(driver: &Arc<Driver>, stream: TcpStream) {
     let Ok(channel) = Channel::new(stream, None, REQUEST_WITHIN) else { return };
     let mut exchange = Exchange::new(channel);
     // Log TLS errors, and ignore other errors, because they end only this connection.
-    if let Err(error) = exchange.answer_all(driver)
+    let answered = exchange.answer_all(driver);
+    if let Err(error) = answered
         && let Some(error) = tls::Error::of(&error)
     {
         gate::log(Cause::Handshake, || exchange.channel.address(), &error.to_string());
@@ -359,8 +374,10 @@ impl Exchange {
             self.channel.read(&mut Vec::new())?;
             return self.deny(Cause::Mode, &refusal);
         }
+
         for _ in 0..FRAMES_MAX {
-            if !self.answer_one(driver)? {
+            let continues = self.answer_one(driver)?;
+            if !continues {
                 break;
             }
         }
@@ -378,6 +395,7 @@ impl Exchange {
         if !matches!(kind, PeerHello::KIND | Nodes::KIND | Birth::KIND | RollCall::KIND) {
             return Ok(());
         }
+
         let proved = gate::admit_peer(security, self.channel.remote())?;
         match kind {
             PeerHello::KIND => {
@@ -400,6 +418,7 @@ impl Exchange {
     ) -> io::Result<()> {
         let mut may_see_peers = true;
         let remote = self.channel.remote().unwrap_or(&Remote::Unknown);
+
         // A member's link sends its first messages right after its hello. Its certificate is its
         // credential.
         let is_link = hello.is_none() && matches!(remote, Remote::Node(_));
@@ -409,6 +428,7 @@ impl Exchange {
                 Ok(credential) => credential,
                 Err((code, text)) => return self.deny(Cause::Identity, &Refusal { code, text }),
             };
+
             // The `NotReady` reply can list the peers that this node is waiting for. If security is
             // required, only the built-in administrator may see that list. No other principal can
             // be recognised, because no access policy is loaded yet.
@@ -417,6 +437,7 @@ impl Exchange {
                     credential,
                     Credential::Initial(_) | Credential::Delegated(PrincipalId::ADMIN)
                 );
+
             if hello.is_some_and(|hello| hello.name == gate::QUESTION_NAME) {
                 let Ok((question, _)) = self.receive()? else {
                     return self.refuse(0, Code::BadFrame);
@@ -426,14 +447,15 @@ impl Exchange {
                 // incarnation, so answer with this node's hello. A node without a cluster cannot
                 // verify the client's token. Answering anyway is safe: neither value is a secret,
                 // and the request's body is not parsed.
-                if question.kind == PeerHello::KIND
-                    && let Some(own) = driver.feed(|it, _| it.hello())
-                    && own.cluster == ClusterId::NONE.0
-                {
-                    return self.answer_hello(request, &own);
+                if question.kind == PeerHello::KIND {
+                    let own = driver.feed(|it, _| it.hello());
+                    if let Some(own) = own.filter(|own| own.cluster == ClusterId::NONE.0) {
+                        return self.answer_hello(request, &own);
+                    }
                 }
             }
         }
+
         let mut text = Code::NotReady.advice().to_owned();
         let peers = driver.feed(|it, _| it.waiting_for().to_owned());
         if let Some(peers) = peers.filter(|peers| may_see_peers && !peers.is_empty()) {
@@ -458,10 +480,12 @@ impl Exchange {
             }
             Ok((header, body)) => (header, body.to_vec()),
         };
+
         let security = driver.security.as_deref();
         if let Err(refusal) = self.admit(security, kind, &body) {
             return self.deny(Cause::Identity, &refusal).map(|()| false);
         }
+
         let hello = self.on_announcement_frame(driver, kind, &body);
         match kind {
             Nodes::KIND => return Ok(true),
@@ -471,10 +495,9 @@ impl Exchange {
                 return Ok(true);
             }
             RollCall::KIND => {
-                let call = RollCall::view(&body).ok();
-                if let Some(reply) =
-                    call.and_then(|call| driver.feed(|it, now| it.on_call(now, &call)))
-                {
+                let Ok(call) = RollCall::view(&body) else { return Ok(false) };
+                let reply = driver.feed(|it, now| it.on_call(now, &call));
+                if let Some(reply) = reply {
                     self.send(RollCallReply::KIND, |b| reply.encode(b))?;
                 }
             }
@@ -519,6 +542,7 @@ impl Exchange {
     fn receive(&mut self) -> io::Result<Result<(Header, &[u8]), WireError>> {
         self.bytes.drain(..self.used);
         self.used = 0;
+
         let (header, used) = loop {
             match wire::split(&self.bytes, FRAME_BYTES_MAX) {
                 Ok(Some(frame)) => break (frame.header, frame.used),

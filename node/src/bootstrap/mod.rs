@@ -111,6 +111,7 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
     };
     let disk = NodeDisk { record: manifest.record(), origin: dir.origin(), halt: dir.halt()? };
     let bootstrap = Bootstrap::start(clock::now(), config, disk);
+
     let running = Running { bootstrap, dir, manifest };
     let state = State { running: Some(running), outcome: None, announcers: Vec::new() };
     let driver = Arc::new(Driver {
@@ -120,6 +121,7 @@ pub fn join_cluster(plan: JoinPlan<'_>) -> Result<Manifest, JoinError> {
         exchanges: AtomicUsize::new(0),
     });
     let outcome = driver.serve(listener, stop);
+
     let announcers = {
         let mut state = driver.lock();
         // Drop the bootstrap state, and with it the `DataDir`, so that an exchange thread that
@@ -180,11 +182,13 @@ impl Driver {
             if stop.load(Ordering::Acquire) {
                 return Err(JoinError::Stopped);
             }
+
             match poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&TICK)) {
                 Ok(0) | Err(rustix::io::Errno::INTR) => continue,
                 Ok(_) => {}
                 Err(error) => return Err(JoinError::Listen(error.into())),
             }
+
             // A failed accept is ignored, because the other side retries.
             if let Ok((stream, _)) = listener.accept()
                 && self.exchanges.load(Ordering::Acquire) < EXCHANGES_MAX
@@ -288,7 +292,9 @@ impl Driver {
 /// Converts a bootstrap error to the numbered error that the operator sees. `engines` is the node's
 /// current engine count.
 fn explain(error: BootstrapError, dir: &DataDir, manifest: &Manifest, engines: u32) -> JoinError {
-    let (path, Manifest { node, cluster, .. }) = (dir.path().to_owned(), manifest);
+    let path = dir.path().to_owned();
+    let Manifest { node, cluster, .. } = manifest;
+
     JoinError::Dir(match error {
         BootstrapError::Outdated(outdated) => return JoinError::Outdated(outdated),
         BootstrapError::Halted(halt) => dir.explain_halt(halt, manifest),

@@ -42,7 +42,9 @@ impl Prober {
             let _ = asker.refuse(request, Code::Busy);
             return;
         }
-        let (running, security) = (Arc::clone(&self.running), self.security.clone());
+
+        let running = Arc::clone(&self.running);
+        let security = self.security.clone();
         let probe = move || {
             let identified =
                 exchange::identify(security.as_deref(), &address, &NOBODY, PROBE_TIMEOUT);
@@ -52,6 +54,7 @@ impl Prober {
                 Err(why) => asker.refuse_with(request, Code::Unavailable, &why.to_string()),
             };
         };
+
         if let Err(error) = std::thread::Builder::new().name("tercet-scout".into()).spawn(probe) {
             tracing::warn!(%error, "cannot start a thread to probe an address; closing the connection that requested the probe");
         }

@@ -82,8 +82,12 @@ impl RollCalls {
         let mut old = std::mem::take(&mut self.callers);
         for (address, call) in self.attendance.calls() {
             let key = (call.to, address);
-            let start = || start_caller(self.security.clone(), key.1.clone(), call);
-            if let Some(caller) = old.remove(&key).or_else(start) {
+            let (_, address) = &key;
+            let caller = match old.remove(&key) {
+                None => start_caller(self.security.clone(), address.clone(), call),
+                running => running,
+            };
+            if let Some(caller) = caller {
                 self.callers.insert(key, caller);
             }
         }
@@ -116,18 +120,23 @@ fn call_periodically(
     let mut resolved: Option<(Instant, Vec<SocketAddr>)> = None;
     let mut has_warned = false;
     let mut next = Instant::now() + CALL_EVERY;
+
     while ended.recv_deadline(next) == Err(RecvTimeoutError::Timeout) {
         next = Instant::now() + CALL_EVERY;
+
         resolved.take_if(|(at, _)| at.elapsed() >= RESOLVE_EVERY);
         let (_, targets) = resolved.get_or_insert_with(|| {
             let targets = address.to_socket_addrs().into_iter().flatten().collect();
             (Instant::now(), targets)
         });
-        if let Ok(reply) = exchange::call(security, &targets[..], call, CALL_TIMEOUT)
-            && reply.restored_from == call.cluster
-            && !std::mem::replace(&mut has_warned, true)
-        {
-            let (node, restored) = (call.to, ClusterId(reply.cluster));
+
+        let Ok(reply) = exchange::call(security, &targets[..], call, CALL_TIMEOUT) else {
+            continue;
+        };
+        if reply.restored_from == call.cluster && !has_warned {
+            has_warned = true;
+            let node = call.to;
+            let restored = ClusterId(reply.cluster);
             warn!(
                 "cluster {restored}, restored from a backup of this cluster, answers at {address}, the address of node {node}. Both clusters are running and may grant the same lock. Stop the one that you do not want"
             );

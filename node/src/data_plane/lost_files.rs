@@ -26,15 +26,17 @@ impl DataPlane {
         let mut folders = dirs.iter().flat_map(|dir| [snapshots::dir(dir), pages::dir(dir)]);
         let created = folders.try_for_each(std::fs::create_dir_all);
 
-        let reason = lost.map(|dir| Fatal::FilesLost(format!("the WAL in {dir:?}")));
-        if let Some(reason) = reason
-            && common.lost_files.set(reason.clone()).is_ok()
-        {
+        let Some(dir) = lost else { return true };
+        let reason = Fatal::FilesLost(format!("the WAL in {dir:?}"));
+        let is_first_report = common.lost_files.set(reason.clone()).is_ok();
+        if is_first_report {
             tracing::error!("{reason}");
             if let Err(error) = created {
                 tracing::warn!("cannot create the directories for a backup: {error}");
             }
-            common.posts.iter().for_each(|post| post.ring());
+            for post in &common.posts {
+                post.ring();
+            }
         }
         true
     }

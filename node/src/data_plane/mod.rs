@@ -76,6 +76,7 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     if let Some(cpus) = &plan.cpus {
         assert!(cpus.len() >= count, "every thread has a CPU, or none has");
     }
+
     let mut posts = Vec::with_capacity(count);
     let mut inboxes = Vec::with_capacity(count);
     for _ in 0..count {
@@ -83,11 +84,14 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         posts.push(post);
         inboxes.push(inbox);
     }
+
     let identity = Identity::of(&(plan.make_config)(0));
     let addresses = AddressBook::new(&plan.peers, identity.addresses());
     let addresses = addresses.map_err(io("starting the resolver"))?;
+
     let counters = (0..count).map(|_| Arc::default()).collect();
-    let (timings, broken) = (ArrayQueue::new(TIMINGS_MAX), Latch::default());
+    let timings = ArrayQueue::new(TIMINGS_MAX);
+    let broken = Latch::default();
     let (stamps, stamper) = stamps::start(&plan.data_dir).map_err(io("starting a thread"))?;
     let across = (0..count).map(|_| Default::default()).collect();
     let footprints = (0..plan.engines).map(|_| Default::default()).collect();
@@ -110,7 +114,8 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     let mut plane =
         DataPlane { common: Arc::clone(&common), threads: Vec::with_capacity(count), stamper };
     for (thread, inbox) in inboxes.into_iter().enumerate() {
-        let (common, make_front) = (Arc::clone(&common), make_front.clone());
+        let common = Arc::clone(&common);
+        let make_front = make_front.clone();
         let setup = WorkerSetup { thread, inbox, common, make_front };
         let report = ready.clone();
         let builder = thread::Builder::new().name(format!("tercet-core-{thread}"));
@@ -120,6 +125,7 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
         }
     }
     drop(ready);
+
     // Wait until every thread has reported whether its engines opened. A thread that panicked drops
     // its sender without a report.
     let reports: Vec<Result<(), StartError>> = opened.iter().collect();
@@ -128,6 +134,7 @@ pub fn start_with(plan: Plan, make_front: Option<Arc<MakeFront>>) -> Result<Data
     let Some(failed) = reports.into_iter().find_map(Result::err).or_else(panicked) else {
         return Ok(plane);
     };
+
     plane.stop();
     // Ignore the threads' exit results, because the startup error is the one to report.
     let _ = plane.join();
@@ -163,6 +170,7 @@ fn run_thread(backend: Backend, setup: WorkerSetup, ready: Ready) -> Result<(), 
             Err(error) => format!("pinning a thread failed: {error}"),
         },
     };
+
     let _ = ready.send(Err(StartError::Executor(failed)));
     Ok(())
 }
@@ -189,6 +197,7 @@ async fn serve<F: Future>(
     };
     let _ = ready.send(report);
     drop(ready);
+
     let Some(mut worker) = worker else { return Ok(()) };
     loop {
         match worker.run() {
@@ -265,6 +274,7 @@ impl DataPlane {
                 result = result.and(Err(fatal));
             }
         }
+
         // Send `None`, which makes the thread that writes the `stamp` files exit after its queued
         // jobs, and wait for the thread. Ignore errors, because a panic of that thread was already
         // reported.

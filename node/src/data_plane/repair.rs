@@ -69,6 +69,7 @@ impl Repair {
         let mut manifest = self.lock();
         let failed = |what| move |error| StartError::Io { what, error };
         let dir = engine_dir(self.dir.path(), engine);
+
         let damaged_numbers = self.damaged_numbers(engine);
         let damaged_numbers = damaged_numbers
             .map_err(failed(format!("choosing a new name for {}", dir.display())))?;
@@ -80,6 +81,7 @@ impl Repair {
             }
             Err(RepairRefusal::TooOften) => return Err(StartError::DamagedAgain { engine, error }),
         };
+
         for step in steps {
             self.perform(&mut manifest, engine, &step)?;
             if let RepairStep::MoveAside(number) = step {
@@ -91,6 +93,7 @@ impl Repair {
                 );
             }
         }
+
         snapshots::prepare(&dir).map_err(failed(format!("creating {}", dir.display())))
     }
 
@@ -104,7 +107,10 @@ impl Repair {
         let (what, done) = match step {
             RepairStep::SaveRecord(record) => {
                 let renewed = manifest.with_record(record.clone());
-                let saved = self.dir.replace(&renewed).map(|()| *manifest = renewed);
+                let saved = self.dir.replace(&renewed);
+                if saved.is_ok() {
+                    *manifest = renewed;
+                }
                 ("writing MANIFEST".to_owned(), saved)
             }
             RepairStep::RemoveHighWaterMark => (
@@ -112,11 +118,13 @@ impl Repair {
                 high_water::remove_outer(data_dir, engine),
             ),
             RepairStep::MoveAside(number) => {
-                let (from, to) = (engine_dir(data_dir, engine), self.damaged_dir(engine, *number));
+                let from = engine_dir(data_dir, engine);
+                let to = self.damaged_dir(engine, *number);
                 let moved = std::fs::rename(&from, &to).and_then(|()| sync_dir(data_dir));
                 (format!("moving {} to {}", from.display(), to.display()), moved)
             }
         };
+
         done.map_err(|error| StartError::Io { what, error })
     }
 

@@ -55,8 +55,9 @@ fn is_glommio_buffer(size: usize, align: usize) -> bool {
 
 #[cold]
 fn map_small_pages() -> *mut u8 {
-    let (access, flags) =
-        (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let access = libc::PROT_READ | libc::PROT_WRITE;
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+
     // SAFETY: a new anonymous mapping overlaps nothing, and the advice does not change its content.
     unsafe {
         let memory = libc::mmap(null_mut(), GLOMMIO_BUFFER_BYTES, access, flags, -1, 0);
@@ -129,7 +130,9 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        let (old_size, align) = (layout.size(), layout.align());
+        let old_size = layout.size();
+        let align = layout.align();
+
         // SAFETY: the caller passes the layout of `memory`, and a size that is valid with its
         // alignment.
         unsafe {
@@ -139,6 +142,7 @@ unsafe impl GlobalAlloc for Allocator {
             {
                 return MiMalloc.realloc(memory, layout, size);
             }
+
             let moved = self.alloc(Layout::from_size_align_unchecked(size, align));
             if !moved.is_null() {
                 moved.copy_from_nonoverlapping(memory, old_size.min(size));
@@ -184,6 +188,7 @@ pub fn start(budget: u64) -> io::Result<()> {
         // different option in this version of mimalloc.
         return Ok(());
     }
+
     if budget < SMALL_BUDGET_BYTES {
         IS_EAGER.store(true, Relaxed);
         disable_huge_pages();
@@ -191,6 +196,7 @@ pub fn start(budget: u64) -> io::Result<()> {
         unsafe { mi_option_set(PURGE_DELAY, 0) };
         return Ok(());
     }
+
     let give_back = || {
         // Allocate once before calling `mi_collect`, because mimalloc initializes a thread only on
         // its first allocation.
@@ -205,6 +211,7 @@ pub fn start(budget: u64) -> io::Result<()> {
     };
     let thread = std::thread::Builder::new().name("tercet-memory".into()).spawn(give_back)?;
     PURGER.get_or_init(|| thread.thread().clone());
+
     // Disable automatic purging only now, so that it stays on if the thread could not be started.
     // SAFETY: the call takes no pointers, and mimalloc's options may be set at any time.
     unsafe { mi_option_set(PURGE_DELAY, NEVER_MS) };

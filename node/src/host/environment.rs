@@ -6,9 +6,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 /// Listens with the longest backlog that the kernel allows, `net.core.somaxconn`. The standard
-/// library asks for only
-/// 128. In a larger burst of connections, the kernel would drop the excess SYNs, and those clients
-///      would wait a second to retry.
+/// library asks for a backlog of only 128. In a larger burst of connections, the kernel would drop
+/// the excess SYNs, and those clients would wait a second to retry.
 ///
 /// # Errors
 /// Any error from the operating system.
@@ -107,6 +106,7 @@ fn memory_limit(root: &Path, groups: &str) -> u64 {
             root.join("memory").join(group).join("memory.limit_in_bytes"),
         ]
     });
+
     files
         .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
         .min()

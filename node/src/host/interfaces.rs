@@ -21,6 +21,8 @@ fn choose(wildcard: IpAddr, addresses: &[(String, IpAddr)], default: Option<&str
         IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
         IpAddr::V6(ip) => wildcard.is_ipv6() && !ip.is_loopback() && !ip.is_unicast_link_local(),
     });
+
+    // `false` sorts first, so each part of the key is true for the less preferred address.
     let best = usable.min_by_key(|(interface, ip)| {
         (Some(interface.as_str()) != default, ip.is_ipv6() != wildcard.is_ipv6())
     });
@@ -47,11 +49,14 @@ fn default_interface(routes: &str) -> Option<&str> {
 /// Returns the name and address of each running network interface, or an empty list if `getifaddrs`
 /// fails.
 fn addresses() -> Vec<(String, IpAddr)> {
-    let (mut first, mut found) = (std::ptr::null_mut(), Vec::new());
+    let mut first = std::ptr::null_mut();
     // SAFETY: `first` is a valid place for the list's head.
-    if unsafe { libc::getifaddrs(&raw mut first) } != 0 {
-        return found;
+    let result = unsafe { libc::getifaddrs(&raw mut first) };
+    if result != 0 {
+        return Vec::new();
     }
+
+    let mut found = Vec::new();
     let mut next = first;
     // SAFETY: each link is null or points to an entry, which lives until `freeifaddrs`.
     while let Some(entry) = unsafe { next.as_ref() } {
@@ -59,6 +64,7 @@ fn addresses() -> Vec<(String, IpAddr)> {
         if entry.ifa_addr.is_null() || entry.ifa_flags & libc::IFF_RUNNING as u32 == 0 {
             continue;
         }
+
         // SAFETY: the name is a C string, and the address is of the type that its family names.
         let (name, ip) = unsafe {
             let ip = match i32::from((*entry.ifa_addr).sa_family) {
@@ -76,6 +82,7 @@ fn addresses() -> Vec<(String, IpAddr)> {
         };
         found.push((name.to_string_lossy().into_owned(), ip));
     }
+
     // SAFETY: the list came from `getifaddrs`, and nothing refers to it any more.
     unsafe { libc::freeifaddrs(first) };
     found

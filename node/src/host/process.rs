@@ -16,6 +16,7 @@ impl Process {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let anon = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
         let anon_kib = anon.and_then(|a| a.split_whitespace().next()?.parse::<u64>().ok());
+
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         // Skip to the last `)`, because the command name in parentheses may contain any character.
         // Counting from 0 after it, fields 11 and 12 are the user and system time
@@ -24,6 +25,7 @@ impl Process {
             stat.rsplit_once(") ").map_or(vec![], |(_, rest)| rest.split(' ').collect());
         let ticks = |at: usize| fields.get(at).and_then(|f| f.parse::<u64>().ok()).unwrap_or(0);
         let per_second = rustix::param::clock_ticks_per_second();
+
         Process {
             anon_bytes: anon_kib.unwrap_or(0) << 10,
             cpu_seconds: (ticks(11) + ticks(12)) as f64 / per_second as f64,

@@ -82,8 +82,12 @@ fn enqueue(line: Vec<u8>, timeout: Duration) {
 }
 
 extern "C" fn flush() {
-    let (until, (done, answer)) = (Instant::now() + FLUSH_WITHIN, bounded(1));
-    if QUEUE.as_ref().is_some_and(|queue| queue.send_deadline(Job::Flush(done), until).is_ok()) {
+    let until = Instant::now() + FLUSH_WITHIN;
+    let (done, answer) = bounded(1);
+    let Some(queue) = QUEUE.as_ref() else { return };
+
+    let is_queued = queue.send_deadline(Job::Flush(done), until).is_ok();
+    if is_queued {
         // Ignore a timeout, because the process exits whether or not the lines were written.
         let _ = answer.recv_deadline(until);
     }
@@ -94,18 +98,20 @@ fn drain(jobs: &Receiver<Job>) {
     for job in jobs {
         match job {
             Job::Flush(done) => _ = done.send(()),
-            Job::Write(line) if write(&line).is_err() => {
-                _ = DROPPED.fetch_add(1, Ordering::Relaxed)
+            Job::Write(line) => {
+                let is_written = write(&line).is_ok();
+                if !is_written {
+                    DROPPED.fetch_add(1, Ordering::Relaxed);
+                } else if jobs.is_empty() && dropped() > reported {
+                    // Writing works again and the queue has room, so the warning can get through.
+                    let lines = dropped() - reported;
+                    reported += lines;
+                    tracing::warn!(
+                        lines,
+                        "log lines were dropped: writing to standard error blocked or failed"
+                    );
+                }
             }
-            Job::Write(_) if jobs.is_empty() && dropped() > reported => {
-                let lines = dropped() - reported;
-                reported += lines;
-                tracing::warn!(
-                    lines,
-                    "log lines were dropped: writing to standard error blocked or failed"
-                );
-            }
-            Job::Write(_) => {}
         }
     }
 }

@@ -190,6 +190,7 @@ impl Conn {
             Shutdown::Write => libc::SHUT_WR,
             _ => libc::SHUT_RDWR,
         };
+
         self.shut = true;
         if let Some(fd) = &self.fd {
             // SAFETY: takes no pointers. The failure on an unconnected socket is harmless.
@@ -249,6 +250,7 @@ impl Conn {
         if self.sent < self.in_flight.len() {
             return true;
         }
+
         self.in_flight.clear();
         self.sent = 0;
         let kept_max = match self.role {
@@ -258,6 +260,7 @@ impl Conn {
         if self.in_flight.capacity() > kept_max {
             self.in_flight = Vec::new();
         }
+
         std::mem::swap(&mut self.in_flight, &mut self.pending);
         !self.in_flight.is_empty()
     }

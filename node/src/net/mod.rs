@@ -213,6 +213,7 @@ impl Net {
         let client_buffers = BufferRing::new(ring, 0, count, size)?;
         let (count, size) = PEER_BUFFERS;
         let peer_buffers = BufferRing::new(ring, 1, count, size)?;
+
         ring.accept_multi(listener, token(Op::Accept, 0))?;
         Ok(Net {
             client_buffers,
@@ -313,8 +314,12 @@ impl Net {
                 self.accept_at = now + ACCEPT_RETRY;
             }
         }
+        if completion.result < 0 {
+            return Ok(None);
+        }
+
         // SAFETY: the kernel just made this descriptor for us.
-        Ok((completion.result >= 0).then(|| unsafe { OwnedFd::from_raw_fd(completion.result) }))
+        Ok(Some(unsafe { OwnedFd::from_raw_fd(completion.result) }))
     }
 
     /// Selects a newcomer (a connection that has not sent a hello, or is closing) to close, to make
@@ -328,11 +333,14 @@ impl Net {
         if self.newcomers < self.limits.newcomers {
             return None;
         }
+
         loop {
             self.prune_arrivals();
             let oldest = self.arrivals.pop_front()?;
             let conn = &mut self.conns[oldest.index as usize];
-            if conn.role != Role::Greeting || !conn.tls.as_mut().is_some_and(|it| it.spare()) {
+            let is_spared =
+                conn.role == Role::Greeting && conn.tls.as_mut().is_some_and(|it| it.spare());
+            if !is_spared {
                 return Some(oldest.index);
             }
             self.arrivals.push_back(oldest);
@@ -362,16 +370,20 @@ impl Net {
             self.conns.push(Conn::free());
             u32::try_from(self.conns.len() - 1).expect("descriptors are 31 bits")
         });
+
         let conn = &mut self.conns[index as usize];
         assert_eq!(conn.role, Role::Free, "only a free slot is given away");
         conn.fd = fd;
-        (conn.received_at, conn.progressed_at) = (now, now);
+        conn.received_at = now;
+        conn.progressed_at = now;
         self.set_role(now, index, role);
+
         if role == Role::Greeting {
             self.to_arm.push(index);
         }
         if self.check_at == Time::MAX {
-            (self.check_at, self.checked_at) = (now + sweep::CHECK_EVERY, now);
+            self.check_at = now + sweep::CHECK_EVERY;
+            self.checked_at = now;
         }
         index
     }
@@ -379,6 +391,9 @@ impl Net {
     /// Changes a connection's role, and updates its deadline and the per-role connection counts.
     pub fn set_role(&mut self, now: Time, index: u32, role: Role) {
         let conn = &mut self.conns[index as usize];
+
+        // Take the connection out of the counts of its old role, and add it to those of the new
+        // one.
         self.with_deadline -= usize::from(conn.has_deadline());
         self.newcomers -= usize::from(conn.is_newcomer());
         self.clients -= usize::from(conn.is_client());
@@ -388,6 +403,7 @@ impl Net {
         self.with_deadline += usize::from(conn.has_deadline());
         self.newcomers += usize::from(conn.is_newcomer());
         self.clients += usize::from(conn.is_client());
+
         conn.deadline = match role {
             Role::Greeting => now + HELLO_MAX,
             Role::Dialing { .. } => now + DIAL_MAX,
@@ -398,13 +414,18 @@ impl Net {
         if conn.has_deadline() {
             self.sweep_at = self.sweep_at.min(now + SWEEP);
         }
-        if let (Role::Peer { .. }, Some(fd)) = (role, &conn.fd) {
+
+        if matches!(role, Role::Peer { .. })
+            && let Some(fd) = &conn.fd
+        {
             sockets::tune(fd, sockets::Timeouts::PEER);
         }
-        if !matches!(role, Role::Greeting | Role::Dialing { .. } | Role::Closing) && !conn.receiving
-        {
+
+        let needs_receive = !matches!(role, Role::Greeting | Role::Dialing { .. } | Role::Closing);
+        if needs_receive && !conn.receiving {
             self.to_arm.push(index);
         }
+
         if conn.is_newcomer() {
             let arrived = ConnId { index, generation: conn.generation };
             self.prune_arrivals();
@@ -423,11 +444,13 @@ impl Net {
         each: impl FnMut(CompleteFrame<'_>),
     ) -> Received {
         self.note_receive(now, completion, index);
+
         let conn = &mut self.conns[index as usize];
         let buffers = match group {
             Group::Clients => &mut self.client_buffers,
             Group::Peers => &mut self.peer_buffers,
         };
+
         let received = match buffers.filled(completion) {
             None if completion.result == -libc::ENOBUFS => Received::Exhausted,
             None | Some([]) => Received::Gone,
@@ -447,6 +470,7 @@ impl Net {
             },
         };
         buffers.give_back(completion);
+
         if matches!(conn.role, Role::Dialed { .. }) {
             self.flush_session(now, index);
         }
@@ -559,6 +583,7 @@ impl Net {
         if conn.receiving {
             return Ok(());
         }
+
         let low = u64::from(index);
         match conn.role {
             Role::Free | Role::Closing | Role::Dialing { .. } | Role::Local { .. } => return Ok(()),
@@ -574,6 +599,7 @@ impl Net {
                 ring.recv_multi(conn.raw(), &self.peer_buffers, token(Op::ReceivePeer, low))?;
             }
         }
+
         conn.receiving = true;
         conn.ops += 1;
         Ok(())

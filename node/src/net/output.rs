@@ -38,6 +38,7 @@ impl Net {
         if conn.waiting() + bytes.len() > bytes_max {
             return Err(Overflow { bytes: bytes.len() });
         }
+
         if let Some(secured) = &mut conn.tls {
             secured.seal(bytes);
         }
@@ -52,11 +53,13 @@ impl Net {
         if conn.waiting() == 0 {
             conn.progressed_at = now;
         }
+
         // A front has its own budget for its streams.
         if !matches!(conn.role, Role::Peer { .. } | Role::Stream) {
             conn.queued_bytes += bytes.len();
             self.queued_bytes += bytes.len();
         }
+
         conn.queue(bytes);
         list(&mut self.to_send, conn, index);
     }
@@ -76,10 +79,13 @@ impl Net {
         if matches!(self.role(index), Role::Free | Role::Closing | Role::Lingering) {
             return;
         }
+
         if self.conns[index as usize].fd.is_none() {
             self.set_role(now, index, Role::Closing);
-            return self.release(index);
+            self.release(index);
+            return;
         }
+
         self.set_role(now, index, Role::Lingering);
         let conn = &mut self.conns[index as usize];
         conn.splitter = Splitter::default();
@@ -88,6 +94,8 @@ impl Net {
             self.flush_session(now, index);
         }
         self.count_carry_bytes(index);
+
+        // If output is still queued, `on_send` shuts down writing once it is sent.
         let conn = &mut self.conns[index as usize];
         if conn.waiting() == 0 {
             conn.shut(Shutdown::Write);
@@ -102,9 +110,11 @@ impl Net {
         if matches!(self.role(index), Role::Free | Role::Closing) {
             return Ok(());
         }
+
         self.set_role(now, index, Role::Closing);
         let conn = &mut self.conns[index as usize];
         conn.shut(Shutdown::Both);
+
         if conn.ops == 0 {
             self.release(index);
             return Ok(());
@@ -122,12 +132,15 @@ impl Net {
             return Received::Nothing;
         }
         let Ok(sent) = usize::try_from(completion.result) else { return Received::Gone };
+
         self.bytes_out += sent as u64;
         let counted = sent.min(conn.queued_bytes);
         conn.queued_bytes -= counted;
         self.queued_bytes -= counted;
         conn.progressed_at = now;
-        if conn.on_sent(sent, self.buffer_limits.output) {
+
+        let has_more = conn.on_sent(sent, self.buffer_limits.output);
+        if has_more {
             list(&mut self.to_send, conn, index);
         } else if conn.role == Role::Lingering {
             conn.shut(Shutdown::Write);
@@ -147,15 +160,19 @@ impl Net {
             self.send(ring, self.to_send[at])?;
         }
         self.to_send.clear();
+
         for at in 0..self.to_arm.len() {
             self.arm(ring, self.to_arm[at])?;
         }
         self.to_arm.clear();
+
         if self.accept_at <= now {
             self.accept_at = Time::MAX;
             ring.accept_multi(self.listener, token(Op::Accept, 0))?;
         }
+
         self.free.append(&mut self.released);
+
         // New sends normally complete at once, so `Ring::wait` ignores as many completions as this
         // function returns. It only counts them, so it could also ignore the completion of an older
         // send to a slow reader, which must wake the thread. Therefore return 0 if an older send is
@@ -170,6 +187,7 @@ impl Net {
         if conn.sending || !conn.is_open() || bytes.is_empty() || conn.is_unconnected() {
             return Ok(());
         }
+
         // SAFETY: `bytes` is in the connection's `in_flight` buffer, which is not modified while
         // `conn.sending` is true. The connection is not freed until `conn.ops`, its count of
         // pending operations, is zero.
@@ -194,8 +212,8 @@ pub fn write_error(out: &mut Vec<u8>, code: Code, text: &str) {
     let header = Header::new(wire::message::Error::KIND, 0);
     let text = &text.as_bytes()[..text.len().min(wire::limits::ERROR_TEXT_BYTES_MAX)];
     wire::frame(out, &header, |body| {
-        let (code, retry_ms, node, engine) = (code.number(), 0, 0, 0);
-        wire::message::Error { code, retry_ms, node, engine, text }.encode(body);
+        let code = code.number();
+        wire::message::Error { code, retry_ms: 0, node: 0, engine: 0, text }.encode(body);
     });
 }
 

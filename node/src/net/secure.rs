@@ -54,7 +54,11 @@ impl Secured {
     /// can finish. A connection is skipped at most once, and only after its ClientHello has been
     /// answered.
     pub fn spare(&mut self) -> bool {
-        self.is_answered && !std::mem::replace(&mut self.was_spared, true)
+        if !self.is_answered || self.was_spared {
+            return false;
+        }
+        self.was_spared = true;
+        true
     }
 
     /// Encrypts `bytes` in place. Any pending output of the TLS session is placed before their
@@ -94,7 +98,9 @@ impl Tls {
         let secured = conn.tls.as_mut().expect("the connection is secured");
         let is_urgent = secured.is_answered || tls::claims_peer(bytes);
         secured.waiting.extend_from_slice(bytes);
-        if is_urgent { &mut self.urgent } else { &mut self.fresh }.push_back(id);
+
+        let queue = if is_urgent { &mut self.urgent } else { &mut self.fresh };
+        queue.push_back(id);
         Received::Nothing
     }
 
@@ -179,7 +185,9 @@ impl Net {
 
     /// The other side's address, for the log.
     pub fn address(&self, index: u32) -> Option<SocketAddr> {
-        rustix::net::getpeername(self.conns[index as usize].fd.as_ref()?).ok()??.try_into().ok()
+        let fd = self.conns[index as usize].fd.as_ref()?;
+        let address = rustix::net::getpeername(fd).ok()??;
+        address.try_into().ok()
     }
 
     /// Records `anchor`, the admin token, JWT key or CA that validated a client's credential. The
@@ -207,16 +215,20 @@ impl Net {
     /// Processes the buffered ciphertext of the next connection queued for TLS handshake work.
     /// Returns `None` if none is queued.
     pub fn advance_handshake(&mut self, now: Time) -> Option<(u32, Received)> {
+        // Alternate between the two queues while both have entries.
         let Tls { urgent, fresh, served_urgent, .. } = &mut self.tls;
         *served_urgent = fresh.is_empty() || (!*served_urgent && !urgent.is_empty());
-        let id = if *served_urgent { urgent } else { fresh }.pop_front()?;
+        let queue = if *served_urgent { urgent } else { fresh };
+        let id = queue.pop_front()?;
         let index = id.index;
         if !self.is(id) || self.role(index) != Role::Greeting {
             return Some((index, Received::Nothing));
         }
+
         let conn = &mut self.conns[index as usize];
         let is_sending = conn.waiting() > 0;
         let secured = conn.tls.as_mut().expect("only a secured connection waits");
+
         // Postpone a connection that is still sending. Its buffered ciphertext may contain the
         // client's `Hello`, which may ask for an engine on another thread. The connection must then
         // move to that thread, and cannot do so with a send in flight.
@@ -224,9 +236,11 @@ impl Net {
             self.tls.urgent.push_back(id);
             return Some((index, Received::Nothing));
         }
+
         let bytes = std::mem::take(&mut secured.waiting);
         let mut received = self.tls.greet(conn, &bytes);
         let secured = conn.tls.as_mut().expect("the connection is still secured");
+
         // Send the TLS session's output only while the handshake is unfinished. Output produced
         // after that stays in the session until the `Hello` frame is handled, because a send in
         // flight would prevent moving the connection to another thread.
@@ -235,6 +249,7 @@ impl Net {
             self.flush_session(now, index);
             received = Received::Nothing;
         }
+
         self.to_arm.push(index);
         self.count_carry_bytes(index);
         Some((index, received))

@@ -74,6 +74,7 @@ impl Splitter {
                 bytes = &bytes[frame.used..];
                 continue;
             }
+
             // Copy only the bytes that complete the partial frame in `carry`. Later frames are
             // parsed in place.
             let missing = self.missing();
@@ -81,6 +82,7 @@ impl Splitter {
             self.make_room(more.len(), missing);
             self.carry.extend_from_slice(more);
             bytes = rest;
+
             if let Some(frame) = wire::split(&self.carry, limits.bytes_max)? {
                 assert_eq!(frame.used, self.carry.len(), "no more was taken than the frame lacked");
                 each(CompleteFrame { since: self.since, header: frame.header, body: frame.body });
@@ -132,9 +134,12 @@ impl Splitter {
     /// Reserves room for `more` bytes in `carry`. `missing` is the number of bytes that the
     /// incomplete frame still lacks. The capacity doubles, but never grows beyond the frame's size.
     fn make_room(&mut self, more: usize, missing: usize) {
-        let (length, room) = (self.carry.len(), self.carry.capacity());
+        let length = self.carry.len();
+        let room = self.carry.capacity();
         if length + more > room {
-            let wanted = (2 * room).clamp(length + more, (length + missing).max(length + more));
+            let needed = length + more;
+            let whole_frame = length + missing;
+            let wanted = (2 * room).clamp(needed, whole_frame.max(needed));
             self.carry.reserve_exact(wanted - length);
         }
     }

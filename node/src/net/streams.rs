@@ -33,6 +33,7 @@ impl Net {
         each: impl FnOnce(&[u8]),
     ) -> bool {
         self.note_receive(now, completion, index);
+
         let conn = &mut self.conns[index as usize];
         let continues = match self.client_buffers.filled(completion) {
             None if matches!(-completion.result, libc::ENOBUFS | libc::ECANCELED) => true,
@@ -47,6 +48,7 @@ impl Net {
                 true
             }
         };
+
         self.client_buffers.give_back(completion);
         continues
     }
@@ -64,7 +66,8 @@ impl Net {
     #[inline]
     pub fn set_paused(&mut self, ring: &mut Ring, index: u32, is_paused: bool) -> io::Result<()> {
         let conn = &mut self.conns[index as usize];
-        match (std::mem::replace(&mut conn.is_paused, is_paused), is_paused) {
+        let was_paused = std::mem::replace(&mut conn.is_paused, is_paused);
+        match (was_paused, is_paused) {
             (false, true) if conn.receiving => ring.cancel_receive(
                 conn.raw(),
                 token(Op::Receive, index.into()),
@@ -81,6 +84,9 @@ impl Net {
     pub fn give_back(&mut self, now: Time, index: u32) -> Option<Socket> {
         let conn = &mut self.conns[index as usize];
         assert!(conn.role == Role::Stream && conn.is_paused, "no new receive starts");
-        (conn.ops == 0 && conn.waiting() == 0).then(|| self.take_socket(now, index))
+        if conn.ops > 0 || conn.waiting() > 0 {
+            return None;
+        }
+        Some(self.take_socket(now, index))
     }
 }

@@ -81,12 +81,14 @@ impl Net {
             let mut late = all.filter(|(_, conn)| conn.has_deadline() && conn.deadline <= now);
             let closed = late.by_ref().take(CLOSES_MAX);
             overdue.extend(closed.map(|(index, conn)| (conn.id(index), Overdue::Deadline)));
+
             self.sweep_at = match late.next() {
                 Some(_) => now,
                 None if self.with_deadline > 0 => now + SWEEP,
                 None => Time::MAX,
             };
         }
+
         if now >= self.check_at {
             self.check_timeouts(now, overdue);
         }
@@ -102,6 +104,7 @@ impl Net {
         if was_stalled {
             return;
         }
+
         for (index, conn) in (0..).zip(&self.conns) {
             let silent = now.since(conn.received_at);
             let why = match conn.role {
@@ -141,6 +144,7 @@ impl Net {
             }
         }
         unfinished.sort_unstable();
+
         let mut left = self.carry_bytes;
         for (_, index) in unfinished {
             if left <= self.buffer_limits.input / 4 * 3 {

@@ -33,7 +33,9 @@ impl Throttle {
             self.window_ends.store((now + WINDOW).0, Relaxed);
             return Some(self.lines.swap(1, Relaxed).saturating_sub(LINES_MAX));
         }
-        (self.lines.fetch_add(1, Relaxed) < LINES_MAX).then_some(0)
+
+        let earlier_lines = self.lines.fetch_add(1, Relaxed);
+        (earlier_lines < LINES_MAX).then_some(0)
     }
 }
 

@@ -33,6 +33,7 @@ pub fn save(engine_dir: &Path, group: GroupId, leader: Option<NodeId>) -> io::Re
     if let Some(leader) = leader {
         files::create(&path(engine_dir, group, leader))?;
     }
+
     for (of, earlier) in load(engine_dir)? {
         if of == group && Some(earlier) != leader {
             fs::remove_file(path(engine_dir, group, earlier))?;

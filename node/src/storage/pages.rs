@@ -38,8 +38,11 @@ impl PageFiles for Opening<'_> {
     }
 
     fn save(&mut self, group: GroupId, page: u64, file: Vec<u8>) -> bool {
-        disk_free_bytes(self.0).is_none_or(|free| free > OPENING_RESERVE_BYTES)
-            && save(self.0, group, page, &file).is_ok()
+        let has_room = disk_free_bytes(self.0).is_none_or(|free| free > OPENING_RESERVE_BYTES);
+        if !has_room {
+            return false;
+        }
+        save(self.0, group, page, &file).is_ok()
     }
 
     fn remove(&mut self, group: GroupId, page: u64) -> bool {
@@ -63,6 +66,7 @@ pub fn path(engine_dir: &Path, group: GroupId, page: u64) -> PathBuf {
 /// Any error from the operating system.
 pub fn prepare(engine_dir: &Path) -> io::Result<Vec<PageFile>> {
     fs::create_dir_all(dir(engine_dir))?;
+
     let mut found = Vec::new();
     for row in fs::read_dir(dir(engine_dir))? {
         let row = row?;
@@ -77,6 +81,7 @@ pub fn prepare(engine_dir: &Path) -> io::Result<Vec<PageFile>> {
             fs::remove_file(row.path())?;
         }
     }
+
     sync_dir(engine_dir)?;
     sync(engine_dir)?;
     Ok(found)
@@ -114,8 +119,8 @@ pub fn sync(engine_dir: &Path) -> io::Result<()> {
 /// # Errors
 /// Any error from the operating system.
 pub fn load(engine_dir: &Path, group: GroupId, page: u64) -> io::Result<Vec<u8>> {
-    let (mut file, mut bytes) =
-        (retry_for_descriptor("a page", || File::open(path(engine_dir, group, page)))?, Vec::new());
+    let mut file = retry_for_descriptor("a page", || File::open(path(engine_dir, group, page)))?;
+    let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
     drop_page_cache(&file);
     Ok(bytes)

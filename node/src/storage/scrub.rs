@@ -38,6 +38,7 @@ pub fn check(
             })
         }
     };
+
     match checked {
         Err(error) if error.kind() == ErrorKind::NotFound || segments::is_lost(&error) => Ok(false),
         checked => checked,

@@ -141,7 +141,8 @@ pub fn remove_unreferenced(
         let name = row.file_name();
         let name = name.to_string_lossy();
         let of = parse_name(&name, SUFFIX).or_else(|| parse_name(&name, SUFFIX_LOG));
-        if of.is_some_and(|of| !named.contains(&of) && !lacking.contains(&of.0)) {
+        let Some((group, index)) = of else { continue };
+        if !named.contains(&(group, index)) && !lacking.contains(&group) {
             fs::remove_file(row.path())?;
         }
     }
@@ -240,13 +241,17 @@ pub fn load(
             false => LoadError::Io { path, why },
         }
     };
+
     let mut file = match fs::File::open(&path) {
         Ok(file) => file,
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(false),
         Err(why) => return Err(failed(why)),
     };
     let length = file.metadata().map_err(failed)?.len();
-    for each in [&mut |_: &[u8]| (), each] as [&mut dyn FnMut(&[u8]); 2] {
+
+    let mut verify_only = |_: &[u8]| ();
+    let passes: [&mut dyn FnMut(&[u8]); 2] = [&mut verify_only, each];
+    for each in passes {
         file.rewind().map_err(failed)?;
         match read_through(&mut file, length, group, index, each).map_err(failed)? {
             Ok(VERSION) => {}
@@ -294,7 +299,8 @@ fn read_through(
     each: &mut dyn FnMut(&[u8]),
 ) -> io::Result<Result<u32, &'static str>> {
     let mut head = [0; HEADER_BYTES];
-    if fill(file, &mut head)? < HEADER_BYTES {
+    let head_length = fill(file, &mut head)?;
+    if head_length < HEADER_BYTES {
         return Ok(Err("it is shorter than a header"));
     }
     if head[..8] != *MAGIC {
@@ -312,8 +318,10 @@ fn read_through(
     if file_length.checked_sub(HEADER_BYTES as u64) != Some(u64_at(&head, 40)) {
         return Ok(Err("its length does not match its header"));
     }
+
     let piece = &mut vec![0; PIECE_BYTES];
-    let (mut sum, mut length) = (0, 0);
+    let mut sum = 0;
+    let mut length = 0;
     loop {
         let read = fill(file, piece)?;
         if read == 0 {
@@ -323,6 +331,7 @@ fn read_through(
         length += read as u64;
         each(&piece[..read]);
     }
+
     if length != u64_at(&head, 40) || sum != u32_at(&head, 20) {
         return Ok(Err("the state's checksum does not match"));
     }
@@ -385,8 +394,11 @@ impl Writing {
         let last = path(engine_dir, group, index);
         let new = last.with_extension("snap.new");
         let file = File::create(&new)?;
-        let (first, rest) = (vec![0; HEADER_BYTES], Vec::with_capacity(PIECE_BYTES));
-        let (at, dir) = (PAGE_BYTES as u64, dir(engine_dir));
+
+        let first = vec![0; HEADER_BYTES];
+        let rest = Vec::with_capacity(PIECE_BYTES);
+        let at = PAGE_BYTES as u64;
+        let dir = dir(engine_dir);
         Ok(Writing { file, new, last, dir, group, index, term, sum: 0, length: 0, first, rest, at })
     }
 
@@ -397,8 +409,10 @@ impl Writing {
     pub fn add(&mut self, part: &[u8]) -> io::Result<()> {
         self.sum = wire::crc::append(self.sum, part);
         self.length += part.len() as u64;
+
         let (first, mut part) = part.split_at(part.len().min(PAGE_BYTES - self.first.len()));
         self.first.extend_from_slice(first);
+
         while !part.is_empty() {
             let (now, later) = part.split_at(part.len().min(PIECE_BYTES - self.rest.len()));
             self.rest.extend_from_slice(now);
@@ -423,6 +437,7 @@ impl Writing {
         let head = self.header();
         self.first[..HEADER_BYTES].copy_from_slice(&head);
         self.file.write(&self.first, 0)?;
+
         self.file.finish(HEADER_BYTES as u64 + self.length)?;
         fs::rename(&self.new, &self.last)?;
         files::retry_for_descriptor("a snapshot's directory", || fs::File::open(&self.dir))?
@@ -446,6 +461,7 @@ impl Writing {
         put_u64_at(&mut head, 24, self.index.0);
         put_u64_at(&mut head, 32, self.term.0);
         put_u64_at(&mut head, 40, self.length);
+
         let sum = wire::crc::sum(&head[CHECKED_FROM..]);
         put_u32_at(&mut head, 8, sum);
         head
@@ -485,6 +501,7 @@ impl File {
             let mut buffer = vec![0; length + PAGE_BYTES];
             let aligned = buffer.as_ptr().align_offset(PAGE_BYTES);
             buffer[aligned..][..bytes.len()].copy_from_slice(bytes);
+
             match direct.write_all_at(&buffer[aligned..][..length], at) {
                 // Fall back to a buffered write: the device needs a larger alignment, or a short
                 // write left the rest unaligned.
@@ -536,6 +553,7 @@ pub fn remove(engine_dir: &Path, group: GroupId, index: Index) -> io::Result<()>
 /// The file keeps its name until it is empty, so that its space still counts as the node's own.
 fn remove_in_steps(path: &Path) -> io::Result<()> {
     let metadata = fs::metadata(path)?;
+
     // Truncating would also destroy a hard link, for example in a copy of the data directory.
     if metadata.nlink() == 1
         && let Ok(file) = fs::File::options().write(true).open(path)

@@ -7,7 +7,7 @@
 
 use super::files::sync_dir;
 use super::wal::segments::engine_dir;
-use crossbeam::channel::{self, Receiver, Sender};
+use crossbeam::channel::{self, Receiver, RecvTimeoutError, Sender};
 use engine::outage::BootId;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -55,24 +55,37 @@ pub fn load(engine_dir: &Path) -> Vec<u8> {
 /// # Errors
 /// When the operating system cannot start a thread.
 pub fn start(data_dir: &Path) -> io::Result<(Sender<Job>, JoinHandle<()>)> {
-    let ((sender, jobs), data_dir) = (channel::bounded(WAITING_MAX), data_dir.to_owned());
+    let (sender, jobs) = channel::bounded(WAITING_MAX);
+    let data_dir = data_dir.to_owned();
     let thread = std::thread::Builder::new().name("tercet-stamps".into());
     Ok((sender, thread.spawn(move || write_stamps(&data_dir, &jobs))?))
 }
 
 fn write_stamps(data_dir: &Path, jobs: &Receiver<Job>) {
-    let (mut unwritten, mut is_ending) = (BTreeMap::new(), false);
+    let mut unwritten = BTreeMap::new();
+    let mut is_ending = false;
     while !is_ending {
-        let first = match unwritten.is_empty() {
-            true => Some(jobs.recv().unwrap_or(None)),
-            false => {
-                jobs.recv_timeout(RETRY).map_or_else(|e| e.is_disconnected().then_some(None), Some)
+        // Wait for a job, but only until the retry if a write has failed. A closed channel counts
+        // as the job `None`, which stops the thread.
+        let first: Option<Job> = if unwritten.is_empty() {
+            Some(jobs.recv().unwrap_or(None))
+        } else {
+            match jobs.recv_timeout(RETRY) {
+                Ok(job) => Some(job),
+                Err(RecvTimeoutError::Disconnected) => Some(None),
+                Err(RecvTimeoutError::Timeout) => None,
             }
         };
+
+        // Only an engine's newest stamp is kept.
         for job in first.into_iter().chain(jobs.try_iter()) {
-            is_ending |= job.is_none();
-            unwritten.extend(job);
+            match job {
+                Some((engine, stamp)) => _ = unwritten.insert(engine, stamp),
+                None => is_ending = true,
+            }
         }
+
+        // Write the stamps, and keep those that fail for the retry.
         unwritten.retain(|engine, stamp| {
             let dir = engine_dir(data_dir, *engine);
             let Err(error) = save(&dir, stamp) else { return false };

@@ -32,6 +32,7 @@ impl Worker {
         if waiting == 0 {
             return Ok(());
         }
+
         let until = clock::now() + HANDSHAKE_BUDGET;
         for _ in 0..waiting {
             let Some((index, received)) = self.net.advance_handshake(now) else { break };
@@ -40,6 +41,7 @@ impl Worker {
                 break;
             }
         }
+
         let waiting = self.net.handshakes_waiting();
         self.again |= waiting > 0;
         self.counters.tls_handshakes_waiting.set(waiting as u64);
@@ -50,12 +52,14 @@ impl Worker {
     /// runs without security, or if the link is falling back to plain text because the peer
     /// answered the previous attempt without TLS.
     pub(super) fn secure_dialed(&mut self, index: u32, link: usize) {
-        if let Some(security) = &self.common.plan.security
-            && !self.links.take_fallback(link)
-        {
-            let session = security.peer_connector().connect(PEER_HOST);
-            self.net.secure(index, session.expect("the node's own configuration is valid"));
+        let Some(security) = &self.common.plan.security else { return };
+        let falls_back = self.links.take_fallback(link);
+        if falls_back {
+            return;
         }
+
+        let session = security.peer_connector().connect(PEER_HOST);
+        self.net.secure(index, session.expect("the node's own configuration is valid"));
     }
 
     /// Handles the failure of a connection's TLS session: sends the TLS alert, and closes the
@@ -64,6 +68,7 @@ impl Worker {
         let error = self.net.session(index).and_then(|session| session.error().cloned());
         let error = error.expect("the session has just failed");
         let may_fall_back = !self.security().is_some_and(Security::is_required);
+
         match self.net.role(index) {
             Role::Dialed { link } if error.kind() == ErrorKind::PlainText && may_fall_back => {
                 self.links.fall_back(now, link, self.net.id(index));
@@ -79,6 +84,7 @@ impl Worker {
                 gate::log(Cause::Handshake, || self.net.address(index), &error.to_string());
             }
         }
+
         self.notify_closed(now, index);
         self.net.close_gracefully(now, index);
         Ok(())
@@ -89,6 +95,7 @@ impl Worker {
         if !self.net.session(index).is_some_and(tls::Session::is_handshaking) {
             return;
         }
+
         let text = "the TLS handshake did not complete in time. Check the network, and the load of both sides";
         match self.net.role(index) {
             Role::Greeting => gate::log(Cause::Handshake, || self.net.address(index), text),
@@ -105,10 +112,12 @@ impl Worker {
             (Cause::Identity, _) => self.counters.credentials_refused.add(1),
             _ => self.counters.connections_bad.add(1),
         }
+
         match self.net.role(index) {
             Role::Dialed { link } => self.note_refusal(link, &refusal.text),
             _ => gate::log(cause, || self.net.address(index), &refusal.text),
         }
+
         self.notify_closed(now, index);
         self.net.refuse(now, index, refusal.code, &refusal.text);
     }
@@ -126,10 +135,12 @@ impl Worker {
     /// Registers a client connection with the engine that its hello names.
     pub(super) fn open_client(&mut self, now: Time, index: u32, hello: &ClientHello) {
         let &ClientHello { engine, request, version, session, .. } = hello;
-        let (local, conn) = (self.local_index(engine), self.net.id(index));
+        let local = self.local_index(engine);
+        let conn = self.net.id(index);
         self.engines[local].engine.set_client_slots(self.net.client_slots());
         self.net.set_role(now, index, Role::Client { local });
         self.net.set_anchor(index, hello.credential.anchor);
+
         let input = match &hello.credential.credential {
             Credential::Anonymous => Input::Opened { conn, request, version },
             credential => Input::OpenedAs { conn, request, version, credential, session },
@@ -146,14 +157,16 @@ impl Worker {
         if presented.is_empty() && matches!(self.net.remote(index), Some(Remote::Node(_))) {
             return Ok(());
         }
-        let (credential, policy) =
-            (self.credential(index, presented)?.credential, self.identity.nodes.policy());
+
+        let credential = self.credential(index, presented)?.credential;
+        let policy = self.identity.nodes.policy();
         let (principal, _) = policy
             .authenticate(&credential, clock::unix_ms())
             .map_err(|code| Refusal { code, text: code.advice().to_owned() })?;
         if policy.rights(principal).allows_all(Verb::ClusterAdmin) {
             return Ok(());
         }
+
         let text = "probing an address needs the right to administer the cluster".to_owned();
         Err(Refusal { code: Code::NotAllowed, text })
     }
@@ -162,10 +175,8 @@ impl Worker {
     /// last replies are already queued.
     pub(super) fn close_clients(&mut self, now: Time, local: usize) {
         for conn in std::mem::take(&mut self.engines[local].effects.closes) {
-            if self.net.is(conn)
-                && [Role::Client { local }, Role::Local { local }]
-                    .contains(&self.net.role(conn.index))
-            {
+            let served_roles = [Role::Client { local }, Role::Local { local }];
+            if self.net.is(conn) && served_roles.contains(&self.net.role(conn.index)) {
                 self.notify_closed(now, conn.index);
                 self.net.close_gracefully(now, conn.index);
                 self.again = true;

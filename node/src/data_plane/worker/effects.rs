@@ -38,23 +38,28 @@ impl Worker {
             if let Some(outdated) = hosted.effects.outdated {
                 return Err((hosted.index, Fatal::Outdated(outdated)));
             }
+
             let token = token(Op::Write, at as u64);
             let started = hosted.start_write(now, &mut self.ring, token, &self.counters);
             started.map_err(|fatal| (hosted.index, fatal))?;
+
             self.queue_peers(now, at);
             self.queue_clients(now, at).map_err(|error| self.ring_failed(error))?;
             if !self.engines[at].effects.closes.is_empty() {
                 self.close_clients(now, at);
             }
+
             if !self.engines[at].effects.timings.is_empty() {
                 self.forward_timings(at);
             }
-            if std::mem::take(&mut self.engines[at].effects.wants_footprint) {
+            let wants_footprint = std::mem::take(&mut self.engines[at].effects.wants_footprint);
+            if wants_footprint {
                 let used = &self.share_footprints();
                 self.engines[at].on(now, Input::Footprint { used });
             }
             self.forward_effects(now, at).map_err(|error| self.ring_failed(error))?;
         }
+
         self.report_backpressure(now);
         Ok(())
     }
@@ -69,6 +74,7 @@ impl Worker {
         let counters = &self.counters;
         let unwritten = counters.snapshot_bytes_sent.get() - counters.snapshot_bytes_written.get();
         self.halted = false;
+
         let mut slice = None;
         for hosted in &mut self.engines {
             if !hosted.engine.has_work() {
@@ -78,9 +84,11 @@ impl Worker {
                 self.halted = true;
                 return;
             }
+
             let began = clock::thread_cpu();
             let slice = *slice.get_or_insert_with(|| slice_after(clock::now().since(now)));
             hosted.engine.work(now, slice, &mut hosted.effects);
+
             let spent = clock::thread_cpu().saturating_sub(began);
             counters.snapshot_us.record_us(spent);
             let us = u64::try_from(spent.as_micros()).unwrap_or(u64::MAX);
@@ -102,8 +110,7 @@ impl Worker {
     }
 
     fn queue_peers(&mut self, now: Time, at: usize) {
-        let (net, links, counters) = (&mut self.net, &self.links, &self.counters);
-        let routed = &mut self.routed;
+        let Worker { net, links, counters, routed, .. } = self;
         let mut queue = |link: Option<&Link>, bytes: &mut Vec<u8>| {
             let queued = match link.and_then(Link::conn) {
                 Some(conn) if net.is(conn) => {
@@ -115,11 +122,16 @@ impl Worker {
                 counters.peer_bytes_dropped.add(bytes.len() as u64);
             }
         };
+
         self.engines[at].effects.peers.drain(|node, bytes| {
             let first = links.to(at, NodeId(node)).next();
             let Some(pairing) = first.map(|link| link.pairing).filter(|it| !it.is_single()) else {
-                return queue(first, bytes);
+                queue(first, bytes);
+                return;
             };
+
+            // This engine is linked to several of the peer's engines, so split the frames among
+            // them.
             routed.resize_with(routed.len().max(pairing.peer_engines() as usize), Vec::new);
             pairing.route(bytes, |engine, frame| routed[engine as usize].extend_from_slice(frame));
             for link in links.to(at, NodeId(node)) {
@@ -132,25 +144,34 @@ impl Worker {
 
     fn queue_clients(&mut self, now: Time, at: usize) -> std::io::Result<()> {
         let mut slow = std::mem::take(&mut self.indices);
-        let (net, front) = (&mut self.net, &mut self.front);
+        let Worker { net, front, .. } = self;
         let Hosted { engine, effects, .. } = &mut self.engines[at];
+
         let mut clients = std::mem::take(&mut effects.clients);
         clients.drain(|index, bytes| {
             match (net.role(index), &mut *front) {
                 (Role::Client { local }, _) if local == at => {}
                 (Role::Local { local }, Some(front)) if local == at => {
-                    return front.on_input(now, net.id(index), bytes);
+                    front.on_input(now, net.id(index), bytes);
+                    return;
                 }
                 _ => return,
             }
-            if net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX).is_err() {
+
+            let queued = net.queue(now, index, bytes, CLIENT_OUTBOX_BYTES_MAX);
+            if queued.is_err() {
                 slow.push(index);
-            } else if net.became_full(index) {
+                return;
+            }
+
+            let became_full = net.became_full(index);
+            if became_full {
                 engine.on(now, Input::Filled { conn: net.id(index) }, effects);
             }
         });
         assert!(effects.clients.is_empty(), "`Input::Filled` produces no replies");
         effects.clients = clients;
+
         for index in slow.drain(..) {
             self.counters.connections_slow.add(1);
             tracing::info!("closing a connection that reads too slowly");
@@ -165,16 +186,25 @@ impl Worker {
     /// have just been queued. The end time is read from the clock here, so that it includes the
     /// work of this loop iteration.
     fn forward_timings(&mut self, at: usize) {
-        let (hosted, waiting, now) = (&mut self.engines[at], &self.common.timings, clock::now());
+        let hosted = &mut self.engines[at];
+        let waiting = &self.common.timings;
+        let now = clock::now();
+
         for mut timing in hosted.effects.timings.drain(..) {
             timing.ended = now;
             self.counters.requests_slow.add(timing.is_slow.into());
             let spans = spans_of(&timing);
+
             // After a stall, every request counts as slow and produces a timing. Queue the timing
             // of an untraced request (`spans` is 0) only while `waiting` is less than half full, to
             // keep room for traced requests.
             let may_wait = spans > 0 || waiting.len() < TIMINGS_MAX / 2;
-            if may_wait && waiting.push((hosted.index, timing)).is_err() {
+            if !may_wait {
+                continue;
+            }
+
+            let is_queued = waiting.push((hosted.index, timing)).is_ok();
+            if !is_queued {
                 self.counters.spans_dropped.add(spans);
             }
         }
@@ -188,18 +218,24 @@ impl Worker {
         let mut learned = std::mem::take(&mut self.learned);
         let hosted = &mut self.engines[at];
         hosted.forward_effects(&mut self.control, &self.counters, |update| learned.push(update));
-        if let Some(stamp) = hosted.effects.stamp.take()
-            && let Err(full) = self.common.stamps.try_send(Some((hosted.index, stamp)))
-        {
-            hosted.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
+
+        // A stamp that does not fit the queue is put back, and tried again in the next iteration.
+        if let Some(stamp) = hosted.effects.stamp.take() {
+            let sent = self.common.stamps.try_send(Some((hosted.index, stamp)));
+            if let Err(full) = sent {
+                hosted.effects.stamp = full.into_inner().map(|(_, stamp)| stamp);
+            }
         }
+
         for update in learned.drain(..) {
             self.broadcast_update(now, at, &update);
         }
         self.learned = learned;
+
         for (engine, frame) in std::mem::take(&mut self.engines[at].effects.across) {
             self.send_to_engine(now, engine, frame);
         }
+
         match self.engines[at].effects.nodes.take() {
             Some(nodes) => self.on_members(now, Some(at), &nodes.into()),
             None => Ok(()),
@@ -214,10 +250,16 @@ impl Worker {
                 self.again = true;
             }
         }
+
         for (thread, post) in self.common.posts.iter().enumerate() {
+            if thread == self.thread {
+                continue;
+            }
+
             // If the mailbox is full, drop the update. It is only a hint about a shard's leader, so
             // losing it costs a client one more redirect.
-            if thread != self.thread && post.send(ToCore::Update(update.clone())).is_err() {
+            let is_sent = post.send(ToCore::Update(update.clone())).is_ok();
+            if !is_sent {
                 let shard = match update {
                     EngineUpdate::Leader { group, .. } => {
                         Some(tracing::field::display(group.label()))
@@ -242,18 +284,23 @@ impl Worker {
             // `allowance` limits the bytes of cross-engine frames in the target thread's mailbox.
             // Drop the frame if it would exceed that limit, or if the mailbox is full. The sending
             // engine retransmits any frame that must arrive.
-            let (allowance, bytes) = (&self.common.across[thread], frame.len());
-            if allowance.take(bytes)
-                && self.common.posts[thread].send(ToCore::Across { engine, frame }).is_err()
-            {
+            let allowance = &self.common.across[thread];
+            let bytes = frame.len();
+            let fits = allowance.take(bytes);
+            if !fits {
+                return;
+            }
+
+            let is_sent = self.common.posts[thread].send(ToCore::Across { engine, frame }).is_ok();
+            if !is_sent {
                 allowance.release(bytes);
             }
             return;
         }
+
         let split = wire::split(&frame, PEER_FRAME_BYTES_MAX);
         let split = split.expect("an engine sends frames").expect("the frame is complete");
-        let (header, body) = (split.header, split.body);
-        self.hosted(engine).on(now, Input::Across { header, body });
+        self.hosted(engine).on(now, Input::Across { header: split.header, body: split.body });
         self.again = true;
     }
 }

@@ -66,16 +66,17 @@ impl FrontIo<'_> {
     ) -> Option<ConnId> {
         let local = self.engines.iter().position(|it| it.index == engine)?;
         let index = self.net.insert_local(self.now, local);
-        let (conn, request, version, hosted) =
-            (self.net.id(index), 1, PROTOCOL_MAX, &mut self.engines[local]);
+        let conn = self.net.id(index);
+        let hosted = &mut self.engines[local];
         hosted.engine.set_client_slots(self.net.client_slots());
-        hosted.on(
-            self.now,
-            match credential {
-                Credential::Anonymous => Input::Opened { conn, request, version },
-                credential => Input::OpenedAs { conn, request, version, credential, session },
-            },
-        );
+
+        let request = 1;
+        let version = PROTOCOL_MAX;
+        let opened = match credential {
+            Credential::Anonymous => Input::Opened { conn, request, version },
+            credential => Input::OpenedAs { conn, request, version, credential, session },
+        };
+        hosted.on(self.now, opened);
         hosted.on(self.now, Input::Named { conn, name, host: "" });
         Some(conn)
     }
@@ -91,10 +92,8 @@ impl FrontIo<'_> {
                 while let Some(frame) =
                     wire::split(rest, FRAME_BYTES_MAX).expect("a front sends valid frames")
                 {
-                    self.engines[local].on(
-                        self.now,
-                        Input::Frame { conn, header: frame.header, body: frame.body },
-                    );
+                    let input = Input::Frame { conn, header: frame.header, body: frame.body };
+                    self.engines[local].on(self.now, input);
                     rest = &rest[frame.used..];
                 }
             }
@@ -114,9 +113,10 @@ impl FrontIo<'_> {
     /// Stops or resumes the receiving on a stream. Bytes that are on their way still arrive.
     #[inline]
     pub fn set_paused(&mut self, conn: ConnId, is_paused: bool) {
-        if self.net.is(conn)
-            && let Err(error) = self.net.set_paused(self.ring, conn.index, is_paused)
-        {
+        if !self.net.is(conn) {
+            return;
+        }
+        if let Err(error) = self.net.set_paused(self.ring, conn.index, is_paused) {
             self.broken = Err(error);
         }
     }
@@ -127,8 +127,12 @@ impl FrontIo<'_> {
         if !self.net.is(conn) {
             return Poll::Ready(None);
         }
+
         self.set_paused(conn, true);
-        self.net.give_back(self.now, conn.index).map_or(Poll::Pending, |it| Poll::Ready(Some(it)))
+        match self.net.give_back(self.now, conn.index) {
+            Some(socket) => Poll::Ready(Some(socket)),
+            None => Poll::Pending,
+        }
     }
 
     /// Closes a connection at once.
@@ -136,6 +140,7 @@ impl FrontIo<'_> {
         if !self.net.is(conn) {
             return;
         }
+
         if let Role::Local { local } = self.net.role(conn.index) {
             self.engines[local].on(self.now, Input::Closed { conn });
         }
@@ -167,14 +172,14 @@ impl Worker {
         completion: &Completion,
         index: u32,
     ) -> io::Result<()> {
-        let (conn, front) =
-            (self.net.id(index), self.front.as_mut().expect("only a front has streams"));
-        if self
-            .net
-            .on_stream_receive(now, completion, index, |bytes| front.on_input(now, conn, bytes))
-        {
+        let conn = self.net.id(index);
+        let front = self.front.as_mut().expect("only a front has streams");
+        let deliver = |bytes: &[u8]| front.on_input(now, conn, bytes);
+        let continues = self.net.on_stream_receive(now, completion, index, deliver);
+        if continues {
             return Ok(());
         }
+
         front.on_ended(now, conn);
         self.net.set_paused(&mut self.ring, index, true)
     }

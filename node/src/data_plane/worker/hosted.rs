@@ -79,6 +79,7 @@ impl Hosted {
         let Some(write) = self.effects.write.take() else { return Ok(()) };
         counters.write_bytes.record(write.length as u64);
         self.write_began = now;
+
         let bytes = self.engine.in_flight();
         // SAFETY: the engine keeps these bytes in place and unchanged until `Input::Synced`. Only
         // `on_written` sends that, after the completion. A stopping thread cancels its I/O before
@@ -174,6 +175,7 @@ impl Hosted {
         mut learned: impl FnMut(EngineUpdate),
     ) {
         let engine = self.index;
+
         for slot in self.effects.surplus_segments.drain(..) {
             self.wal.close(slot);
             control.send(ToControl::RemoveSegment { engine, slot });
@@ -181,6 +183,7 @@ impl Hosted {
         for slot in self.effects.segments.drain(..) {
             control.send(ToControl::MakeSegment { engine, slot });
         }
+
         for part in self.effects.saves.drain(..) {
             counters.snapshot_bytes_sent.add(part.bytes.len() as u64);
             control.send(ToControl::SaveSnapshot { engine, part });
@@ -191,6 +194,7 @@ impl Hosted {
         for read in self.effects.reads.drain(..) {
             control.send(ToControl::ReadSnapshot { engine, read });
         }
+
         if !self.effects.files.is_empty() {
             for job in self.effects.files.drain(..) {
                 control.send(ToControl::File { engine, job });
@@ -199,7 +203,9 @@ impl Hosted {
         for job in self.effects.pages.drain(..) {
             control.send(ToControl::Page { engine, job });
         }
-        if self.effects.report.take().is_some() {
+
+        let wants_report = self.effects.report.take().is_some();
+        if wants_report {
             control.send(ToControl::Report { engine });
         }
         if !self.effects.audit.is_empty() {

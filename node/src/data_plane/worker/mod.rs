@@ -130,22 +130,28 @@ impl Worker {
         let plan = &common.plan;
         let ring_failed =
             |error| StartError::Io { what: "setting up a data thread's I/O".to_owned(), error };
+
         let engines: Vec<u32> =
             (0..plan.engines).filter(|e| thread_of(*e, plan.threads) == thread).collect();
         let identity = Identity::of(&(plan.make_config)(engines[0]));
         let links = Links::new(identity.node, &engines, identity.engines, identity.peers());
         let engines = engines.iter().map(|engine| Hosted::open(plan, *engine));
         let engines = engines.collect::<Result<Vec<Hosted>, StartError>>()?;
+
         let mut ring = Ring::new(CORE_SIZES)?;
-        if let (Some(cpus), Writer::Mapped) = (&plan.cpus, plan.writer) {
+        if let Some(cpus) = &plan.cpus
+            && plan.writer == Writer::Mapped
+        {
             // The mapped WAL writer syncs on a worker thread. Pin that worker to the event loop's
             // CPU, because running it on another CPU costs a third of the throughput.
             ring.pin_workers_to(cpus[thread]).map_err(ring_failed)?;
         }
+
         let mut net = Net::new(&mut ring, plan.listener.as_raw_fd(), plan.connection_limits)
             .map_err(ring_failed)?;
         net.set_buffer_limits(plan.buffer_limits);
         net.set_security(plan.security.clone());
+
         let mut core = Worker {
             ring,
             thread,
@@ -186,9 +192,11 @@ impl Worker {
                 self.close_wals()?;
                 return Ok(Pause::Stopped);
             }
+
             let waited = self.ring.wait(park, inline, timeout);
             waited.map_err(|error| self.ring_failed(error))?;
-            if std::mem::take(&mut self.rung) {
+            let was_rung = std::mem::take(&mut self.rung);
+            if was_rung {
                 return Ok(Pause::Rung);
             }
         }
@@ -199,6 +207,7 @@ impl Worker {
         let mut completions = std::mem::take(&mut self.completions);
         completions.clear();
         self.ring.drain(&mut completions);
+
         // Read the clock after draining the completions, so that no input is timestamped before its
         // arrival.
         let now = clock::now();
@@ -207,6 +216,7 @@ impl Worker {
         }
         let brought = completions.len();
         self.completions = completions;
+
         if self.rung {
             self.drain_mailbox(now)?;
         }
@@ -215,13 +225,16 @@ impl Worker {
         self.tick(now)?;
         self.sweep(now)?;
         self.dial(now).map_err(|error| self.ring_failed(error))?;
+
         self.run_front(now, |front, io| front.before_engines(io))?;
         self.end_turn(now)?;
         self.run_front(now, |front, io| front.after_engines(io))?;
+
         self.control.flush(&self.counters);
         self.broadcast_members();
         let inline = self.net.flush(now, &mut self.ring);
         let inline = inline.map_err(|error| self.ring_failed(error))?;
+
         self.work(now);
         self.count(brought);
         let park = if brought == 0 { Park::Block } else { Park::Watch };
@@ -289,7 +302,9 @@ impl Worker {
                     learned.map_err(|error| self.ring_failed(error))?;
                 }
                 ToCore::Update(update) => {
-                    self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::of(&update)));
+                    for hosted in &mut self.engines {
+                        hosted.on(now, Input::of(&update));
+                    }
                 }
                 ToCore::Across { engine, frame } => {
                     self.common.across[self.thread].release(frame.len());
@@ -312,8 +327,13 @@ impl Worker {
                 }
             }
         }
+
+        // Lost files and a request to stop are signalled by flags, which a full mailbox cannot
+        // lose.
         if self.common.lost_files.get().is_some() {
-            self.engines.iter_mut().for_each(|hosted| hosted.on(now, Input::FilesLost));
+            for hosted in &mut self.engines {
+                hosted.on(now, Input::FilesLost);
+            }
         }
         if self.stop_by.is_none() && self.common.stopping.load(Ordering::Acquire) {
             self.stop_by = Some(now + STOP_MAX);
@@ -323,15 +343,17 @@ impl Worker {
 
     fn on_measured(&mut self, now: Time, host: &Measurement) {
         let used = &self.share_footprints();
-        self.engines.iter_mut().for_each(|it| it.on(now, Input::Measured { host, used }));
+        for hosted in &mut self.engines {
+            hosted.on(now, Input::Measured { host, used });
+        }
     }
 
     /// Publishes the footprints of this thread's engines, and returns that of the node.
     fn share_footprints(&self) -> Footprint {
         let footprints = &self.common.footprints;
-        self.engines
-            .iter()
-            .for_each(|it| footprints[it.index as usize].store(it.engine.footprint()));
+        for hosted in &self.engines {
+            footprints[hosted.index as usize].store(hosted.engine.footprint());
+        }
         footprints.iter().fold(Footprint::default(), |sum, it| sum + it.load())
     }
 
@@ -342,6 +364,7 @@ impl Worker {
             if self.net.is_full() {
                 hosted.engine.on_clients_exhausted();
             }
+
             if hosted.engine.wake_at() <= now {
                 hosted.on(now, Input::Tick);
             }
@@ -352,16 +375,16 @@ impl Worker {
 
     /// The time for which the thread may sleep before its next iteration.
     fn sleep_max(&mut self, now: Time) -> Duration {
-        if std::mem::take(&mut self.again) {
+        let again = std::mem::take(&mut self.again);
+        if again {
             return Duration::ZERO;
         }
-        let engines = self
-            .engines
-            .iter()
-            .map(Hosted::wake_at)
-            .chain(self.front.iter().map(|it| it.wake_at()));
+
+        let engines = self.engines.iter().map(Hosted::wake_at);
+        let front = self.front.iter().map(|it| it.wake_at());
         let others = [self.net.wake_at(), self.links.wake_at(), self.stop_by.unwrap_or(Time::MAX)];
-        let wake_at = engines.chain(others).min().unwrap_or(Time::MAX);
+        let wake_at = engines.chain(front).chain(others).min().unwrap_or(Time::MAX);
+
         let unsent_members = self.unsent_members.iter().any(Option::is_some);
         let waits = self.control.is_waiting() || self.halted || unsent_members;
         let most = if waits { BACKLOG_RETRY } else { SLEEP_MAX };
@@ -378,8 +401,11 @@ impl Worker {
     /// write. The engines get no further input. This waits for the disk without a limit: the
     /// server's watchdog ends a stop that hangs.
     fn close_wals(&mut self) -> Result<(), Broken> {
-        for (at, hosted) in self.engines.iter_mut().enumerate().filter(|(_, it)| !it.wal.is_busy())
-        {
+        for (at, hosted) in self.engines.iter_mut().enumerate() {
+            // A busy WAL starts to close below, once its write has completed.
+            if hosted.wal.is_busy() {
+                continue;
+            }
             let started = hosted.close_wal(None, &mut self.ring, token(Op::Write, at as u64));
             started.map_err(|fatal| (hosted.index, fatal))?;
         }
@@ -406,11 +432,13 @@ impl Worker {
         self.counters.completions.add(completions as u64);
         self.counters.enters.set(stats.enters);
         self.counters.sleeps.set(stats.sleeps);
+
         self.counters.bytes_out.set(self.net.bytes_out());
         self.counters.connections.set(self.net.count() as u64);
         self.counters.links_up.set(self.links.up() as u64);
         self.counters.links_plain.set(self.net.plain_peers() as u64);
         self.counters.tls_handshakes.set(self.net.handshakes_completed());
+
         if self.frames > 0 {
             self.counters.batch_frames.record(std::mem::take(&mut self.frames));
         }

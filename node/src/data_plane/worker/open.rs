@@ -76,6 +76,7 @@ impl Opening<'_> {
         segments::ensure_sparse(dir, plan.segment_bytes, plan.writer)
             .map_err(self.failed("creating WAL segments"))?;
         let Segments { maps, short } = self.map_segments(&marks)?;
+
         let mut effects = Effects::default();
         let mut engine = self.recover(&maps, &marks, &mut effects)?;
         pages::sync(dir).map_err(self.failed("saving pages"))?;
@@ -83,6 +84,7 @@ impl Opening<'_> {
         for (group, leader) in conflicts::load(dir).map_err(self.failed("listing snapshots"))? {
             engine.on(clock::now(), Input::Conflict { group, leader }, &mut effects);
         }
+
         self.log_losses(&engine, &maps);
         for replica in engine.damaged() {
             self.save_log(replica, &maps).map_err(self.failed("saving a damaged replica's log"))?;
@@ -94,6 +96,7 @@ impl Opening<'_> {
         segments::erase(dir, engine.torn())
             .map_err(self.failed("erasing a torn write from the WAL"))?;
         segments::evict(dir).map_err(self.failed("opening WAL segments"))?;
+
         let mut wal = Wal::open(dir, plan.writer, plan.segment_bytes)
             .map_err(self.failed("opening WAL segments"))?;
         let mark_files = high_water::create(&plan.data_dir, index, engine.high_water_mark())
@@ -104,9 +107,8 @@ impl Opening<'_> {
 
     fn map_segments(&self, marks: &high_water::Found) -> Result<Segments, StartError> {
         let mut found = Segments::default();
-        for (slot, path) in
-            segments::list(&self.dir).map_err(self.failed("listing WAL segments"))?
-        {
+        let listed = segments::list(&self.dir).map_err(self.failed("listing WAL segments"))?;
+        for (slot, path) in listed {
             let damaged = |offset, what| self.damaged(WalError::Damaged { slot, offset, what });
             let length = fs::metadata(&path).map_err(self.failed("listing WAL segments"))?.len();
             if length < self.plan.segment_bytes {
@@ -196,17 +198,19 @@ impl Opening<'_> {
     fn save_log(&self, replica: &DamagedReplica, maps: &[(u32, Mmap)]) -> io::Result<()> {
         let segment_bytes = self.plan.segment_bytes;
         let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: Vec::new() };
+
         snapshots::save_log(&self.dir, replica.group, replica.snapshot, |file| {
             let mut written = Ok(());
+            let mut copy_entry = |replay: Replay<'_>| {
+                if let Replay::Entry(entry) = replay
+                    && entry.header.group == replica.group
+                    && written.is_ok()
+                {
+                    written = file.write_all(entry.bytes);
+                }
+            };
             let recovered =
-                engine::wal::Wal::recover(config, 0, &slices(maps), None, &mut |replay| {
-                    if let Replay::Entry(entry) = replay
-                        && entry.header.group == replica.group
-                        && written.is_ok()
-                    {
-                        written = file.write_all(entry.bytes);
-                    }
-                });
+                engine::wal::Wal::recover(config, 0, &slices(maps), None, &mut copy_entry);
             recovered.map_err(io::Error::other)?;
             written
         })
@@ -223,6 +227,7 @@ impl Opening<'_> {
         if opened.shards().iter().any(|it| it.raft().has_unrecorded_loss()) {
             tracing::warn!(engine, "{CRASHED}");
         }
+
         for &Torn { slot, offset } in opened.torn() {
             let map = maps.iter().find(|(mapped, _)| *mapped == slot);
             let header = map.and_then(|(_, map)| batch::claim(map, offset as usize));

@@ -26,6 +26,7 @@ impl Worker {
         if let Some(linked) = self.links.take_linked() {
             self.control.send(ToControl::Linked(linked));
         }
+
         while self.stop_by.is_none() {
             let Some(link) = self.links.due(now) else { return Ok(()) };
             let peer = self.links.get(link).peer;
@@ -50,6 +51,7 @@ impl Worker {
             self.common.addresses.mark_stale(self.links.get(link).peer, to);
             return Ok(None);
         }
+
         // SAFETY: the kernel just made this descriptor for us.
         let fd = unsafe { OwnedFd::from_raw_fd(fd) };
         let index = self.net.insert(now, fd, Role::Dialing { link });
@@ -68,8 +70,10 @@ impl Worker {
         if result < 0 {
             return self.close_now(now, index);
         }
+
         self.net.set_role(now, index, Role::Dialed { link });
         self.secure_dialed(index, link);
+
         let Link { engine, peer_engine, pairing, .. } = *self.links.get(link);
         let peer_engines = pairing.peer_engines();
         self.queue_handshake(now, index, |identity, out| {
@@ -99,17 +103,21 @@ impl Worker {
             Role::Dialed { link } => Some(link),
             _ => None,
         };
+
         // `link` serves only to avoid repeated log lines: a link remembers why its last hello was
         // refused. An incoming connection belongs to no link yet, so use the first engine's link to
         // the same peer.
         let link = dialed.or_else(|| self.links.find(self.engines[0].index, NodeId(hello.node)));
+
         match (self.identity.check_hello(hello), dialed) {
             (Verdict::Welcome(_), Some(link)) => self.on_answer(now, index, link, hello, used),
             (Verdict::Welcome(_), None) => self.on_call(now, index, header, hello, used),
             (Verdict::Uninformed(node), _) => {
-                if link.is_none_or(|link| self.links.is_new_refusal(link, "unborn")) {
+                let is_news = link.is_none_or(|link| self.links.is_new_refusal(link, "unborn"));
+                if is_news {
                     tracing::info!(%node, "telling a bootstrapping node that it is a member of this cluster");
                 }
+
                 if dialed.is_none() {
                     self.queue_handshake(now, index, |identity, out| identity.write_hello(0, out));
                 }
@@ -159,6 +167,7 @@ impl Worker {
             self.note_refusal(link, "a different node or engine answered at the peer's address");
             return self.close_now(now, index);
         }
+
         self.link_up(now, index, link)?;
         self.resume(now, index, used)
     }
@@ -180,14 +189,20 @@ impl Worker {
             self.net.close_gracefully(now, index);
             return Ok(());
         };
-        let (thread, peer) = (thread_of(engine, self.common.plan.threads), NodeId(hello.node));
+
+        let thread = thread_of(engine, self.common.plan.threads);
         if thread != self.thread {
             self.move_to_thread(now, index, thread);
             return Ok(());
         }
+
+        // The hello may give a new engine count for the peer, which replaces this engine's links to
+        // it.
+        let peer = NodeId(hello.node);
         let any = self.links.find(engine, peer).expect("every engine has links to every member");
         let gone = self.links.resize(any, hello.engines);
         self.close_links(now, gone, RESIZED)?;
+
         let link = self.links.find_to(engine, peer, hello.engine).expect("linking is symmetric");
         self.queue_handshake(now, index, |identity, out| identity.write_hello(engine, out));
         self.link_up(now, index, link)?;
@@ -210,12 +225,15 @@ impl Worker {
         if self.links.are_all_up(link) {
             self.engines[local].on(now, Input::PeerDown { peer });
         }
-        if let Some(old) = self.links.on_up(link, self.net.id(index))
+
+        let replaced = self.links.on_up(link, self.net.id(index));
+        if let Some(old) = replaced
             && self.net.is(old)
         {
             self.net.close(now, &mut self.ring, old.index)?;
         }
         self.net.set_role(now, index, Role::Peer { link, local, peer });
+
         if self.links.are_all_up(link) {
             let tls = self.security().map(|_| self.net.session(index).is_some());
             tracing::info!(node = %peer, engine, tls, "link up");
@@ -234,15 +252,19 @@ impl Worker {
     ) -> io::Result<()> {
         let Ok(newer) = Meta::restore(nodes) else { return Ok(()) };
         let belonged = self.identity.is_member();
-        if !self.identity.update_members(newer) {
+        let is_newer = self.identity.update_members(newer);
+        if !is_newer {
             return Ok(());
         }
+
         for (at, hosted) in self.engines.iter_mut().enumerate() {
             if Some(at) != from {
                 hosted.on(now, Input::Nodes { nodes });
             }
         }
         self.again = true;
+
+        // Only the thread whose engine reported the list passes it on.
         if from.is_some() {
             self.control.send(ToControl::Nodes { nodes: Arc::clone(nodes) });
             let others = self.unsent_members.iter_mut().enumerate();
@@ -250,11 +272,13 @@ impl Worker {
                 *unsent_members = Some(Arc::clone(nodes));
             }
         }
+
         if belonged && !self.identity.is_member() && self.thread == 0 {
             tracing::warn!(
                 "this node is no longer a member of the cluster: it was removed, or replaced by a node with another data directory. Stop this node"
             );
         }
+
         self.common.addresses.follow(self.identity.addresses());
         let gone = self.links.follow(self.identity.peers());
         self.close_links(now, gone, "the peer was removed from the cluster or replaced")
@@ -270,6 +294,7 @@ impl Worker {
             if !self.net.is(gone.conn) {
                 continue;
             }
+
             // Close an established connection gracefully, so that its queued output is still sent.
             // That output may include the member list that tells the peer of its removal.
             match self.net.role(gone.conn.index) {
@@ -284,17 +309,17 @@ impl Worker {
     /// if a thread's mailbox is full, the list is kept for the next iteration.
     pub(super) fn broadcast_members(&mut self) {
         for (post, unsent_members) in self.common.posts.iter().zip(&mut self.unsent_members) {
-            if let Some(nodes) = unsent_members.take()
-                && let Err(ToCore::Update(EngineUpdate::Nodes(nodes))) =
-                    post.send(ToCore::Update(EngineUpdate::Nodes(nodes)))
-            {
+            let Some(nodes) = unsent_members.take() else { continue };
+            let sent = post.send(ToCore::Update(EngineUpdate::Nodes(nodes)));
+            if let Err(ToCore::Update(EngineUpdate::Nodes(nodes))) = sent {
                 *unsent_members = Some(nodes);
             }
         }
     }
 
     pub(super) fn note_refusal(&mut self, link: usize, text: &str) {
-        if self.links.is_new_refusal(link, text) {
+        let is_new = self.links.is_new_refusal(link, text);
+        if is_new {
             let peer = self.links.get(link).peer;
             tracing::warn!(%peer, "no link: {text}");
         }

@@ -57,7 +57,8 @@ impl Shortage {
     /// Records that the resource ran out. Returns true if this starts a new shortage rather than
     /// continuing one.
     fn begins(&mut self, now: Time) -> bool {
-        self.last_seen_at.replace(now).is_none_or(|at| now.since(at) > SHORTAGE_OVER_AFTER)
+        let previous = self.last_seen_at.replace(now);
+        previous.is_none_or(|at| now.since(at) > SHORTAGE_OVER_AFTER)
     }
 }
 
@@ -100,12 +101,14 @@ impl Worker {
     pub(super) fn on_accept(&mut self, now: Time, completion: &Completion) -> io::Result<()> {
         let Some(fd) = self.net.on_accept(now, &mut self.ring, completion)? else {
             self.counters.accepts_failed.add(1);
-            if self.descriptor_shortage.begins(now) {
+            let is_new_shortage = self.descriptor_shortage.begins(now);
+            if is_new_shortage {
                 let error = io::Error::from_raw_os_error(-completion.result);
                 tracing::warn!(%error, "connections are not accepted and wait in the listen backlog. Raise the open-file limit with ulimit -n, or LimitNOFILE= in a systemd unit");
             }
             return Ok(());
         };
+
         self.accepted.push_back(fd);
         Ok(())
     }
@@ -116,6 +119,7 @@ impl Worker {
         if self.stop_by.is_some() {
             self.accepted.clear();
         }
+
         let excess = self.accepted.len().saturating_sub(ACCEPTED_MAX);
         for _ in 0..TAKEN_IN_MAX.max(excess) {
             let Some(fd) = self.accepted.pop_front() else { return Ok(()) };
@@ -130,6 +134,7 @@ impl Worker {
         if self.stop_by.is_some() {
             return Ok(());
         }
+
         let index = self.add_newcomer(now, socket.fd)?;
         if let Some(session) = socket.tls {
             self.net.secure(index, *session);
@@ -161,8 +166,10 @@ impl Worker {
         let conn = self.net.id(index);
         let mut frames = 0;
         let mut pulsed = false;
-        let (engines, counters, is_stopping) =
-            (&mut self.engines, &self.counters, self.stop_by.is_some());
+        let engines = &mut self.engines;
+        let counters = &self.counters;
+        let is_stopping = self.stop_by.is_some();
+
         let received = self.net.on_receive(now, completion, index, group, |frame| {
             frames += 1;
             pulsed |= frame.header.kind == Pulse::KIND;
@@ -171,6 +178,7 @@ impl Worker {
                 feed(engines, now, role, conn, frame);
             }
         });
+
         self.frames += frames;
         if pulsed {
             self.net.on_pulse(index);
@@ -178,6 +186,7 @@ impl Worker {
         if completion.result > 0 {
             self.counters.bytes_in.add(u64::from(completion.result.unsigned_abs()));
         }
+
         self.net.release_if_done(index);
         self.on_io_outcome(now, index, received)
     }
@@ -222,6 +231,7 @@ impl Worker {
             self.deny(now, index, Cause::Mode, &Refusal::plain_text());
             return Ok(());
         }
+
         let (greeting, used) = match self.net.greeting(index, 0) {
             Ok(None) => return Ok(()),
             Ok(Some(frame)) => {
@@ -232,9 +242,12 @@ impl Worker {
                 return Ok(());
             }
         };
+
         match greeting {
             Greeting::Client(hello) => {
-                if !self.admit_client(now, index, hello.name.is_none()) {
+                let is_operator = hello.name.is_none();
+                let is_admitted = self.admit_client(now, index, is_operator);
+                if !is_admitted {
                     return Ok(());
                 }
                 self.open_client(now, index, &hello);
@@ -287,8 +300,10 @@ impl Worker {
         if !self.net.is_full() || (is_operator && !self.net.is_full_for_operators()) {
             return true;
         }
+
         self.counters.connections_refused.add(1);
-        if self.slot_shortage.begins(now) {
+        let is_new_shortage = self.slot_shortage.begins(now);
+        if is_new_shortage {
             tracing::warn!(thread = self.thread, "{CLIENT_LIMIT_REACHED}");
         }
         self.net.refuse(now, index, Code::Busy, FULL);
@@ -300,6 +315,9 @@ impl Worker {
     fn read_greeting(&self, index: u32, frame: &Frame<'_>) -> Result<Greeting, Refusal> {
         let dialed = matches!(self.net.role(index), Role::Dialed { .. });
         let admit_peer = || gate::admit_peer(self.security(), self.net.remote(index));
+
+        // `?` returns a failed security check. `Err` in `greeting` is a frame that cannot be
+        // parsed.
         let greeting = match frame.header.kind {
             Hello::KIND if !dialed => match Hello::view(frame.body) {
                 Ok(hello) if hello.name == gate::QUESTION_NAME && self.security().is_some() => {
@@ -312,14 +330,20 @@ impl Worker {
                 Err(error) => Err(error),
             },
             PeerHello::KIND => {
-                let (proved, hello) = (admit_peer()?, PeerHello::view(frame.body));
+                let proved = admit_peer()?;
+                let hello = PeerHello::view(frame.body);
                 let check = if dialed { gate::check_node } else { gate::check_caller };
-                hello.iter().try_for_each(|hello| check(proved, hello.node))?;
+                if let Ok(hello) = &hello {
+                    check(proved, hello.node)?;
+                }
                 hello.map(|hello| Greeting::Peer(frame.header, hello))
             }
             RollCall::KIND if !dialed => {
-                let (proved, call) = (admit_peer()?, RollCall::view(frame.body));
-                call.iter().try_for_each(|call| gate::check_node(proved, call.from))?;
+                let proved = admit_peer()?;
+                let call = RollCall::view(frame.body);
+                if let Ok(call) = &call {
+                    gate::check_node(proved, call.from)?;
+                }
                 call.map(Greeting::RollCall)
             }
             Reach::KIND if !dialed => Ok(self.read_reach(index, frame, b"")?),
@@ -330,6 +354,7 @@ impl Worker {
                 "the first frame of a connection must be a Hello".to_owned(),
             )),
         };
+
         Ok(greeting.unwrap_or_else(|error| Greeting::Refused(Code::BadMessage, error.to_string())))
     }
 
@@ -344,6 +369,7 @@ impl Worker {
             let text = "a hello with the name `reach` must be followed by a Reach";
             return Ok(Greeting::Refused(Code::BadMessage, text.to_owned()));
         }
+
         Ok(match Reach::view(frame.body) {
             Ok(reach) => {
                 let address = String::from_utf8_lossy(reach.address).into_owned();
@@ -370,11 +396,13 @@ impl Worker {
             );
             return Ok(Greeting::Refused(Code::WrongVersion, text));
         }
+
         let cluster = ClusterId(hello.cluster);
         if cluster != ClusterId::NONE && cluster != self.identity.cluster {
             let text = format!("this is cluster {}, not {cluster}", self.identity.cluster);
             return Ok(Greeting::Refused(Code::WrongCluster, text));
         }
+
         let engines = self.common.plan.engines;
         if hello.engine >= engines {
             let text = format!(
@@ -383,25 +411,30 @@ impl Worker {
             );
             return Ok(Greeting::Refused(Code::BadMessage, text));
         }
+
         let thread = thread_of(hello.engine, self.common.plan.threads);
         if thread != self.thread {
             return Ok(Greeting::Elsewhere(thread));
         }
+
         let credential = self.credential(index, hello.credentials).map_err(|refusal| Refusal {
             code: refusal.code.for_client(version, Hello::KIND),
             ..refusal
         })?;
+
         let is_operator = matches!(hello.name, b"probe" | b"admin");
-        let name =
-            (!is_operator).then(|| hello.name[..hello.name.len().min(NAME_SHOWN_MAX)].readable());
-        let (engine, session) = (hello.engine, SessionId(hello.client));
+        let shown = &hello.name[..hello.name.len().min(NAME_SHOWN_MAX)];
+        let name = (!is_operator).then(|| shown.readable());
+        let engine = hello.engine;
+        let session = SessionId(hello.client);
         Ok(Greeting::Client(ClientHello { engine, request, version, name, credential, session }))
     }
 
     /// Hands a socket over to the thread that runs the engine requested in the connection's hello.
     pub(super) fn move_to_thread(&mut self, now: Time, index: u32, thread: usize) {
         let (socket, read) = self.net.detach(now, index);
-        if self.common.posts[thread].send(ToCore::Socket { socket, read }).is_err() {
+        let is_sent = self.common.posts[thread].send(ToCore::Socket { socket, read }).is_ok();
+        if !is_sent {
             // The mailbox is full: the socket is closed, and the client tries again.
             self.counters.connections_refused.add(1);
         }
@@ -433,7 +466,9 @@ impl Worker {
                 if let Role::Local { local } = role {
                     self.engines[local].on(now, Input::Closed { conn });
                 }
-                self.front.iter_mut().for_each(|front| front.on_ended(now, conn));
+                if let Some(front) = &mut self.front {
+                    front.on_ended(now, conn);
+                }
             }
             Role::Dialing { link } | Role::Dialed { link } => {
                 // The connection ended before the link was established, so try the peer's next
@@ -442,7 +477,8 @@ impl Worker {
                 self.links.on_down(now, link, conn);
             }
             Role::Peer { link, local, peer } => {
-                if self.links.on_down(now, link, conn) {
+                let was_up = self.links.on_down(now, link, conn);
+                if was_up {
                     tracing::info!(node = %peer, "link down");
                     self.engines[local].on(now, Input::PeerDown { peer });
                 }
@@ -466,6 +502,7 @@ impl Worker {
     }
 
     fn close_overdue(&mut self, now: Time, index: u32, why: Overdue) -> io::Result<()> {
+        // Arms that return close the connection gracefully. The others close it at once, below.
         match (why, self.net.role(index)) {
             (Overdue::Silent, Role::Peer { peer, .. }) => {
                 self.counters.links_silent.add(1);
@@ -499,15 +536,16 @@ impl Worker {
             (Overdue::Stuck, _) => self.counters.connections_slow.add(1),
             _ => {}
         }
+
         self.close_now(now, index)
     }
 
     /// Notifies the engine when a client's output buffer, which was full, has room again after a
     /// send.
     pub(super) fn report_drained(&mut self, now: Time, index: u32) {
-        if let Role::Client { local } = self.net.role(index)
-            && self.net.has_room(index)
-        {
+        let Role::Client { local } = self.net.role(index) else { return };
+        let has_drained = self.net.has_room(index);
+        if has_drained {
             let conn = self.net.id(index);
             self.engines[local].on(now, Input::Drained { conn });
         }

@@ -89,6 +89,7 @@ fn probe_uring(threads: u32) -> Result<(), RingError> {
     if limit_kib < MEMLOCK_KIB_MIN {
         return Err(RingError::Memlock { limit_kib });
     }
+
     // Try all three io_uring system calls (setup, register and enter), because a seccomp profile
     // may refuse any of them.
     let mut ring = Ring::with(Backend::Uring, SMALL_SIZES)?;
@@ -96,6 +97,7 @@ fn probe_uring(threads: u32) -> Result<(), RingError> {
     let entered = ring.wait(super::Park::Block, 0, Duration::ZERO);
     drop((ring, buffers));
     entered.map_err(RingError::of)?;
+
     if limit_kib < u64::from(threads) * THREAD_MEMLOCK_KIB {
         // The locked-memory limit may be too low, but whether rings count against it depends on the
         // kernel and on the process's capabilities. Find out by creating one ring per thread.

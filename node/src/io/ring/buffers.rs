@@ -66,16 +66,21 @@ impl BufferRing {
         let memory = MmapMut::map_anon(usize::from(count) * size)?.into();
         let pool = Rc::new(Pool { memory, size, free: RefCell::default() });
         let mut buffers = BufferRing { pool, shared: None, group };
+
         if let Driver::Uring(uring) = &ring.0 {
             let entries = MmapMut::map_anon(usize::from(count) * size_of::<BufRingEntry>())?;
-            let (submitter, address) = (uring.ring.submitter(), entries.as_ptr() as u64);
+            let submitter = uring.ring.submitter();
+            let address = entries.as_ptr() as u64;
             // SAFETY: `entries` is page-aligned, has room for `count` entries, and lives as long as
             // the `BufferRing`. The documentation of `BufferRing` requires the caller to drop
             // `ring` first.
             unsafe { submitter.register_buf_ring_with_flags(address, count, group, 0)? };
             buffers.shared = Some(SharedRing { entries, count, tail: 0 });
         }
-        (0..count).for_each(|buffer| buffers.give(buffer));
+
+        for buffer in 0..count {
+            buffers.give(buffer);
+        }
         Ok(buffers)
     }
 
@@ -104,11 +109,15 @@ impl BufferRing {
 
     fn give(&mut self, buffer: u16) {
         let Some(SharedRing { entries, count, tail }) = &mut self.shared else {
-            return self.pool.free.borrow_mut().push(buffer);
+            self.pool.free.borrow_mut().push(buffer);
+            return;
         };
+
         let length = u32::try_from(self.pool.size).expect("buffers are small");
-        let (entries, at) = (entries.as_mut_ptr().cast::<BufRingEntry>(), *tail & (*count - 1));
+        let entries = entries.as_mut_ptr().cast::<BufRingEntry>();
+        let at = *tail & (*count - 1);
         *tail = tail.wrapping_add(1);
+
         // SAFETY: `at` is below `count`, so `entry` is inside the page-aligned mapping `entries`.
         // The kernel reads `entry` only after the store to `shared_tail`. `shared_tail` lies inside
         // the first entry, is aligned to two bytes, and is written only by this thread.

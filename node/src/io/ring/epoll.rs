@@ -68,8 +68,10 @@ enum Output {
 
 impl Epoll {
     pub fn new() -> io::Result<Epoll> {
-        let (epoll, files) = (epoll::create(epoll::CreateFlags::CLOEXEC)?, FileWorkers::new()?);
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let files = FileWorkers::new()?;
         check(control(&epoll, libc::EPOLL_CTL_ADD, files.event(), EPOLLIN))?;
+
         Ok(Epoll {
             epoll,
             pending: HashMap::default(),
@@ -119,6 +121,7 @@ impl Epoll {
         token: u64,
     ) -> io::Result<()> {
         check(set_nonblocking(fd))?;
+
         // SAFETY: the caller passes an address of that length.
         let result = retrying(|| (unsafe { libc::connect(fd, address, length) }) as isize);
         match -result {
@@ -182,6 +185,7 @@ impl Epoll {
             }
             std::thread::yield_now();
         }
+
         // Block with `poll` on the epoll descriptor, because that allows a timeout below a
         // millisecond. `epoll_wait` takes only whole milliseconds, and `epoll_pwait2` needs Linux
         // 5.11.
@@ -205,14 +209,17 @@ impl Epoll {
 
     /// Runs the operations of all descriptors that are ready now.
     fn serve_ready(&mut self) -> io::Result<()> {
-        let (epoll, events) = (self.epoll.as_raw_fd(), self.events.as_mut_ptr());
+        let epoll = self.epoll.as_raw_fd();
+        let events = self.events.as_mut_ptr();
         // SAFETY: `events` has room for EVENTS_MAX events.
         let wait = || (unsafe { libc::epoll_wait(epoll, events, EVENTS_MAX as i32, 0) }) as isize;
         let count = check(retrying(wait))?;
         self.stats.enters += 1 + count as u64;
+
         for at in 0..count {
             let event = self.events[at];
-            let (fd, ready) = (event.u64 as RawFd, event.events.cast_signed());
+            let fd = event.u64 as RawFd;
+            let ready = event.events.cast_signed();
             let Some(pending) = self.pending.get_mut(&fd) else {
                 assert_eq!(
                     fd,
@@ -222,6 +229,8 @@ impl Epoll {
                 self.files.collect(&mut self.done);
                 continue;
             };
+
+            // An error or a hang-up runs both operations, which then report it in their results.
             if ready & (EPOLLOUT | EPOLLERR | EPOLLHUP) != 0
                 && let Some((output, token)) = &mut pending.output
                 && let Some(result) = output.run(fd)
@@ -229,12 +238,16 @@ impl Epoll {
                 self.done.push(Completion::last(*token, result));
                 pending.output = None;
             }
+
             if ready & (EPOLLIN | EPOLLERR | EPOLLHUP) != 0
                 && let Some((input, token)) = &pending.input
-                && !input.run(fd, *token, count - at, &mut self.done)
             {
-                pending.input = None;
+                let stays_armed = input.run(fd, *token, count - at, &mut self.done);
+                if !stays_armed {
+                    pending.input = None;
+                }
             }
+
             if pending.wanted() != pending.registered {
                 self.register(fd);
             }
@@ -265,6 +278,7 @@ impl Epoll {
             (0, _) => libc::EPOLL_CTL_ADD,
             _ => libc::EPOLL_CTL_MOD,
         };
+
         self.stats.enters += 1;
         match control(&self.epoll, op, fd, wanted) {
             0 => pending.registered = wanted,
@@ -276,8 +290,10 @@ impl Epoll {
     /// number of operations completed.
     fn fail(&mut self, fd: RawFd, result: i32) -> i32 {
         let Some(Pending { input, output, .. }) = self.pending.get(&fd) else { return 0 };
-        let tokens = [input.as_ref().map(|it| it.1), output.as_ref().map(|it| it.1)];
-        let tokens = tokens.into_iter().flatten();
+        let input_token = input.as_ref().map(|(_, token)| *token);
+        let output_token = output.as_ref().map(|(_, token)| *token);
+        let tokens = [input_token, output_token].into_iter().flatten();
+
         self.done.extend(tokens.clone().map(|token| Completion::last(token, result)));
         self.forget(fd);
         tokens.count() as i32
@@ -293,7 +309,8 @@ impl Epoll {
 impl Pending {
     fn wanted(&self) -> i32 {
         let input = if self.input.is_some() { EPOLLIN } else { 0 };
-        input | if self.output.is_some() { EPOLLOUT } else { 0 }
+        let output = if self.output.is_some() { EPOLLOUT } else { 0 };
+        input | output
     }
 }
 
@@ -309,10 +326,12 @@ impl Input {
             // SAFETY: the call writes at most 8 bytes, into a temporary `u64` that outlives it.
             Input::Event => retrying(|| unsafe { libc::read(fd, [0u64].as_mut_ptr().cast(), 8) }),
         };
-        if last != -EAGAIN {
+
+        let stays_armed = last == -EAGAIN;
+        if !stays_armed {
             done.push(Completion::last(token, last));
         }
-        last == -EAGAIN
+        stays_armed
     }
 }
 
@@ -353,24 +372,33 @@ fn receive(
     for (part, buffer) in parts.iter_mut().zip(free.iter().rev().take(share)) {
         part.iov_base = pool.address(*buffer).cast();
     }
+
     // SAFETY: all zeros are a valid message header.
     let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
-    (header.msg_iov, header.msg_iovlen) = (parts.as_mut_ptr(), share as _);
+    header.msg_iov = parts.as_mut_ptr();
+    header.msg_iovlen = share as _;
     let result = match free.is_empty() {
         true => -libc::ENOBUFS,
         // SAFETY: the first `share` parts are free buffers of the pool, to which nothing else
         // refers.
         false => retrying(|| unsafe { libc::recvmsg(fd, &raw mut header, MSG_DONTWAIT) }),
     };
-    if result <= 0 {
-        done.extend((result != -EAGAIN).then(|| Completion::last(token, result)));
-        return result == -EAGAIN;
+    if result == -EAGAIN {
+        return true;
     }
+    if result <= 0 {
+        done.push(Completion::last(token, result));
+        return false;
+    }
+
+    // The read has filled the last buffers of `free`, starting with the very last.
+    let is_multishot = sharers.is_some();
     let size = i32::try_from(pool.size).expect("buffers are small");
     for start in (0..result).step_by(pool.size) {
-        done.push(Completion::new(token, size.min(result - start), free.pop(), sharers.is_some()));
+        let buffer = free.pop();
+        done.push(Completion::new(token, size.min(result - start), buffer, is_multishot));
     }
-    sharers.is_some()
+    is_multishot
 }
 
 impl Output {
@@ -378,12 +406,14 @@ impl Output {
     fn run(&mut self, fd: RawFd) -> Option<i32> {
         match self {
             Output::Send { bytes, sent } => {
-                let (rest, left) = (bytes.cast::<u8>().wrapping_add(*sent), bytes.len() - *sent);
+                let rest = bytes.cast::<u8>().wrapping_add(*sent);
+                let left = bytes.len() - *sent;
                 // SAFETY: the submitter keeps the bytes in place until the completion, and `sent`
                 // is within them.
                 let send =
                     || unsafe { libc::send(fd, rest.cast(), left, MSG_DONTWAIT | MSG_NOSIGNAL) };
                 let result = retrying(send);
+
                 let Ok(more) = usize::try_from(result) else {
                     return (result != -EAGAIN).then_some(result);
                 };

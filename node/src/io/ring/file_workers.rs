@@ -25,22 +25,33 @@ pub(super) enum FileOp {
 unsafe impl Send for FileOp {}
 
 pub(super) struct FileWorkers {
-    jobs: (Sender<Job>, Receiver<Job>),
-    results: (Sender<Completion>, Receiver<Completion>),
+    job_sender: Sender<Job>,
+    job_receiver: Receiver<Job>,
+    result_sender: Sender<Completion>,
+    result_receiver: Receiver<Completion>,
     /// An eventfd that a worker signals after each result.
     event: Arc<OwnedFd>,
     threads: usize,
     in_flight: usize,
 }
 
-type Job = (RawFd, FileOp, u64);
+struct Job {
+    fd: RawFd,
+    op: FileOp,
+    token: u64,
+}
 
 impl FileWorkers {
     pub fn new() -> io::Result<FileWorkers> {
         let event = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let (job_sender, job_receiver) = unbounded();
+        let (result_sender, result_receiver) = unbounded();
+
         let mut workers = FileWorkers {
-            jobs: unbounded(),
-            results: unbounded(),
+            job_sender,
+            job_receiver,
+            result_sender,
+            result_receiver,
             event,
             threads: 0,
             in_flight: 0,
@@ -62,7 +73,7 @@ impl FileWorkers {
             // If no thread can be started, the operation waits until an existing thread is free.
             let _ = self.add_thread();
         }
-        self.jobs.0.send((fd, op, token)).expect("this value has a receiver too");
+        self.job_sender.send(Job { fd, op, token }).expect("this value has a receiver too");
     }
 
     /// Moves the results that are ready to `into`.
@@ -70,7 +81,7 @@ impl FileWorkers {
         // Reset the eventfd before draining, so that a result that arrives afterwards signals it
         // again.
         let _ = rustix::io::read(&self.event, &mut [0; 8]);
-        for completion in self.results.1.try_iter() {
+        for completion in self.result_receiver.try_iter() {
             self.in_flight -= 1;
             into.push(completion);
         }
@@ -78,15 +89,18 @@ impl FileWorkers {
 
     /// Waits for all operations in flight, and moves their results to `into`.
     pub fn finish(&mut self, into: &mut Vec<Completion>) {
-        into.extend(self.results.1.iter().take(std::mem::take(&mut self.in_flight)));
+        let in_flight = std::mem::take(&mut self.in_flight);
+        into.extend(self.result_receiver.iter().take(in_flight));
     }
 
     fn add_thread(&mut self) -> io::Result<()> {
-        let (jobs, results) = (self.jobs.1.clone(), self.results.0.clone());
+        let jobs = self.job_receiver.clone();
+        let results = self.result_sender.clone();
         let event = Arc::clone(&self.event);
+
         // The thread ends when the sender of jobs is dropped.
         std::thread::Builder::new().name("tercet-wal".into()).spawn(move || {
-            for (fd, op, token) in jobs {
+            for Job { fd, op, token } in jobs {
                 let _ = results.send(Completion::last(token, run(fd, &op)));
                 let _ = rustix::io::write(&event, &1u64.to_ne_bytes());
             }

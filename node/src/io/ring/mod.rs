@@ -94,7 +94,8 @@ impl Completion {
     /// `more` is true if the operation continues, and will post further completions.
     fn new(token: u64, result: i32, buffer: Option<u16>, more: bool) -> Completion {
         let buffer = buffer.map_or(0, |buffer| u32::from(buffer) << BUFFER_SHIFT | FLAG_BUFFER);
-        Completion { token, result, flags: buffer | if more { FLAG_MORE } else { 0 } }
+        let more = if more { FLAG_MORE } else { 0 };
+        Completion { token, result, flags: buffer | more }
     }
 
     /// True if the operation stays armed, so that more completions follow.

@@ -69,6 +69,7 @@ impl Uring {
             .setup_cqsize(sizes.completions)
             .build(sizes.submissions)
             .map_err(RingError::of)?;
+
         let raw = ring.as_raw_fd();
         let mut update =
             ResourceUpdate { offset: u32::MAX, reserved: 0, data: u64::from(raw.cast_unsigned()) };
@@ -78,6 +79,7 @@ impl Uring {
             let update: *mut ResourceUpdate = &raw mut update;
             libc::syscall(libc::SYS_io_uring_register, raw, REGISTER_RING_FDS, update, 1u32)
         };
+
         // If registration fails, the plain descriptor works too, and is a few nanoseconds slower
         // per call.
         let (enter_fd, mut enter_flags) = if registered == 1 {
@@ -88,6 +90,7 @@ impl Uring {
         if ring.params().is_feature_no_iowait() {
             enter_flags |= ENTER_NO_IOWAIT;
         }
+
         Ok(Uring { ring, enter_fd, enter_flags, stats: RingStats::default() })
     }
 
@@ -101,9 +104,12 @@ impl Uring {
     /// and memory that the kernel writes must not be read.
     unsafe fn push(&mut self, entry: &squeue::Entry) -> io::Result<()> {
         // SAFETY: the caller keeps the entry's memory and descriptors valid.
-        if unsafe { self.ring.submission().push(entry) }.is_ok() {
+        let pushed = unsafe { self.ring.submission().push(entry) };
+        if pushed.is_ok() {
             return Ok(());
         }
+
+        // The queue is full. Submit its entries to make room.
         self.enter(0, None)?;
         // SAFETY: the caller keeps the entry's memory and descriptors valid.
         unsafe { self.ring.submission().push(entry) }
@@ -216,11 +222,14 @@ impl Uring {
         if timeout.is_zero() {
             return self.enter(0, None);
         }
+
         if park == Park::Watch {
             self.enter(0, None)?;
             if self.ready() > inline {
                 return Ok(());
             }
+
+            // The kernel sets `TASKRUN` when it has completions to process.
             let since = Instant::now();
             loop {
                 if self.ring.submission().taskrun() {
@@ -229,6 +238,7 @@ impl Uring {
                         return Ok(());
                     }
                 }
+
                 let watched = since.elapsed();
                 if watched > WATCH_MAX.min(timeout) {
                     break;
@@ -237,6 +247,7 @@ impl Uring {
                 unsafe { libc::sched_yield() };
             }
         }
+
         self.stats.sleeps += 1;
         self.enter(inline + 1, Some(block_max(inline, timeout)))
     }
@@ -270,6 +281,7 @@ impl Uring {
             min_wait_us: 0,
             timespec: timespec.as_ref().map_or(0, |t| std::ptr::from_ref(t) as u64),
         };
+
         self.stats.enters += 1;
         // SAFETY: `arg` and its timespec live until the call returns. The callers of `push` keep
         // the memory of the queued entries valid.
@@ -287,6 +299,7 @@ impl Uring {
         if rc >= 0 {
             return Ok(());
         }
+
         let error = io::Error::last_os_error();
         match error.raw_os_error() {
             Some(libc::ETIME | libc::EINTR | libc::EBUSY | libc::EAGAIN) => Ok(()),

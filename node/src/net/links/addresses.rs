@@ -83,6 +83,7 @@ impl Entry {
                 all.push(address);
             }
         }
+
         let current = self.current.load();
         let at = all.iter().position(|address| Some(*address) == current);
         all.rotate_left(at.unwrap_or(0));
@@ -117,14 +118,19 @@ impl AddressBook {
     ) -> io::Result<AddressBook> {
         let shared =
             Arc::new(Shared { entries: RwLock::default(), closed: AtomicBool::new(false) });
+
         let of_thread = Arc::clone(&shared);
         let thread = thread::Builder::new().name("tercet-resolver".to_owned());
         let thread = thread.spawn(move || of_thread.serve())?;
+
         let configured = configured.to_vec();
         let book = AddressBook { shared, resolver: thread.thread().clone(), configured };
         book.follow(peers);
+
         for entry in book.shared.entries() {
-            entry.names.iter().filter(|name| name.is_stale()).for_each(Name::resolve);
+            for name in entry.names.iter().filter(|name| name.is_stale()) {
+                name.resolve();
+            }
         }
         Ok(book)
     }
@@ -140,10 +146,13 @@ impl AddressBook {
             if !known.is_empty() && !names.contains(&known) {
                 names.push(known);
             }
+
+            // An unchanged entry is reused, so that it keeps its resolved addresses.
             let same = old.iter().find(|entry| entry.node == node && entry.is_of(&names));
             entries.push(same.map_or_else(|| Arc::new(Entry::new(node, &names)), Arc::clone));
         }
         drop(entries);
+
         self.resolver.unpark();
     }
 
@@ -158,11 +167,13 @@ impl AddressBook {
     pub fn mark_stale(&self, peer: NodeId, tried: SocketAddr) {
         let entries = self.shared.read();
         let Some(entry) = entries.iter().find(|entry| entry.node == peer) else { return };
+
         let asked_for = entry.names.iter().filter(|name| !name.is_literal());
         for name in asked_for.filter(|name| name.addresses().contains(&tried)) {
             name.stale.store(true, Ordering::Release);
             self.resolver.unpark();
         }
+
         // Advance to the next address, unless another thread has done so after the same failure.
         if let [first, next, ..] = entry.addresses()[..]
             && first == tried
@@ -202,6 +213,7 @@ impl Shared {
                 asked = true;
                 name.resolve();
             }
+
             if asked {
                 thread::park_timeout(RETRY);
                 // Limits the rate of lookups when failures keep unparking the thread.

@@ -148,9 +148,16 @@ impl Links {
         engine_count: u32,
         peers: impl Iterator<Item = (NodeId, Incarnation)>,
     ) -> Links {
-        let (engines, links, retired) = (engines.to_vec(), Vec::new(), Vec::new());
-        let mut links =
-            Links { node, engine_count, engines, links, rng: None, retired, changed: false };
+        let mut links = Links {
+            node,
+            engine_count,
+            engines: engines.to_vec(),
+            links: Vec::new(),
+            rng: None,
+            retired: Vec::new(),
+            changed: false,
+        };
+
         let gone = links.follow(peers);
         assert_eq!(gone, [], "nothing was there");
         links
@@ -161,6 +168,7 @@ impl Links {
     pub fn follow(&mut self, peers: impl Iterator<Item = (NodeId, Incarnation)>) -> Vec<Gone> {
         let peers: BTreeMap<NodeId, Incarnation> = peers.collect();
         let gone = self.remove(|link| peers.get(&link.peer) != Some(&link.incarnation));
+
         for (local, engine) in self.engines.clone().into_iter().enumerate() {
             for (peer, incarnation) in &peers {
                 if self.find(engine, *peer).is_none() {
@@ -179,6 +187,7 @@ impl Links {
         if pairing.peer_engines() == peer_engines {
             return Vec::new();
         }
+
         let gone = self.remove(|link| link.local == local && link.peer == peer);
         self.add_all(local, peer, incarnation, peer_engines);
         gone
@@ -190,20 +199,24 @@ impl Links {
             if !self.links[at].is_live || !is_removed(&self.links[at]) {
                 continue;
             }
+
             let was_up = self.are_all_up(at);
             let link = &mut self.links[at];
-            let (local, peer) = (link.local, link.peer);
-            gone.extend(link.conn.take().map(|conn| Gone { conn, local, peer, was_up }));
-            (link.is_live, link.is_up, self.changed) = (false, false, true);
+            if let Some(conn) = link.conn.take() {
+                gone.push(Gone { conn, local: link.local, peer: link.peer, was_up });
+            }
+            link.is_live = false;
+            link.is_up = false;
+            self.changed = true;
         }
         gone
     }
 
     fn add_all(&mut self, local: usize, peer: NodeId, incarnation: Incarnation, peer_engines: u32) {
         let pairing = Pairing::new(self.engines[local], self.engine_count, peer_engines);
-        pairing
-            .linked()
-            .for_each(|peer_engine| self.add(local, peer, incarnation, peer_engine, pairing));
+        for peer_engine in pairing.linked() {
+            self.add(local, peer, incarnation, peer_engine, pairing);
+        }
     }
 
     fn add(
@@ -220,6 +233,7 @@ impl Links {
             // alive.
             self.retired.push(std::mem::take(&mut self.links[at].address));
         }
+
         let address = Box::default();
         let link = Link {
             local,
@@ -239,6 +253,7 @@ impl Links {
             address,
             last_refusal: String::new(),
         };
+
         match at {
             Some(at) => self.links[at] = link,
             None => self.links.push(link),
@@ -285,9 +300,11 @@ impl Links {
     /// Returns the peers to which engine 0 has a link that is up. Returns `None` if engine 0 runs
     /// on another thread, or if no link has gone up or down since the last call.
     pub fn take_linked(&mut self) -> Option<BTreeSet<NodeId>> {
-        if !std::mem::take(&mut self.changed) || !self.engines.contains(&0) {
+        let changed = std::mem::take(&mut self.changed);
+        if !changed || !self.engines.contains(&0) {
             return None;
         }
+
         let up = self.live().filter(|link| link.engine == 0 && link.is_up);
         Some(up.map(|link| link.peer).collect())
     }
@@ -339,7 +356,9 @@ impl Links {
     pub fn fall_back(&mut self, now: Time, link: usize, conn: ConnId) {
         let link = &mut self.links[link];
         if link.conn == Some(conn) {
-            (link.conn, link.retry_at, link.falls_back) = (None, now, true);
+            link.conn = None;
+            link.retry_at = now;
+            link.falls_back = true;
         }
     }
 
@@ -377,6 +396,7 @@ impl Links {
         if self.links[link].conn != Some(conn) {
             return false;
         }
+
         let was_up = self.are_all_up(link);
         self.links[link].conn = None;
         self.changed |= std::mem::take(&mut self.links[link].is_up);
@@ -435,6 +455,7 @@ impl Address {
                 size_of::<libc::sockaddr_in6>()
             }
         };
+
         (storage.cast_const().cast(), length as libc::socklen_t)
     }
 }

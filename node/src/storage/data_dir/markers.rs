@@ -83,13 +83,15 @@ impl DataDir {
                 return Some(Halt::Copied);
             }
             let [reason, cluster, node] = words else { return None };
-            let (cluster, node) = (ClusterId(unhex(cluster)?), NodeId(node.parse().ok()?));
+            let cluster = ClusterId(unhex(cluster)?);
+            let node = NodeId(node.parse().ok()?);
             match *reason {
                 "id-taken" => Some(Halt::IdTaken { cluster, caller: node }),
                 "superseded" => Some(Halt::Superseded { cluster, member: node }),
                 _ => None,
             }
         };
+
         let halt = self.read_marker(STOPPED, parse);
         halt.map_err(|error| refuse(&self.path, &error, &format!("reading {STOPPED}")))
     }
@@ -110,10 +112,13 @@ impl DataDir {
 
     /// Builds the numbered error that tells the operator why this node must stay stopped.
     pub fn explain_halt(&self, halt: Halt, manifest: &Manifest) -> DirError {
-        let (path, node, marker) = (&self.path, manifest.node, self.path.join(STOPPED));
+        let path = &self.path;
+        let node = manifest.node;
+        let marker = self.path.join(STOPPED);
         let rejoin = format!(
             "start it with --peers listing that cluster's nodes and itself, then run `tercet cluster replace-node {node} ADDRESS`"
         );
+
         DirError::Halted(match halt {
             Halt::IdTaken { cluster, caller } if !manifest.has_cluster() => format!(
                 "E136 node {caller} of cluster {cluster} expects its node {node} at this address, so this empty node will not bootstrap a second cluster. If node {node} has lost its disk, {rejoin}. To bootstrap a separate cluster, use another --listen address and remove {marker:?}"
@@ -138,11 +143,14 @@ impl DataDir {
         name: &str,
         parse: impl FnOnce(&[&str]) -> Option<T>,
     ) -> io::Result<Option<T>> {
-        match std::fs::read_to_string(self.path.join(name)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            text => parse(&Vec::from_iter(text?.split_whitespace()))
-                .map(Some)
-                .ok_or_else(|| io::Error::new(ErrorKind::InvalidData, "its content is malformed")),
+        let text = match std::fs::read_to_string(self.path.join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            read => read?,
+        };
+
+        match parse(&Vec::from_iter(text.split_whitespace())) {
+            Some(marker) => Ok(Some(marker)),
+            None => Err(io::Error::new(ErrorKind::InvalidData, "its content is malformed")),
         }
     }
 

@@ -348,19 +348,20 @@ impl DataDir {
             Err(e) if e.kind() == ErrorKind::NotFound => {
                 let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
                 made.map_err(|e| refused(e, "creating it"))?;
-                sync_dir(
-                    path.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(".".as_ref()),
-                )
-                .map_err(|e| refused(e, "syncing its parent"))?;
+                let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+                let parent = parent.unwrap_or(".".as_ref());
+                sync_dir(parent).map_err(|e| refused(e, "syncing its parent"))?;
             }
             Err(e) => return Err(refused(e, "reading its metadata")),
         }
+
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(0o600);
         let mut lock = options.open(path.join(LOCK)).map_err(|e| refused(e, "opening LOCK"))?;
         acquire(path, &mut lock)?;
         let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
         written.map_err(|e| refused(e, "writing LOCK"))?;
+
         let path = path.canonicalize().map_err(|e| refused(e, "resolving its path"))?;
         Ok(DataDir { path, codec, _lock: Some(lock) })
     }
@@ -374,7 +375,10 @@ impl DataDir {
             Err(e) if e.kind() == ErrorKind::NotFound => None,
             opened => Some(opened.map_err(|e| refuse(path, &e, "opening LOCK"))?),
         };
-        lock.as_mut().map_or(Ok(()), |lock| acquire(path, lock))?;
+        if let Some(lock) = &mut lock {
+            acquire(path, lock)?;
+        }
+
         let path = path.canonicalize().map_err(|e| refuse(path, &e, "resolving its path"))?;
         Ok(DataDir { path, codec, _lock: lock })
     }
@@ -421,10 +425,12 @@ impl DataDir {
             Err(e) => return Err(refuse(&self.path, &e, "reading MANIFEST")),
             Ok(_) => {}
         }
+
         let manifest = (self.codec.decode)(&text).map_err(|error| match error {
             DecodeError::Damaged(why) => self.damaged(&why),
             DecodeError::NewerFormat(got) => DirError::NewerFormat { path: self.path.clone(), got },
         })?;
+
         // Refuse a manifest without a cluster if engine data exists. Engines are created only after
         // the node joins, so such a manifest is a stale copy. With it, the node would bootstrap a
         // new cluster over another cluster's data.
@@ -459,6 +465,7 @@ impl DataDir {
         let mut file = options.open(&new)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
+
         std::fs::rename(&new, self.path.join(name))?;
         sync_dir(&self.path)
     }
@@ -484,9 +491,11 @@ impl DataDir {
                 _ => return Err(DirError::NotEmpty { path: self.path.clone(), what: name }),
             }
         }
+
         let failed = |e: std::io::Error| refuse(&self.path, &e, "beginning a restore");
         std::fs::write(self.path.join(RESTORING), "").map_err(failed)?;
         sync_dir(&self.path).map_err(failed)?;
+
         for name in left {
             let path = self.path.join(&name);
             let removed = match path.is_dir() {
@@ -535,10 +544,11 @@ fn acquire(path: &Path, lock: &mut File) -> Result<(), DirError> {
     match flock(&*lock, FlockOperation::NonBlockingLockExclusive) {
         Ok(()) => Ok(()),
         Err(rustix::io::Errno::WOULDBLOCK) => {
-            let mut pid = String::new();
             // The holder's process id only improves the error message, so a failure to read it is
             // ignored.
-            let pid = lock.read_to_string(&mut pid).ok().and_then(|_| pid.trim().parse().ok());
+            let mut text = String::new();
+            let read = lock.read_to_string(&mut text);
+            let pid = read.ok().and_then(|_| text.trim().parse().ok());
             Err(DirError::InUse { path: path.to_owned(), pid })
         }
         Err(e) => Err(refuse(path, &e.into(), "locking LOCK")),

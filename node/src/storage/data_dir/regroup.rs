@@ -94,6 +94,8 @@ impl DataDir {
             self.finish_regroup(manifest)?;
             return Ok(Err(refusal));
         }
+
+        // Writing the manifest is the commit point.
         let regrouped = manifest.with_record(record);
         self.write(&regrouped)?;
         self.finish_regroup(&regrouped)?;
@@ -110,6 +112,8 @@ impl DataDir {
         let count = |name: &String| name.strip_prefix(STAGING)?.parse::<u32>().ok();
         for engines in self.names()?.iter().filter_map(count) {
             let staging = self.staging(engines);
+
+            // The change was committed if the manifest has the staged number of engines.
             let finish = || {
                 if engines == manifest.engines {
                     self.install(&staging, engines)?;
@@ -148,15 +152,23 @@ impl DataDir {
         free: u64,
     ) -> Result<(), RegroupRefusal> {
         assert!(engines != manifest.engines, "the manifest distinguishes old from new");
+
         let sources = (0..manifest.engines).map(|engine| self.read_wal(manifest, engine));
         let sources = sources.collect::<Result<Vec<Source>, RegroupRefusal>>()?;
         let segments: Vec<Vec<(u32, &[u8])>> = sources.iter().map(Source::slices).collect();
-        let old = sources.iter().zip(&segments);
-        let old: Vec<OldWal<'_>> = old
-            .map(|(it, segments)| OldWal { segments, high_water_mark: it.high_water.copies() })
+        let old: Vec<OldWal<'_>> = sources
+            .iter()
+            .zip(&segments)
+            .map(|(source, segments)| OldWal {
+                segments,
+                high_water_mark: source.high_water.copies(),
+            })
             .collect();
-        let (segment_bytes, seed) = (manifest.segment_bytes, environment::random_seed());
-        let (record, shape) = (manifest.record(), WalShape { segment_bytes, segments_max, seed });
+
+        // A dry run finds damage, and measures the required disk space.
+        let segment_bytes = manifest.segment_bytes;
+        let shape = WalShape { segment_bytes, segments_max, seed: environment::random_seed() };
+        let record = manifest.record();
         let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |_, _, _| {})?;
         let needed = needed_segments(&wals, manifest.engines, segments_max) * segment_bytes;
         if needed > free {
@@ -170,6 +182,7 @@ impl DataDir {
             snapshots::prepare(&dir)?;
             pages::prepare(&dir)?;
         }
+
         let mut files = SegmentFiles { staging: &staging, manifest, open: BTreeMap::new() };
         let mut written = Ok(());
         let wals = regroup::rewrite_wals(&record, &old, engines, shape, &mut |to, at, bytes| {
@@ -178,10 +191,13 @@ impl DataDir {
             }
         })?;
         written?;
-        files.open.values().try_for_each(|(_, file)| file.sync_all())?;
+        for segment in files.open.values() {
+            segment.file.sync_all()?;
+        }
         for (engine, wal) in (0..).zip(wals) {
             high_water::create(&staging, engine, wal.high_water_mark)?;
         }
+
         self.link_files(manifest.engines, engines, snapshots::dir)?;
         self.link_files(manifest.engines, engines, pages::dir)?;
         self.stage_stamps(manifest, engines)?;
@@ -192,13 +208,15 @@ impl DataDir {
     /// Memory-maps an engine's WAL segments, and loads its high-water mark. A missing WAL is not an
     /// error, because an engine has none before its first start or in the middle of a repair.
     fn read_wal(&self, manifest: &Manifest, engine: u32) -> Result<Source, RegroupRefusal> {
-        let (dir, device) = (engine_dir(&self.path, engine), fs::metadata(&self.path)?.dev());
+        let dir = engine_dir(&self.path, engine);
+        let device = fs::metadata(&self.path)?.dev();
         for path in [dir.join("wal"), snapshots::dir(&dir), pages::dir(&dir), dir.clone()] {
             let found = unless_missing(fs::symlink_metadata(&path))?;
             if found.is_some_and(|it| it.is_symlink() || it.dev() != device) {
                 return Err(RegroupRefusal::Elsewhere(path));
             }
         }
+
         let mut segments = Vec::new();
         for (slot, path) in unless_missing(segments::list(&dir))?.unwrap_or_default() {
             let map = segments::map(&path, manifest.segment_bytes);
@@ -223,16 +241,26 @@ impl DataDir {
                 }
             }
         }
-        (0..engines).try_for_each(|engine| sync_dir(&staged(engine)))
+
+        for engine in 0..engines {
+            sync_dir(&staged(engine))?;
+        }
+        Ok(())
     }
 
     fn stage_stamps(&self, manifest: &Manifest, engines: u32) -> io::Result<()> {
         let old = (0..manifest.engines).map(|engine| stamps::load(&engine_dir(&self.path, engine)));
-        let (old, boot) = (Vec::from_iter(old), stamps::boot_id());
-        let (unix_ms, now) = (clock::unix_ms(), clock::now());
+        let old = Vec::from_iter(old);
+        let boot = stamps::boot_id();
+        let unix_ms = clock::unix_ms();
+        let now = clock::now();
         let new = regroup_stamps(&old, manifest.cluster, boot, now, unix_ms, engines);
+
         let staging = self.staging(engines);
-        (0..).zip(new).try_for_each(|(engine, it)| stamps::save(&engine_dir(&staging, engine), &it))
+        for (engine, stamp) in (0..).zip(new) {
+            stamps::save(&engine_dir(&staging, engine), &stamp)?;
+        }
+        Ok(())
     }
 
     /// Moves the remaining staged engines into the data directory, and removes old engines numbered
@@ -248,8 +276,11 @@ impl DataDir {
                 }
             }
         }
+
         for engine in engines..engine::cluster::limits::ENGINES_MAX {
-            files(&self.path, engine).iter().try_for_each(|path| remove(path))?;
+            for path in files(&self.path, engine) {
+                remove(&path)?;
+            }
         }
         sync_dir(&self.path)
     }
@@ -265,18 +296,25 @@ impl Source {
 struct SegmentFiles<'a> {
     staging: &'a Path,
     manifest: &'a Manifest,
-    /// Maps a new engine's number to the slot and file of the segment that is being written.
-    open: BTreeMap<u32, (u32, File)>,
+    /// Maps a new engine's number to the segment that is being written.
+    open: BTreeMap<u32, OpenSegment>,
+}
+
+struct OpenSegment {
+    slot: u32,
+    file: File,
 }
 
 impl SegmentFiles<'_> {
     fn write(&mut self, engine: u32, at: Write, bytes: &[u8]) -> io::Result<()> {
+        // Sync and close the engine's previous segment when its WAL moves on to another.
         if let Entry::Occupied(open) = self.open.entry(engine)
-            && open.get().0 != at.slot
+            && open.get().slot != at.slot
         {
-            open.remove().1.sync_all()?;
+            open.remove().file.sync_all()?;
         }
-        let (_, file) = match self.open.entry(engine) {
+
+        let segment = match self.open.entry(engine) {
             Entry::Occupied(open) => open.into_mut(),
             Entry::Vacant(place) => {
                 let dir = engine_dir(self.staging, engine);
@@ -285,10 +323,10 @@ impl SegmentFiles<'_> {
                     segments::create_sparse(&dir, at.slot, segment_bytes, writer)?;
                 }
                 let file = File::options().write(true).open(segments::path(&dir, at.slot))?;
-                place.insert((at.slot, file))
+                place.insert(OpenSegment { slot: at.slot, file })
             }
         };
-        file.write_all_at(bytes, at.offset)
+        segment.file.write_all_at(bytes, at.offset)
     }
 }
 
@@ -305,7 +343,8 @@ fn needed_segments(wals: &[NewWal], old_engines: u32, segments_max: u32) -> u64 
 /// Parses the Raft group number from the file name of a snapshot or page, such as `g7-1203.page` or
 /// `g7.diverged`.
 fn group_of_file(name: &str) -> Option<u32> {
-    name.strip_prefix('g')?.split_once(['-', '.'])?.0.parse().ok()
+    let (group, _) = name.strip_prefix('g')?.split_once(['-', '.'])?;
+    group.parse().ok()
 }
 
 /// Removes a file or a directory tree, if it exists.

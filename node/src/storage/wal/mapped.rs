@@ -16,6 +16,7 @@ const CHECKED_PAGES: usize = 256;
 /// Copies whole pages to `offset` in `file`, of which `map` is the only mapping in use.
 pub(super) fn store(file: &File, map: &MmapRaw, offset: usize, bytes: &[u8]) -> io::Result<()> {
     assert!(offset + bytes.len() <= map.len(), "the map covers the segment");
+
     let placed = |offset: usize, size| (offset..).step_by(size);
     let size = CHECKED_PAGES * PAGE_BYTES;
     for (offset, bytes) in placed(offset, size).zip(bytes.chunks(size)) {
@@ -27,8 +28,9 @@ pub(super) fn store(file: &File, map: &MmapRaw, offset: usize, bytes: &[u8]) -> 
             };
         } else {
             // A larger write would create large folios.
-            let mut pages = placed(offset, PAGE_BYTES).zip(bytes.chunks(PAGE_BYTES));
-            pages.try_for_each(|(at, page)| file.write_all_at(page, at as u64))?;
+            for (at, page) in placed(offset, PAGE_BYTES).zip(bytes.chunks(PAGE_BYTES)) {
+                file.write_all_at(page, at as u64)?;
+            }
         }
     }
     Ok(())
@@ -36,8 +38,13 @@ pub(super) fn store(file: &File, map: &MmapRaw, offset: usize, bytes: &[u8]) -> 
 
 /// True if the kernel reports the whole range as cached.
 fn is_cached(map: &MmapRaw, offset: usize, length: usize) -> bool {
-    let (mut pages, size) = ([1; CHECKED_PAGES], rustix::param::page_size());
-    let (start, length) = (offset - offset % size, length + offset % size);
+    // `mincore` needs a page-aligned start.
+    let size = rustix::param::page_size();
+    let start = offset - offset % size;
+    let length = length + offset % size;
+
+    // The lowest bit of a flag is set if its page is cached. Unused flags keep that bit set.
+    let mut pages = [1; CHECKED_PAGES];
     assert!(length.div_ceil(size) <= pages.len(), "each page has a flag");
     // SAFETY: the kernel checks the range, and writes one byte to `pages` for each of its pages.
     let result = unsafe {

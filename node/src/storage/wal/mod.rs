@@ -162,6 +162,7 @@ impl Wal {
             staging: None,
             failed: None,
         };
+
         for (slot, _) in segments::list(engine_dir)? {
             wal.reopen(slot)?;
         }
@@ -178,6 +179,7 @@ impl Wal {
         let flags = if self.writer == Writer::Direct { libc::O_DIRECT } else { 0 };
         let file = OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path)?;
         segments::check_size(&path, &file, self.segment_bytes)?;
+
         let is_sparse = segments::is_sparse(&file.metadata()?);
         let map = match self.writer {
             Writer::Direct => None,
@@ -188,6 +190,7 @@ impl Wal {
                 Some(map)
             }
         };
+
         let at = slot as usize;
         if at >= self.segments.len() {
             self.segments.resize_with(at + 1, || None);
@@ -238,6 +241,7 @@ impl Wal {
         if let Some(fatal) = &self.failed {
             return Err(fatal.clone());
         }
+
         assert!(self.in_flight.is_none(), "at most one write is under way");
         assert_eq!(bytes.len(), write.length, "the engine gives what it announced");
         assert!(!bytes.is_empty(), "a write has bytes");
@@ -247,6 +251,7 @@ impl Wal {
             write.offset + write.length as u64 <= self.segment_bytes,
             "a write stays inside its segment"
         );
+
         // SAFETY: the caller keeps the bytes in place.
         let started = unsafe { self.submit(ring, write, bytes, token) };
         match started {
@@ -279,29 +284,33 @@ impl Wal {
         result: i32,
     ) -> Result<Option<Position>, Fatal> {
         let in_flight = self.in_flight.take().expect("a completion follows a start");
-        if result == in_flight.expected && self.failed.is_none() {
-            let Some(high_water) =
-                in_flight.high_water.filter(|_| in_flight.copies < HIGH_WATER_MARK_COPIES)
-            else {
-                return Ok(Some(in_flight.position));
-            };
-            let files =
-                self.high_water_files.as_ref().expect("the high-water mark's files are set");
-            let file = &files[in_flight.copies];
-            // Write one copy of the high-water mark at a time, so that a torn write leaves the
-            // other copy intact.
-            let kept = file.write_all_at(&high_water.to_bytes(), 0);
-            return match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
-                Ok(()) => {
-                    let copies = in_flight.copies + 1;
-                    self.in_flight = Some(InFlight { expected: 0, copies, ..in_flight });
-                    Ok(None)
-                }
-                Err(error) => Err(self.fail(&error)),
-            };
+        if result != in_flight.expected || self.failed.is_some() {
+            let error = self.write_error(&in_flight, result);
+            return Err(self.fail(&error));
         }
+
+        let unwritten = in_flight.high_water.filter(|_| in_flight.copies < HIGH_WATER_MARK_COPIES);
+        let Some(high_water) = unwritten else { return Ok(Some(in_flight.position)) };
+
+        // Write one copy of the high-water mark at a time, so that a torn write leaves the other
+        // copy intact.
+        let files = self.high_water_files.as_ref().expect("the high-water mark's files are set");
+        let file = &files[in_flight.copies];
+        let kept = file.write_all_at(&high_water.to_bytes(), 0);
+        match kept.and_then(|()| ring.fdatasync(file.as_raw_fd(), in_flight.token)) {
+            Ok(()) => {
+                let copies = in_flight.copies + 1;
+                self.in_flight = Some(InFlight { expected: 0, copies, ..in_flight });
+                Ok(None)
+            }
+            Err(error) => Err(self.fail(&error)),
+        }
+    }
+
+    /// The error to report for a write that has failed, given the `result` of its completion.
+    fn write_error(&self, in_flight: &InFlight, result: i32) -> io::Error {
         let segment = self.segments[in_flight.slot as usize].as_ref();
-        let error = if result < 0 {
+        if result < 0 {
             io::Error::from_raw_os_error(-result)
         } else if result < in_flight.expected && segment.is_some_and(|it| it.is_sparse) {
             // Report a short write to a sparse segment as a full disk. If the kernel can allocate
@@ -309,8 +318,7 @@ impl Wal {
             io::Error::from_raw_os_error(libc::ENOSPC)
         } else {
             io::Error::other(format!("{result} of {} bytes were written", in_flight.expected))
-        };
-        Err(self.fail(&error))
+        }
     }
 
     /// True while a write is in flight.
@@ -334,17 +342,22 @@ impl Wal {
         let segment = self.segments.get(slot).and_then(Option::as_ref);
         let segment = segment.expect("the engine writes to segments that are ready");
         let fd = segment.file.as_raw_fd();
+
         if let Some(map) = &segment.map {
             let offset = usize::try_from(write.offset).expect("a segment fits into memory");
             mapped::store(&segment.file, map, offset, bytes)?;
             ring.fdatasync(fd, token)?;
             return Ok(0);
         }
+
+        // A sparse segment has no mapping, because on a full disk a store to it would raise SIGBUS.
         if self.writer == Writer::Mapped {
             segment.file.write_all_at(bytes, write.offset)?;
             ring.fdatasync(fd, token)?;
             return Ok(0);
         }
+
+        // A direct write needs an aligned buffer.
         let bytes = if bytes.as_ptr().addr().is_multiple_of(PAGE_BYTES) {
             bytes
         } else {
@@ -355,6 +368,7 @@ impl Wal {
             staging[..bytes.len()].copy_from_slice(bytes);
             &staging[..bytes.len()]
         };
+
         let length = u32::try_from(bytes.len()).expect("a WAL batch is below 4 GiB");
         // SAFETY: `bytes` is either the caller's buffer or its aligned copy in `self.staging`. The
         // caller keeps its buffer in place until the completion, and `self.staging` is not touched

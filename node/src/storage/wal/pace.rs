@@ -39,18 +39,27 @@ impl Pace<'_> {
         bytes: u64,
         mut write: impl FnMut(u64, usize) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut at, mut due, mut seen, mut idle) = (0, 0, None, 0);
+        let mut at = 0;
+        // The offset that filling should have reached, at 1.5 times the speed of the WAL.
+        let mut due = 0;
+        let mut last_written = None;
+        let mut idle_pieces = 0;
+
         while at < bytes {
             let mut piece = PIECE_BYTES_MAX;
             if let Pace::Throttled { written, is_urgent } = self {
                 let now = written();
-                let grown = now - seen.replace(now).unwrap_or(now);
-                (due, idle) = (due + grown + grown / 2, if grown == 0 { idle + 1 } else { 0 });
-                if idle <= IDLE_AFTER_PIECES || !is_urgent() {
+                let grown = now - last_written.unwrap_or(now);
+                last_written = Some(now);
+                due += grown + grown / 2;
+                idle_pieces = if grown == 0 { idle_pieces + 1 } else { 0 };
+
+                if idle_pieces <= IDLE_AFTER_PIECES || !is_urgent() {
                     let owed = due.saturating_sub(at).next_multiple_of(PAGE_BYTES as u64);
                     piece = owed.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
                 }
             }
+
             write(at, piece.min(bytes - at) as usize)?;
             at += piece;
             if piece < PIECE_BYTES_MAX {

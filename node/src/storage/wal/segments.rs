@@ -76,6 +76,7 @@ pub fn list(engine_dir: &Path) -> io::Result<Vec<(u32, PathBuf)>> {
             found.push((slot, path));
         }
     }
+
     found.sort_unstable();
     Ok(found)
 }
@@ -100,9 +101,10 @@ pub fn list_sparse(engine_dir: &Path) -> io::Result<Vec<u32>> {
 /// # Errors
 /// When the disk is full or broken.
 pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Result<()> {
-    missing(engine_dir)?
-        .into_iter()
-        .try_for_each(|slot| prepare(&path(engine_dir, slot), segment_bytes, writer, Pace::AtOnce))
+    for slot in missing(engine_dir)? {
+        prepare(&path(engine_dir, slot), segment_bytes, writer, Pace::AtOnce)?;
+    }
+    Ok(())
 }
 
 /// Like [`ensure`], but creates the segments as sparse files. Disk blocks are allocated and zeroed
@@ -111,9 +113,10 @@ pub fn ensure(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Resu
 /// # Errors
 /// When the disk is full or broken.
 pub fn ensure_sparse(engine_dir: &Path, segment_bytes: u64, writer: Writer) -> io::Result<()> {
-    missing(engine_dir)?
-        .into_iter()
-        .try_for_each(|slot| create_sparse(engine_dir, slot, segment_bytes, writer))
+    for slot in missing(engine_dir)? {
+        create_sparse(engine_dir, slot, segment_bytes, writer)?;
+    }
+    Ok(())
 }
 
 /// Creates one sparse segment, as [`ensure_sparse`] does.
@@ -131,6 +134,7 @@ pub fn create_sparse(
         // file.
         file.set_len(0)?;
         file.set_len(segment_bytes)?;
+
         let filled = match (is_sparse(&file.metadata()?), slot) {
             // Nothing was written to the file, yet `is_sparse` is false, so this file system does
             // not report holes. The WAL writer will therefore assume that all of the file's blocks
@@ -151,6 +155,7 @@ fn missing(engine_dir: &Path) -> io::Result<Vec<u32>> {
         File::open(above)?.sync_all()?;
     }
     File::open(engine_dir)?.sync_all()?;
+
     let there: Vec<u32> = list(engine_dir)?.into_iter().map(|(slot, _)| slot).collect();
     let missing = (SEGMENTS_MIN as usize).saturating_sub(there.len());
     let free = (0..SLOTS_MAX).filter(|slot| !there.contains(slot));
@@ -184,7 +189,8 @@ pub fn allocated_bytes(data_dir: &Path, folders: &[&str]) -> u64 {
     let engines = (0..).map(|engine| engine_dir(data_dir, engine)).take_while(|it| it.exists());
     let folders =
         engines.flat_map(|dir| folders.iter().filter_map(move |it| dir.join(it).read_dir().ok()));
-    folders.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks() * 512)).sum()
+    let files = folders.flatten().filter_map(|file| file.ok()?.metadata().ok());
+    files.map(|metadata| metadata.blocks() * BLOCK_BYTES).sum()
 }
 
 /// Removes the temporary files of segments whose creation was cut short, for example by a full
@@ -214,9 +220,11 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
     }
+
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(&made)?;
     write(&made, &file)?;
     file.sync_all()?;
+
     fs::rename(&made, path)?;
     File::open(dir)?.sync_all()
 }
@@ -230,14 +238,17 @@ fn create(path: &Path, write: impl FnOnce(&Path, &File) -> io::Result<()>) -> io
 pub fn map(path: &Path, bytes: u64) -> Result<Mmap, ReadError> {
     let file = File::open(path)?;
     check_size(path, &file, bytes)?;
+
     // If the process was killed, its last writes may be only in the page cache. Sync them, because
     // recovery treats everything that it reads as durable. Otherwise the node could acknowledge an
     // entry or a vote that a power failure then erases.
     file.sync_data()?;
+
     // After a failed sync, Linux keeps the unwritten pages in its cache and marks them clean. Read
     // the disk instead.
     drop_page_cache(&file);
     let used = read_through(&file, bytes)?;
+
     let length = usize::try_from(bytes).expect("a segment fits into memory");
     // SAFETY: the file belongs to this process alone (the data directory is locked), and nothing
     // writes to it while recovery reads.
@@ -260,7 +271,9 @@ fn detach_zeros(map: &Mmap, used: u64) -> io::Result<()> {
     if zeros.is_empty() {
         return Ok(());
     }
-    let (at, length) = (zeros.as_ptr().cast_mut().cast(), zeros.len());
+
+    let at = zeros.as_ptr().cast_mut().cast();
+    let length = zeros.len();
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
     // SAFETY: the range is page-aligned and lies within `map`, which unmaps it when dropped. Its
     // contents are zeros both before and after this call.
@@ -289,13 +302,15 @@ pub fn erase(engine_dir: &Path, torn: &[Torn]) -> io::Result<()> {
 /// zero.
 pub(super) fn read_through(file: &File, bytes: u64) -> Result<u64, ReadError> {
     let zeros = vec![0; READ_BYTES as usize];
-    let (mut piece, mut used) = (zeros.clone(), 0);
+    let mut piece = zeros.clone();
+    let mut used = 0;
     for offset in (0..bytes).step_by(READ_BYTES as usize) {
         let length = usize::try_from(bytes - offset).unwrap_or(usize::MAX).min(piece.len());
         match file.read_exact_at(&mut piece[..length], offset) {
             Err(error) if is_lost(&error) => return Err(ReadError::Lost { offset }),
             read => read?,
         }
+
         // Comparing slices is much faster than searching a piece of zeros byte by byte.
         if piece[..length] != zeros[..length] {
             let last = piece[..length].iter().rposition(|byte| *byte != 0);
@@ -327,9 +342,10 @@ pub(super) fn check_size(path: &Path, file: &File, bytes: u64) -> io::Result<()>
 /// # Errors
 /// When a segment cannot be opened.
 pub fn evict(engine_dir: &Path) -> io::Result<()> {
-    list(engine_dir)?
-        .iter()
-        .try_for_each(|(_, path)| File::open(path).map(|file| drop_page_cache(&file)))
+    for (_, path) in list(engine_dir)? {
+        drop_page_cache(&File::open(path)?);
+    }
+    Ok(())
 }
 
 fn drop_page_cache(file: &File) {
@@ -346,8 +362,11 @@ enum Zeroed {
 /// needed to reopen it for direct I/O.
 fn zero(path: &Path, file: &File, bytes: u64, writer: Writer, pace: Pace<'_>) -> io::Result<()> {
     allocate(file, bytes)?;
-    if writer == Writer::Direct && zero_direct(path, bytes, pace)? == Zeroed::Yes {
-        return Ok(());
+    if writer == Writer::Direct {
+        let zeroed = zero_direct(path, bytes, pace)?;
+        if zeroed == Zeroed::Yes {
+            return Ok(());
+        }
     }
     zero_buffered(file, bytes, pace)
 }
@@ -360,6 +379,7 @@ fn zero_direct(path: &Path, bytes: u64, pace: Pace<'_>) -> io::Result<Zeroed> {
         Err(error) if error.raw_os_error() == Some(libc::EINVAL) => return Ok(Zeroed::No),
         other => other?,
     };
+
     // A mapping is page-aligned, as direct writes require.
     let zeros = MmapMut::map_anon(PIECE_BYTES_MAX as usize)?;
     match pace.fill(bytes, |at, length| file.write_all_at(&zeros[..length], at)) {
@@ -375,8 +395,10 @@ fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
     drop_page_cache(file);
     advise(file, libc::POSIX_FADV_RANDOM);
     pace.fill(bytes, |at, length| {
-        let mut pages = (at..at + length as u64).step_by(PAGE_BYTES);
-        pages.try_for_each(|at| file.write_all_at(&[0; PAGE_BYTES], at))
+        for page_at in (at..at + length as u64).step_by(PAGE_BYTES) {
+            file.write_all_at(&[0; PAGE_BYTES], page_at)?;
+        }
+        Ok(())
     })
 }
 
@@ -384,7 +406,8 @@ fn zero_buffered(file: &File, bytes: u64, pace: Pace<'_>) -> io::Result<()> {
 fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     let length = i64::try_from(bytes).expect("a segment is small");
     // SAFETY: takes no pointers; the descriptor is open.
-    if unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) } != 0 {
+    let result = unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, length) };
+    if result != 0 {
         let error = io::Error::last_os_error();
         // Ignore a lack of `fallocate` support, because the zero-fill that follows also allocates
         // the space.

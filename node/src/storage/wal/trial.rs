@@ -81,6 +81,7 @@ pub fn trial(dir: &Path) -> io::Result<(Writer, Report)> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let writer = match (&mapped, &direct) {
         (Ok(mapped), Ok(direct)) => choose(*mapped, *direct),
         (_, Ok(_)) => Writer::Direct,
@@ -131,12 +132,14 @@ pub fn safe_writer(dir: &Path, stored: Writer, configured: bool) -> Writer {
     if stored == Writer::Mapped || is_known_to_sync(dir).unwrap_or(false) {
         return stored;
     }
+
     if configured {
         warn!(
             "`--wal direct` is set, but this file system is not known to sync direct writes, so a power failure may lose acknowledged writes"
         );
         return stored;
     }
+
     warn!(
         "switching to the mapped WAL writer: the data directory was created for direct writes, but this file system is not known to sync them"
     );
@@ -164,11 +167,11 @@ fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
         }
         Rounds::open(place, writer)
     });
+
     for round in 1..=ROUNDS {
         for rounds in &mut rounds {
-            if let Ok(open) = rounds
-                && let Err(error) = open.run()
-            {
+            let Ok(open) = rounds else { continue };
+            if let Err(error) = open.run() {
                 *rounds = Err(error);
             }
         }
@@ -176,6 +179,7 @@ fn measure(place: &Path, direct_may_be: bool) -> [io::Result<Duration>; 2] {
             break;
         }
     }
+
     rounds.map(|rounds| rounds.map(|rounds| median(rounds.medians)))
 }
 
@@ -234,6 +238,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
     // SAFETY: `page` stays borrowed and unchanged until the write completes below. Each early
     // return from the loop first calls `cancel_all`, after which `page` may be freed.
     unsafe { wal.start(ring, &write, page, 1) }.map_err(io::Error::other)?;
+
     let since = Instant::now();
     let mut completions = Vec::with_capacity(1);
     while completions.is_empty() {
@@ -247,6 +252,7 @@ fn append(wal: &mut Wal, ring: &mut Ring, page: &MmapMut, number: u32) -> io::Re
         }
         ring.drain(&mut completions);
     }
+
     let durable = wal.on_completion(ring, completions[0].result).map_err(io::Error::other)?;
     assert_eq!(durable, Some(write.position), "one write is under way at a time");
     Ok(())
