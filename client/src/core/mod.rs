@@ -97,7 +97,7 @@ use protocol::calls::Call;
 use protocol::links::{Backoff, Link, LinkKey, Purpose, index_of};
 use protocol::proxied::ProxiedSessions;
 use protocol::replicas::Zone;
-use protocol::routes::Fetch;
+use protocol::routes::{EngineCount, Fetch, LoneNode, Unready};
 use protocol::seeds::SeedCheck;
 use protocol::session::Session;
 use protocol::subscriptions::Subscriptions;
@@ -214,11 +214,11 @@ pub struct Core<A> {
     bootstrap_shards: Option<u32>,
     /// Maps an address to the node id and engine count from the latest `Welcome` received there.
     /// This count overrides the one in the cluster map, which may be outdated.
-    engine_counts: BTreeMap<Arc<str>, (u32, u32)>,
+    engine_counts: BTreeMap<Arc<str>, EngineCount>,
     /// In a one-node cluster, the node's id and the address at which it answered. This address
     /// replaces the advertised one, which may be unreachable through a port mapping or from another
     /// network.
-    lone_node: Option<(u32, Arc<str>)>,
+    lone_node: Option<LoneNode>,
     /// The cached connection to each shard's leader, indexed by shard.
     routes: Vec<Option<LinkId>>,
     fetch: Fetch,
@@ -244,7 +244,7 @@ pub struct Core<A> {
     due_at: Moment,
     /// The start time and deadline for fetching the first cluster map. `None` once the core has
     /// stopped waiting for it.
-    unready: Option<(Moment, Moment)>,
+    unready: Option<Unready>,
     call_bytes: usize,
     /// The number of calls accepted so far.
     accepted: u64,
@@ -259,6 +259,7 @@ impl<A: ShardRequest> Core<A> {
         assert!(settings.sessions > 0 && settings.lanes > 0 && !settings.addresses.is_empty());
         let map = settings.map.take();
         let layout = map.as_ref().map_or(Layout::even(1), ClusterMap::layout);
+
         let mut rng = Rng::new(settings.seed);
         let mut sessions = Vec::new();
         for key in 0..settings.sessions {
@@ -269,8 +270,11 @@ impl<A: ShardRequest> Core<A> {
                 _ => Session::new(rng.session_id(), 0),
             });
         }
+
         let lease = minus_drift(settings.session_ttl);
         let silence = SILENCE_MAX.min(settings.session_ttl / 3);
+        let unready =
+            map.is_none().then(|| Unready { begun: now, until: now + settings.ready_within });
         let mut core = Core {
             lease,
             silence,
@@ -282,7 +286,7 @@ impl<A: ShardRequest> Core<A> {
             engine_counts: BTreeMap::new(),
             lone_node: None,
             routes: vec![None; layout.count() as usize],
-            unready: map.is_none().then(|| (now, now + settings.ready_within)),
+            unready,
             seeds: SeedCheck::of(&settings.addresses).filter(|_| map.is_none()),
             map,
             fetch: Fetch::default(),
@@ -305,7 +309,8 @@ impl<A: ShardRequest> Core<A> {
             rng,
             settings,
         };
-        if let Some((_, until)) = core.unready {
+
+        if let Some(Unready { until, .. }) = core.unready {
             core.due(until);
             core.want_map(now);
         }
@@ -354,15 +359,14 @@ impl<A: ShardRequest> Core<A> {
 
     /// Returns the call that sent `request` on a connection, while that request is unanswered.
     pub fn call_of(&self, link: LinkId, request: u64) -> Option<CallId> {
-        let link_of_it = self.links.get(link.0)?;
-        match link_of_it.others.get(&request) {
+        match self.links.get(link.0)?.others.get(&request) {
             Some((Purpose::Call(call), _)) => Some(*call),
             Some(_) => None,
             None => {
-                let call = self.calls.key_at(index_of(request))?;
-                let sent = self.calls[call].sent?;
-                (self.calls[call].is_in_flight_on(link) && sent.request == request)
-                    .then_some(CallId(call))
+                let key = self.calls.key_at(index_of(request))?;
+                let call = &self.calls[key];
+                let sent = call.sent?;
+                (call.is_in_flight_on(link) && sent.request == request).then_some(CallId(key))
             }
         }
     }
@@ -398,9 +402,12 @@ impl<A: ShardRequest> Core<A> {
         if self.phase == Phase::Gone {
             return;
         }
+
         while let Some(index) = self.timers.pop(now) {
             self.on_timer_fired(now, index);
         }
+
+        // Each of these steps schedules its own next tick.
         self.due_at = Moment::MAX;
         self.tick_ready(now);
         self.tick_sessions(now);

@@ -67,10 +67,14 @@ impl<T> Slab<T> {
     /// Like `insert`, but lets a large value be constructed in place.
     #[inline]
     pub fn insert_with(&mut self, value: impl FnOnce() -> T) -> Key {
-        let index = self.free.pop().unwrap_or_else(|| {
-            self.rows.push(Row { generation: 0, value: None });
-            u32::try_from(self.rows.len() - 1).expect("limits keep a table under 4 G rows")
-        });
+        let index = match self.free.pop() {
+            Some(index) => index,
+            None => {
+                self.rows.push(Row { generation: 0, value: None });
+                u32::try_from(self.rows.len() - 1).expect("limits keep a table under 4 G rows")
+            }
+        };
+
         let row = &mut self.rows[index as usize];
         assert!(row.value.is_none(), "a free slot has no value");
         row.generation = row.generation.wrapping_add(1).max(1);
@@ -92,6 +96,7 @@ impl<T> Slab<T> {
         if row.generation != key.generation || row.value.is_none() {
             return None;
         }
+
         self.free.push(key.index);
         row.value.take().map(wanted)
     }

@@ -49,6 +49,8 @@ impl Timers {
                 return None;
             }
             self.heap.pop();
+
+            // Skip the entry if it is stale.
             let fire_time = &mut self.fire_times[index as usize];
             if *fire_time == at {
                 *fire_time = Moment::MAX;

@@ -69,7 +69,8 @@ impl Admission {
     /// Records the version that an uncached read has returned.
     pub fn on_uncached_read(&mut self, key: &[u8], version: u64) {
         let history = self.history(key);
-        let is_repeat = history.version.replace(version) == Some(version);
+        let is_repeat = history.version == Some(version);
+        history.version = Some(version);
         history.repeats = if is_repeat { history.repeats.saturating_add(1) } else { 0 };
     }
 
@@ -79,7 +80,9 @@ impl Admission {
         let hash = SipHasher13::new().hash(key);
         let history = self.histories.get(&(hash % SLOTS)).filter(|it| it.hash == hash);
         let History { wasted, repeats, .. } = history.copied().unwrap_or_default();
-        match self.is_in_credit(hits) {
+
+        let is_in_credit = self.is_in_credit(hits);
+        match is_in_credit {
             true => wasted <= 1 || repeats >= wasted,
             false => repeats >= REPEATS_MAX,
         }
@@ -91,7 +94,8 @@ impl Admission {
     pub fn is_in_credit(&mut self, hits: impl FnOnce() -> u64) -> bool {
         if self.balance <= 0 {
             let hits = hits();
-            let new = hits.saturating_sub(core::mem::replace(&mut self.hits, hits));
+            let new = hits.saturating_sub(self.hits);
+            self.hits = hits;
             let saved = i64::try_from(new).unwrap_or(i64::MAX).saturating_mul(REQUEST);
             self.balance = (self.balance + 1).saturating_add(saved).min(CREDIT_MAX);
         }

@@ -233,6 +233,7 @@ impl<V> CachedEntry<V> {
         if !self.is_read.load(Ordering::Relaxed) {
             self.is_read.store(true, Ordering::Relaxed);
         }
+
         let lease = self.lease.0.load(Ordering::Acquire);
         let until = self.until.load(Ordering::Acquire);
         (clock().0 < lease.min(until)).then_some((self.version, &self.value))
@@ -243,48 +244,38 @@ impl<V: Clone> Clone for CachedEntries<V> {
     /// Makes an independent deep copy, for model checks that explore every next step. Undrained
     /// changes are not copied.
     fn clone(&self) -> CachedEntries<V> {
-        let lease = |followed: &Followed| {
-            Arc::new(Lease(AtomicU64::new(followed.lease.0.load(Ordering::Acquire))))
+        let clone_shard = |(shard, followed): (&u32, &Followed)| {
+            let until = followed.lease.0.load(Ordering::Acquire);
+            let lease = Arc::new(Lease(AtomicU64::new(until)));
+            (*shard, Followed { lease, entries: followed.entries.clone(), ..*followed })
         };
-        let shard = |(shard, it): (&u32, &Followed)| {
-            let &Followed { epoch, tenure, announced, dropped, discarded, used_at, .. } = it;
-            let (lease, entries) = (lease(it), it.entries.clone());
-            (
-                *shard,
-                Followed { epoch, tenure, announced, lease, dropped, entries, discarded, used_at },
-            )
-        };
-        let shards: BTreeMap<u32, Followed> = self.shards.iter().map(shard).collect();
-        let clone_entry = |(key, it): (&Arc<[u8]>, &Arc<CachedEntry<V>>)| {
-            let (version, value) = (it.version, it.value.clone());
-            let until = AtomicU64::new(it.until.load(Ordering::Acquire));
-            let (shard, number) = (it.shard, it.number);
-            let (lease, copied) = (Arc::clone(&shards[&shard].lease), Arc::clone(key));
-            let is_read = AtomicBool::new(it.is_read.load(Ordering::Relaxed));
-            let entry =
-                CachedEntry { key: copied, shard, number, version, value, lease, until, is_read };
-            (Arc::clone(key), Arc::new(entry))
+        let shards: BTreeMap<u32, Followed> = self.shards.iter().map(clone_shard).collect();
+
+        // Each copied entry refers to the copy of its shard's lease.
+        let clone_entry = |(key, entry): (&Arc<[u8]>, &Arc<CachedEntry<V>>)| {
+            let copy = CachedEntry {
+                key: Arc::clone(key),
+                shard: entry.shard,
+                number: entry.number,
+                version: entry.version,
+                value: entry.value.clone(),
+                lease: Arc::clone(&shards[&entry.shard].lease),
+                until: AtomicU64::new(entry.until.load(Ordering::Acquire)),
+                is_read: AtomicBool::new(entry.is_read.load(Ordering::Relaxed)),
+            };
+            (Arc::clone(key), Arc::new(copy))
         };
         let by_key = self.by_key.iter().map(clone_entry).collect();
-        let (order, fills, key_fills) =
-            (self.order.clone(), self.fills.clone(), self.key_fills.clone());
-        let CachedEntries { near_cache_id, hand, number, bytes, bytes_max, is_closed, .. } = *self;
-        let changes = Vec::new();
+
         CachedEntries {
-            near_cache_id,
-            layout: self.layout,
             shards,
             by_key,
-            order,
-            hand,
-            fills,
-            key_fills,
-            changes,
-            number,
-            bytes,
-            bytes_max,
+            order: self.order.clone(),
+            fills: self.fills.clone(),
+            key_fills: self.key_fills.clone(),
+            changes: Vec::new(),
             admission: self.admission.clone(),
-            is_closed,
+            ..*self
         }
     }
 }
@@ -293,21 +284,18 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// Creates an empty near cache of at most `bytes_max` bytes. `near_cache_id` is its id, which
     /// must be random and unique.
     pub fn new(near_cache_id: SessionId, bytes_max: usize) -> CachedEntries<V> {
-        let (shards, by_key, order) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (fills, key_fills, changes) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-        let (hand, number, bytes) = (0, 0, 0);
         CachedEntries {
             near_cache_id,
             layout: None,
-            shards,
-            by_key,
-            order,
-            hand,
-            fills,
-            key_fills,
-            changes,
-            number,
-            bytes,
+            shards: BTreeMap::new(),
+            by_key: BTreeMap::new(),
+            order: BTreeMap::new(),
+            hand: 0,
+            fills: BTreeMap::new(),
+            key_fills: BTreeMap::new(),
+            changes: Vec::new(),
+            number: 0,
+            bytes: 0,
             bytes_max,
             admission: Admission::NEW,
             is_closed: false,
@@ -323,23 +311,29 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// the child a `CacheAnnounce`, the child overwrites keys without invalidating the entries that
     /// were cached from the parent.
     pub fn on_layout(&mut self, layout: Layout) -> Vec<u32> {
-        let (mut known, mut children) = (self.layout.unwrap_or(layout), Vec::new());
+        let mut known = self.layout.unwrap_or(layout);
+        let mut children = Vec::new();
         while known < layout {
-            let (parent, child) = (known.split(), known.count());
+            let parent = known.split();
+            let child = known.count();
             known = known.next();
             if !self.shards.contains_key(&parent) {
                 continue;
             }
+
             self.drop_all(parent);
+
             // Start the child at the parent's current `epoch`, which `drop_all` has just raised,
             // not at 1. A read that was begun for the parent carries one of the parent's earlier
             // epochs, and may be redirected to the child. If the child's numbering reused that
             // epoch, the child could take the old read for a current one.
             let Followed { epoch, used_at, .. } = *self.shard(parent);
             let child_state = self.shard(child);
-            (child_state.epoch, child_state.used_at) = (epoch, used_at);
+            child_state.epoch = epoch;
+            child_state.used_at = used_at;
             children.push(child);
         }
+
         self.layout = Some(known);
         children
     }
@@ -371,8 +365,9 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
 
     /// Returns whether a shard is among [`CachedEntries::followed`].
     pub fn is_followed(&self, now: Moment, shard: u32) -> bool {
-        let is_used =
-            |it: &Followed| !it.entries.is_empty() || now.since(it.used_at) < FOLLOWED_IDLE;
+        let is_used = |followed: &Followed| {
+            !followed.entries.is_empty() || now.since(followed.used_at) < FOLLOWED_IDLE
+        };
         !self.is_closed && self.shards.get(&shard).is_some_and(is_used)
     }
 
@@ -380,13 +375,18 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// a lease. Once a shard receives that request, its writes no longer wait for this near cache.
     pub fn close(&mut self, now: Moment) -> Vec<(u32, CacheFollow)> {
         let followed: Vec<u32> = self.followed(now).collect();
+
         self.is_closed = true;
         let all: Vec<u32> = self.shards.keys().copied().collect();
-        all.into_iter().for_each(|shard| self.drop_all(shard));
+        for shard in all {
+            self.drop_all(shard);
+        }
+
         // The requests below let each shard write without waiting for this near cache. The fence
         // makes the drops visible to all reader threads first, so that no thread reads an entry
         // whose key has been overwritten.
         fence(Ordering::SeqCst);
+
         let last =
             CacheFollow { agent: self.near_cache_id, epoch: EPOCH_CLOSED, dropped: 0, wait_ms: 0 };
         followed.into_iter().map(|shard| (shard, last)).collect()
@@ -441,11 +441,14 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// leader waits for the old lease to expire instead.
     pub fn take_announcement(&mut self, shard: u32) -> Option<CacheAnnounce> {
         let Followed { tenure, announced, .. } = self.shards.get_mut(&shard)?;
+
         // The announcement lets the new leader overwrite keys that were cached under earlier
         // leaders. Those entries are already dropped, and the fence makes that visible to all
         // reader threads first.
         fence(Ordering::SeqCst);
-        let is_new = core::mem::replace(announced, *tenure) != *tenure;
+
+        let is_new = *announced != *tenure;
+        *announced = *tenure;
         is_new.then_some(CacheAnnounce { agent: self.near_cache_id, tenure: *tenure })
     }
 
@@ -465,15 +468,21 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     ) -> (FillId, CacheFill<'k>) {
         self.number += 1;
         let id = FillId(self.number);
+
         let followed = self.shard(shard);
         followed.used_at = now;
+
         // Do not cache the result if there is no valid lease now. One leader could answer this read
         // and another grant the next lease. The second leader would not know of the entry, and
         // would never invalidate it.
         let is_void = followed.lease.until().is_none_or(|until| until <= now);
-        let (epoch, shared_key) = (followed.epoch, Arc::<[u8]>::from(key));
+        let epoch = followed.epoch;
+
+        let shared_key = Arc::<[u8]>::from(key);
         let key_fills = self.key_fills.entry(Arc::clone(&shared_key)).or_default();
-        (key_fills.fills, key_fills.newest) = (key_fills.fills + 1, id.0);
+        key_fills.fills += 1;
+        key_fills.newest = id.0;
+
         self.fills.insert(id, Fill { shard, epoch, key: shared_key, asked: now, is_void });
         (id, CacheFill { agent: self.near_cache_id, epoch, key })
     }
@@ -486,6 +495,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             u64::MAX => Moment::MAX,
             keep_ms => asked + safe_duration(keep_ms),
         };
+
         let cost = cost_of(&key, &value);
         if is_void || keep_ms == 0 || cost > self.bytes_max {
             // The result is not cached. But if the shard allowed caching (`keep_ms > 0`), it now
@@ -493,20 +503,30 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.shard(shard).discarded += usize::from(keep_ms > 0);
             return;
         }
+
         self.drop_entry(&key);
         while self.bytes + cost > self.bytes_max {
             self.evict_one();
         }
+
         self.number += 1;
         let number = self.number;
         self.order.insert(number, Arc::clone(&key));
         self.bytes += cost;
         let followed = self.shard(shard);
         followed.entries.insert(number);
-        let (lease, until) = (Arc::clone(&followed.lease), AtomicU64::new(until.0));
-        let (map_key, is_read) = (Arc::clone(&key), AtomicBool::new(false));
-        let entry =
-            Arc::new(CachedEntry { key, shard, number, version, value, lease, until, is_read });
+
+        let map_key = Arc::clone(&key);
+        let entry = Arc::new(CachedEntry {
+            key,
+            shard,
+            number,
+            version,
+            value,
+            lease: Arc::clone(&followed.lease),
+            until: AtomicU64::new(until.0),
+            is_read: AtomicBool::new(false),
+        });
         self.changes.push(Arc::clone(&entry));
         self.by_key.insert(map_key, entry);
     }
@@ -520,12 +540,14 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// after the fill began.
     fn take_fill(&mut self, id: FillId) -> Option<Fill> {
         let mut fill = self.fills.remove(&id)?;
+
         let in_flight = self.key_fills.get_mut(&fill.key).expect("it has a fill");
         in_flight.fills -= 1;
         fill.is_void |= id.0 <= in_flight.void_to;
         if in_flight.fills == 0 {
             self.key_fills.remove(&fill.key);
         }
+
         fill.is_void |= fill.epoch != self.shard(fill.shard).epoch;
         Some(fill)
     }
@@ -537,21 +559,23 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         if self.shard(shard).lease.is_over(now) {
             self.drop_all(shard);
         }
+
         let followed = self.shard(shard);
         if followed.discarded > 4 * followed.entries.len() + DISCARDED_MAX {
             // Start a new epoch, so that the shard stops tracking the entries that this near cache
             // has discarded.
             self.drop_all(shard);
         }
+
         // This poll acknowledges invalidations, which lets the shard overwrite those keys. Their
         // entries are already dropped, and the fence makes that visible to all reader threads
         // first.
         fence(Ordering::SeqCst);
+
         let Followed { epoch, dropped, lease, .. } = self.shard(shard);
-        let (epoch, dropped) = (*epoch, *dropped);
         let left = lease.until().map_or(Duration::ZERO, |until| until.since(now) / FOLLOW_PART);
         let wait_ms = u32::try_from(left.as_millis()).map_or(FOLLOW_MS, |left| left.min(FOLLOW_MS));
-        CacheFollow { agent: near_cache_id, epoch, dropped, wait_ms }
+        CacheFollow { agent: near_cache_id, epoch: *epoch, dropped: *dropped, wait_ms }
     }
 
     /// Handles the reply to a poll that was sent to `shard` at time `sent` in `epoch`: drops the
@@ -571,6 +595,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         if is_closed || followed.epoch != epoch || invalidations.lease_ms == 0 {
             return Ok(());
         }
+
         // A new leader does not know which entries are cached, so all of them must be dropped.
         let is_new_leader = followed.tenure != invalidations.tenure && followed.tenure > 0;
         if followed.lease.is_over(now) || is_new_leader {
@@ -578,6 +603,7 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
             self.shard(shard).tenure = invalidations.tenure;
             return Ok(());
         }
+
         for key in keys {
             let had_hit = self.by_key.get(key).is_some_and(|it| it.is_read.load(Ordering::Relaxed));
             self.admission.on_invalidated(key, had_hit);
@@ -588,8 +614,10 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
                 in_flight.void_to = self.number;
             }
         }
+
         let followed = self.shard(shard);
-        (followed.tenure, followed.dropped) = (invalidations.tenure, invalidations.last);
+        followed.tenure = invalidations.tenure;
+        followed.dropped = invalidations.last;
         followed.lease.extend(sent + safe_duration(u64::from(invalidations.lease_ms)));
         Ok(())
     }
@@ -598,11 +626,14 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
     /// increments `epoch`, from which the shard learns of the drop with the next request.
     fn drop_all(&mut self, shard: u32) {
         let followed = self.shard(shard);
+
         // Ending the shared lease makes all of the entries unreadable at once.
         followed.lease.end();
         followed.lease = Arc::default();
         followed.epoch += 1;
-        (followed.dropped, followed.discarded) = (0, 0);
+        followed.dropped = 0;
+        followed.discarded = 0;
+
         for number in core::mem::take(&mut followed.entries) {
             let key = Arc::clone(self.order.get(&number).expect("each entry is in `order`"));
             self.drop_entry(&key);
@@ -635,17 +666,26 @@ impl<V: AsRef<[u8]>> CachedEntries<V> {
         let lap = self.order.range(self.hand..).chain(self.order.range(..self.hand));
         let mut lap = lap.map(|(_, key)| &self.by_key[key]).peekable();
         let first = *lap.peek().expect("a full cache has an entry");
-        let unread = lap.take(EVICTION_SCAN_MAX).find(|entry| {
+
+        // If every scanned entry was read, the first one is evicted.
+        let mut victim = first;
+        for entry in lap.take(EVICTION_SCAN_MAX) {
             self.hand = entry.number + 1;
-            !entry.is_read.swap(false, Ordering::Relaxed)
-        });
-        let entry = unread.unwrap_or(first);
-        let (key, shard) = (Arc::clone(&entry.key), entry.shard);
+            let was_read = entry.is_read.swap(false, Ordering::Relaxed);
+            if !was_read {
+                victim = entry;
+                break;
+            }
+        }
+        let key = Arc::clone(&victim.key);
+        let shard = victim.shard;
+
         // Wrap `hand` to the oldest entry once it has passed the newest. Otherwise the next scan
         // would start at the entry about to be inserted, and could evict it before its first read.
         if self.order.range(self.hand..).next().is_none() {
             self.hand = 0;
         }
+
         self.shard(shard).discarded += 1;
         self.drop_entry(&key);
     }

@@ -102,8 +102,9 @@ pub const TRANSITIONS: &[(State, Event, State, Action)] = {
 impl State {
     /// Returns the next state and the action for an event, or `None` if the table has no such row.
     pub fn on(self, event: Event) -> Option<(State, Action)> {
-        let row = TRANSITIONS.iter().find(|row| (row.0, row.1) == (self, event))?;
-        Some((row.2, row.3))
+        let &(_, _, next, action) =
+            TRANSITIONS.iter().find(|&&(from, input, ..)| from == self && input == event)?;
+        Some((next, action))
     }
 
     /// Returns whether the key may be read and written in local memory while its lease lasts.

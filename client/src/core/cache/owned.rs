@@ -155,9 +155,14 @@ impl<V: AsRef<[u8]>> WriteBack<V> {
 impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Creates an empty set, whose values may occupy at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> OwnedEntries<V> {
-        let (entries, sends, lost) = (BTreeMap::new(), Vec::new(), LostWrites::default());
-        let (bytes_max, unreported) = (bytes_max.min(BYTES_MAX), BTreeMap::new());
-        OwnedEntries { entries, bytes: 0, bytes_max, sends, lost, unreported }
+        OwnedEntries {
+            entries: BTreeMap::new(),
+            bytes: 0,
+            bytes_max: bytes_max.min(BYTES_MAX),
+            sends: Vec::new(),
+            lost: LostWrites::default(),
+            unreported: BTreeMap::new(),
+        }
     }
 
     /// Returns a key's ownership state.
@@ -203,7 +208,9 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// increments may be lost.
     pub fn take_loss(&mut self, key: &[u8], access: Access) -> bool {
         let Some(was_read) = self.unreported.get_mut(key) else { return false };
-        let fails = !core::mem::replace(was_read, true) || access == Access::Update;
+        let fails = !*was_read || access == Access::Update;
+        *was_read = true;
+
         if access != Access::Get {
             self.unreported.remove(key);
         }
@@ -240,6 +247,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let bytes = self.bytes - before + value.as_ref().len();
         let has_room = bytes <= self.bytes_max;
         let may_claim = self.entries.len() < ENTRIES_MAX && self.unreported.len() < UNREPORTED_MAX;
+
         if has_room && !self.entries.contains_key(key) && may_claim {
             self.entries.insert(key.into(), OwnedEntry::new(now, value.clone()));
         } else if !has_room || self.get(now, key).is_none() {
@@ -248,8 +256,11 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
             self.want(key);
             return WriteOutcome::Through;
         }
+
         let entry = self.entries.get_mut(key).expect("it is owned, or was just made");
-        (entry.value, self.bytes) = (value.clone(), bytes);
+        entry.value = value.clone();
+        self.bytes = bytes;
+
         match self.step(now, key, Event::Write) {
             Action::Claim => WriteOutcome::Claims,
             Action::Keep => WriteOutcome::Here,
@@ -264,7 +275,8 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         // still in use. While the ownership claim is in flight, an invalidation concerns only this
         // near cache's read-only copy of the key, so it is ignored here.
         if let Some(entry) = self.entries.get_mut(key).filter(|entry| entry.state.is_usable()) {
-            (entry.is_wanted, entry.cooldown_until) = (true, now + COOLDOWN);
+            entry.is_wanted = true;
+            entry.cooldown_until = now + COOLDOWN;
         }
     }
 
@@ -277,7 +289,9 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
     /// Marks all entries so that the client gives up their ownership.
     pub fn want_all(&mut self) {
-        self.entries.values_mut().for_each(|entry| entry.is_wanted = true);
+        for entry in self.entries.values_mut() {
+            entry.is_wanted = true;
+        }
     }
 
     /// Returns true once the client has given up ownership of every entry that was marked for
@@ -292,9 +306,10 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let event = match answer {
             WriteBackOutcome::Done(0) => Event::Released,
             WriteBackOutcome::Done(version) => {
+                entry.version = version;
                 // Subtract a margin for clock drift, so that the lease expires on the client before
                 // it does in the shard.
-                (entry.version, entry.until) = (version, entry.asked + minus_drift(LEASE));
+                entry.until = entry.asked + minus_drift(LEASE);
                 Event::Owned
             }
             WriteBackOutcome::Unanswered
@@ -304,6 +319,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
             }
             WriteBackOutcome::Unanswered | WriteBackOutcome::Refused => Event::Refused,
         };
+
         // Treat a reply that is invalid in the entry's current state as a refusal.
         let event = if entry.state.on(event).is_some() { event } else { Event::Refused };
         self.step(now, key, event);
@@ -317,6 +333,7 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         for (key, is_wanted) in due {
             self.step(now, &key, if is_wanted { Event::Wanted } else { Event::Due });
         }
+
         core::mem::take(&mut self.sends)
     }
 
@@ -335,7 +352,10 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
     /// Returns the writes that may have been lost since the last call.
     pub fn take_lost(&mut self) -> Option<LostWrites> {
         self.unreported.clear();
-        (self.lost.lines > 0).then(|| core::mem::take(&mut self.lost))
+        if self.lost.lines == 0 {
+            return None;
+        }
+        Some(core::mem::take(&mut self.lost))
     }
 
     /// Applies an event to an entry according to the transition table.
@@ -343,19 +363,25 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
         let entry = self.entries.get_mut(key).expect("the caller found it");
         let (next, action) = entry.state.on(event).unwrap_or((entry.state, Action::Nothing));
         entry.state = next;
+
         match action {
             Action::Nothing | Action::Keep | Action::Claim => {}
             Action::Send(back) => {
                 entry.asked = now;
-                let (version, value) = (entry.version, entry.value.clone());
+                let version = entry.version;
+                let value = entry.value.clone();
                 self.sends.push(WriteBack { key: key.into(), version, back, value });
             }
             Action::Mourn => {
                 self.lost.lines += 1;
                 self.unreported.insert(key.into(), false);
-                self.lost.keys.extend((self.lost.keys.len() < ENTRIES_MAX).then(|| key.into()));
+                if self.lost.keys.len() < ENTRIES_MAX {
+                    self.lost.keys.push(key.into());
+                }
             }
         }
+
+        // An unowned entry stays until its cooldown ends, which keeps the key from being claimed.
         if next == State::Unowned && entry.cooldown_until <= now {
             self.bytes -= entry.value.as_ref().len();
             self.entries.remove(key);
@@ -366,9 +392,16 @@ impl<V: AsRef<[u8]> + Clone> OwnedEntries<V> {
 
 impl<V> OwnedEntry<V> {
     fn new(asked: Moment, value: V) -> OwnedEntry<V> {
-        let (state, until, cooldown_until) = (State::Unowned, Moment(0), Moment(0));
-        let (is_wanted, keeps_ttl) = (false, false);
-        OwnedEntry { state, version: 0, value, asked, until, is_wanted, cooldown_until, keeps_ttl }
+        OwnedEntry {
+            state: State::Unowned,
+            version: 0,
+            value,
+            asked,
+            until: Moment(0),
+            is_wanted: false,
+            cooldown_until: Moment(0),
+            keeps_ttl: false,
+        }
     }
 
     /// Returns when the entry is next due to be written back, released or forgotten.

@@ -104,6 +104,7 @@ impl Acquisition {
             order.keep_ms == 0 || order.key.is_some(),
             "a later poll finds the wait by its key"
         );
+
         let transaction = transaction_number(acquire.transaction, order.key.unwrap_or(random));
         let mut body = Vec::new();
         LockAcquireFor { transaction, ..*acquire }.encode(&mut body);
@@ -122,6 +123,7 @@ impl Acquisition {
             order.ttl_ms == 0 && order.keep_ms == 0,
             "a conversion creates no lease, and keeps no place"
         );
+
         let action = Action::Convert { fence: convert.fence, mode: convert.mode };
         Acquisition::new(now, order, action, convert.name, convert.wait_ms, random)
     }
@@ -154,9 +156,11 @@ impl Acquisition {
 
     /// The call to send now.
     pub fn request(&self) -> Request<'_> {
-        let (call, name, LockOrder { owner, ttl_ms, key, keep_ms }) =
-            (Call::NONE, &self.name, self.order);
+        let call = Call::NONE;
+        let name = &self.name;
+        let LockOrder { owner, ttl_ms, key, keep_ms } = self.order;
         let is_callers_key = u8::from(key.is_some());
+
         let (key, wait_ms) = match self.stage {
             Stage::Try => (key.unwrap_or_default(), 0),
             Stage::Wait => {
@@ -165,6 +169,7 @@ impl Acquisition {
             }
             Stage::Renew(_) => return OwnerRenew { call, owner }.into(),
         };
+
         match self.action {
             Action::Acquire(ref request) => LockAcquireAs {
                 call,
@@ -189,6 +194,7 @@ impl Acquisition {
     pub fn on_answer(&mut self, now: Moment, answer: Result<u64, Option<Code>>) -> Progress {
         let ttl = Duration::from_millis(self.order.ttl_ms.into());
         let renewed = self.sent;
+
         // Compute how long the lease is guaranteed to last, counted from `self.begun`. Its TTL
         // started no earlier than `renewed`, when the last call was sent.
         //
@@ -196,6 +202,7 @@ impl Acquisition {
         // runs fast. The shard keeps a lease a quarter longer than its TTL, which covers the drift
         // during `ttl` but not during a long wait.
         let held_for = (!ttl.is_zero()).then(|| minus_drift(renewed.since(self.begun)) + ttl);
+
         self.stage = match (self.stage, answer) {
             (Stage::Try, Err(Some(Code::LockHeld))) if self.wait_ms > 0 => Stage::Wait,
             // Wait again, which creates a new lease. `OwnerUnknown` here means that an earlier
@@ -223,6 +230,7 @@ impl Acquisition {
             // renew or release the lock.
             (Stage::Renew(granted), Err(_)) => return Progress::Granted(granted),
         };
+
         self.sent = now;
         Progress::Next
     }

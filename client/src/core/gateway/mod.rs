@@ -60,13 +60,15 @@ impl Behalf {
         request: &Request<'a>,
         scratch: &'a mut Vec<u8>,
     ) -> Option<Request<'a>> {
-        let (call, name) = (Call::NONE, request.name()?);
+        let call = Call::NONE;
+        let name = request.name()?;
         let leases = u8::from(matches!(self, Behalf::Lease(_)));
         let enclose = |scratch: &'a mut Vec<u8>| -> &'a [u8] {
             scratch.clear();
             request.encode(scratch);
             scratch
         };
+
         Some(match (self, request) {
             (Behalf::Once(key), _) if request.facts().is_call => {
                 let kind = request.facts().kind().0;
@@ -76,8 +78,8 @@ impl Behalf {
             // Rewrite a waiting receive so that it takes no message and only reports that one is
             // ready. Otherwise a wait left by a dead gateway could take a message and hide it from
             // other consumers.
-            (_, Request::Queue(QueueRequest::QueueReceive(it))) if it.wait_ms > 0 => {
-                QueueReceive { most: 0, ahead: 0, ..*it }.into()
+            (_, Request::Queue(QueueRequest::QueueReceive(receive))) if receive.wait_ms > 0 => {
+                QueueReceive { most: 0, ahead: 0, ..*receive }.into()
             }
             (
                 Behalf::Owner(owner) | Behalf::Lease(owner),
@@ -97,13 +99,14 @@ impl Behalf {
 ///
 /// Returns `None` for a transaction of several locks, which may have held this lock before.
 pub fn grant_lookup<'a>(request: &Request<'a>) -> Option<Request<'a>> {
-    let Request::Lock(LockRequest::LockAcquireAs(it)) = *request else { return None };
-    let acquire = LockAcquireFor::decode(it.request).ok()?;
+    let Request::Lock(LockRequest::LockAcquireAs(original)) = *request else { return None };
+    let acquire = LockAcquireFor::decode(original.request).ok()?;
+
     // With any key, the shard finds the grant by its transaction number, and does not count a
     // second acquire.
     let key = u128::from(acquire.transaction).to_be_bytes();
-    let retry = LockAcquireAs { key, ttl_ms: 0, wait_ms: 0, ..it };
-    (it.is_callers_key == 0 && acquire.begun_ms == 0).then(|| retry.into())
+    let retry = LockAcquireAs { key, ttl_ms: 0, wait_ms: 0, ..original };
+    (original.is_callers_key == 0 && acquire.begun_ms == 0).then(|| retry.into())
 }
 
 /// Undoes a `request` that succeeded after its caller had disconnected. Returns the request that
@@ -116,8 +119,9 @@ pub fn undo<'a>(
 ) -> Option<Request<'a>> {
     let call = Call::NONE;
     match (*request, *reply) {
-        (Request::Lock(LockRequest::LockAcquireAs(it)), Reply::Done { token: fence, .. }) => {
-            let LockAcquireAs { owner, is_callers_key, name, .. } = it;
+        (Request::Lock(LockRequest::LockAcquireAs(acquire)), Reply::Done { token: fence, .. }) => {
+            let LockAcquireAs { owner, is_callers_key, name, .. } = acquire;
+
             // Keep the grant if the caller gave an idempotency key. The caller may have retried
             // through another gateway, received this same grant, and be using the lock now.
             let is_released = is_callers_key == 0;
@@ -127,13 +131,15 @@ pub fn undo<'a>(
             })
         }
         (
-            Request::Queue(QueueRequest::QueueReceiveAs(it)),
+            Request::Queue(QueueRequest::QueueReceiveAs(receive)),
             Reply::Queue(QueueRows { rows, .. }),
         ) if !rows.is_empty() => {
-            let (QueueReceiveAs { owner, leases, name, .. }, mut receipts) = (it, Vec::new());
+            let QueueReceiveAs { owner, leases, name, .. } = receive;
+            let mut receipts = Vec::new();
             for Envelope { label, .. } in Envelope::each(rows).flatten() {
                 Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
             }
+
             scratch.clear();
             QueueSettle { call, time_ms: 0, how: Settlement::GiveBack, name, receipts: &receipts }
                 .encode(scratch);

@@ -120,6 +120,7 @@ impl<A: ShardRequest> Call<A> {
         self.freed_early = FreedEarly::No;
         self.slot = None;
         self.ambiguous = false;
+
         if self.is_pop() {
             let passed = crate::core::millis(now.since(self.begun));
             self.ask.set_wait_ms(self.ask.wait_ms().saturating_sub(passed));
@@ -242,15 +243,19 @@ impl<A: ShardRequest> Core<A> {
             self.report(none, order.ask, order.caller, Outcome::Failed(failure));
             return none;
         }
+
         assert!(self.map.is_some(), "calls are made once the topology is known");
         if !self.patience.is_zero() && asks_for_lock(order.ask.facts()) {
             self.end_patience(now);
         }
+
         let shard = match order.shard {
             Some(shard) => self.present_shard(shard, order.ask.name()),
             None => self.layout.shard(order.ask.name()),
         };
         assert!(shard < self.layout.count(), "the shard exists");
+
+        // A gateway makes the calls that wait in sessions with a short TTL.
         if self.waits.are_used() && order.ask.facts().is_call && order.ask.wait_ms() > 0 {
             order.session = self.wait_session(now, shard);
         }
@@ -268,11 +273,13 @@ impl<A: ShardRequest> Core<A> {
         if order.caller == Caller::Nobody || (order.ask.is_owed() && order.bound.is_some()) {
             return None;
         }
+
         let gives_back = order.ask.facts().gives_back;
         let calls_max = if gives_back { CALLS_MAX + GIVE_BACKS_MAX } else { CALLS_MAX };
         if self.calls.len() >= calls_max {
             return Some(Failure::TooManyCalls { calls_max });
         }
+
         let heavy = !gives_back && self.call_bytes + order.ask.bytes() > CALL_BYTES_MAX;
         heavy.then_some(Failure::TooManyBytes)
     }
@@ -291,6 +298,7 @@ impl<A: ShardRequest> Core<A> {
             self.phase == Phase::Running || ask.kind() == SessionClose::KIND,
             "a shutdown only closes sessions"
         );
+
         self.call_bytes += ask.bytes();
         self.accepted += 1;
         let number = self.accepted;
@@ -317,6 +325,7 @@ impl<A: ShardRequest> Core<A> {
             first_sent: None,
             last: None,
         });
+
         let id = CallId(key);
         self.dispatch(now, id);
         id
@@ -328,17 +337,22 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.routed = Routed::Yes;
         let shard = call.shard;
-        let (mut identity, mut is_open) = (wire::Call::NONE, true);
+
+        let mut identity = wire::Call::NONE;
+        let mut is_open = true;
         if call.ask.facts().is_call {
             let session = &mut self.sessions[call.session.0 as usize];
-            let (of, incarnation) = (session.id, session.incarnation);
-            if call.slot.is_none() && call.bound.is_some_and(|bound| bound != of) {
+            let session_id = session.id;
+            let incarnation = session.incarnation;
+            if call.slot.is_none() && call.bound.is_some_and(|bound| bound != session_id) {
                 return self.fail(now, id, Failure::SessionLost(SessionLoss::Before));
             }
+
             let in_shard = session.in_shard_or_insert(shard, now);
             let sequence = match call.slot {
                 Some(slot) => slot.sequence,
                 None => {
+                    // A resumed session has no lease until a heartbeat is confirmed.
                     if let Opening::Resumed { .. } = in_shard.opening {
                         self.sessions_due = self.sessions_due.min(in_shard.beat_at);
                         self.due_at = self.due_at.min(in_shard.beat_at);
@@ -346,6 +360,7 @@ impl<A: ShardRequest> Core<A> {
                     if let Some(run) = self.proxied.run(now, call.session) {
                         in_shard.catch_up(run);
                     }
+
                     let class = CallClass::of(&call.ask);
                     let Some(sequence) = in_shard.try_reserve(id, class) else {
                         return self.wait_for_slot(now, id);
@@ -354,12 +369,14 @@ impl<A: ShardRequest> Core<A> {
                     sequence
                 }
             };
-            identity = in_shard.identity(of, sequence);
+            identity = in_shard.identity(session_id, sequence);
             is_open = in_shard.opening.is_known();
         }
+
         // Only the first attempt may go to any replica. Retries go to the leader.
         let is_first = call.attempts == 0 && call.last.is_none();
         let to_any = is_first && call.ask.is_for_any_replica();
+
         // The fast path: the session is open, and the leader's connection is up and has credit.
         if is_open
             && !to_any
@@ -369,6 +386,7 @@ impl<A: ShardRequest> Core<A> {
         {
             call.timer = call.deadline;
             self.timers.set(id.0.index() as u32, call.deadline);
+
             self.requests += 1;
             let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
             call.send_attempt(now, to, link, request_id(self.requests, id), epoch, identity);
@@ -377,8 +395,21 @@ impl<A: ShardRequest> Core<A> {
             }
             return;
         }
-        let replica = to_any.then(|| self.replica_link(now, shard)).flatten();
-        match replica.map_or_else(|| self.leader_link(now, shard), Ok) {
+
+        let replica = if to_any { self.replica_link(now, shard) } else { None };
+        self.enqueue(now, id, shard, replica);
+    }
+
+    /// Queues a call on the connection `replica`, or else on the connection to the leader of
+    /// `shard`. Parks the call if there is no route.
+    #[inline]
+    fn enqueue(&mut self, now: Moment, id: CallId, shard: u32, replica: Option<LinkId>) {
+        let route = match replica {
+            Some(link) => Ok(link),
+            None => self.leader_link(now, shard),
+        };
+
+        match route {
             Ok(link) => {
                 let to = self.links.get_mut(link.0).expect("it was just found");
                 to.queue_for(&self.calls[id.0].ask).push_back(id);
@@ -386,7 +417,10 @@ impl<A: ShardRequest> Core<A> {
                 self.pump(now, link);
             }
             Err((why, until)) => {
-                let at = until.unwrap_or_else(|| now + self.pause(id));
+                let at = match until {
+                    Some(until) => until,
+                    None => now + self.pause(id),
+                };
                 self.park(now, id, at, why);
                 self.want_map(now);
             }
@@ -407,6 +441,7 @@ impl<A: ShardRequest> Core<A> {
             // obtained nothing that must be released.
             return self.fail(now, id, Failure::Closed);
         }
+
         match call.freed_early {
             FreedEarly::No => call.last = Some(why),
             FreedEarly::Cancelled => {
@@ -422,10 +457,13 @@ impl<A: ShardRequest> Core<A> {
                 call.renew_wait(now);
             }
         }
+
         if pause.is_zero() {
             self.dispatch(now, id);
         } else {
-            call.pauses += u32::from(!call.is_urgent(now));
+            if !call.is_urgent(now) {
+                call.pauses += 1;
+            }
             self.place(id, Place::Backoff(now + pause));
         }
     }
@@ -478,11 +516,9 @@ impl<A: ShardRequest> Core<A> {
     /// Ends a call that got no answer, and reports `failure` to its caller.
     pub(in crate::core) fn fail(&mut self, now: Moment, id: CallId, failure: Failure) {
         let Some(call) = self.remove(id) else { return };
-        let (session, shard, slot, freed_early) =
-            (call.session, call.shard, call.slot, call.freed_early);
         self.report(id, call.ask, call.caller, Outcome::Failed(failure));
-        if let Some(slot) = slot.filter(|_| freed_early == FreedEarly::No) {
-            self.free_slot(now, session, shard, slot);
+        if let Some(slot) = call.slot.filter(|_| call.freed_early == FreedEarly::No) {
+            self.free_slot(now, call.session, call.shard, slot);
         }
     }
 
@@ -517,6 +553,7 @@ impl<A: ShardRequest> Core<A> {
     pub fn abandon(&mut self, now: Moment, id: CallId) {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         call.caller = Caller::Nobody;
+
         if call.ask.is_owed() {
             return self.orphan(id);
         }
@@ -542,6 +579,7 @@ impl<A: ShardRequest> Core<A> {
         if wire::Call::is_in_wait_window(sequence) {
             return self.cancel_long_wait(now, id);
         }
+
         if call.freed_early != FreedEarly::No || !matches!(call.place, Place::InFlight(..)) {
             return;
         }
@@ -568,7 +606,8 @@ impl<A: ShardRequest> Core<A> {
     /// Returns the session id and the sequence number of an open call, once it has them.
     pub fn identity_of(&self, id: CallId) -> Option<(SessionId, u64)> {
         let call = self.calls.get(id.0)?;
-        let (session, slot) = (&self.sessions[call.session.0 as usize], call.slot?);
+        let session = &self.sessions[call.session.0 as usize];
+        let slot = call.slot?;
         (slot.incarnation == session.incarnation).then_some((session.id, slot.sequence))
     }
 
@@ -595,13 +634,17 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.wait_ms() == 0 || is_over {
             return;
         }
+
         // Set the wait to 0 ms, so that the call does not wait again if it is resent.
         //
         // For a gateway's waiting call (`waits.contains`), set it to 1 ms instead. An earlier
         // attempt of that call, from a session that was lost, may still be waiting in the shard. A
         // resent request replaces and ends that attempt only if its own wait is nonzero.
-        call.ask.set_wait_ms(self.waits.contains(call.session).into());
-        let (session, shard, hash) = (call.session, call.shard, wire::name::hash(call.ask.name()));
+        let wait_ms = if self.waits.contains(call.session) { 1 } else { 0 };
+        call.ask.set_wait_ms(wait_ms);
+
+        let Call { session, shard, .. } = *call;
+        let hash = wire::name::hash(call.ask.name());
         let order = Submission {
             ask: A::cancel_call(sequence),
             session,
@@ -611,6 +654,8 @@ impl<A: ShardRequest> Core<A> {
             caller: Caller::Nobody,
         };
         let cancel = self.submit(now, order);
+
+        // The cancel request contains no name, so it needs the hash to follow a split.
         if let Some(cancel) = self.calls.get_mut(cancel.0) {
             cancel.anchor = Some(hash);
         }
@@ -622,7 +667,8 @@ impl<A: ShardRequest> Core<A> {
         let Some(call) = self.calls.get_mut(id.0) else { return };
         if call.freed_early == FreedEarly::No && matches!(call.place, Place::InFlight(..)) {
             call.ambiguous = true;
-            let (place, sent) = (call.place, call.sent.take());
+            let place = call.place;
+            let sent = call.sent.take();
             self.retire_attempt(id, place, sent);
             self.dispatch(now, id);
         }
@@ -647,6 +693,7 @@ impl<A: ShardRequest> Core<A> {
         if call.timer > now {
             return self.timers.set(index, call.timer);
         }
+
         call.timer = Moment::MAX;
         self.on_timer(now, CallId(key));
     }
@@ -656,10 +703,13 @@ impl<A: ShardRequest> Core<A> {
         if now < call.deadline {
             return self.dispatch(now, id);
         }
+
         if let Some((by, node_error)) = self.denial_of(now, call) {
             return self.deny(now, id, by, node_error);
         }
-        let (waited, last) = (now.since(call.begun), call.obstacle());
+
+        let waited = now.since(call.begun);
+        let last = call.obstacle();
         if !call.ask.is_owed() && !call.may_be_applied() {
             return self.fail(now, id, Failure::Deadline { waited, last });
         }
@@ -670,11 +720,14 @@ impl<A: ShardRequest> Core<A> {
     /// or a message continues without its caller.
     pub(in crate::core) fn leave_in_doubt(&mut self, now: Moment, id: CallId, last: Obstacle) {
         let call = &self.calls[id.0];
-        let (waited, is_release) = (now.since(call.begun), call.ask.is_owed());
+        let waited = now.since(call.begun);
+        let is_release = call.ask.is_owed();
         let after = if is_release { AfterDeadline::GoesOn } else { AfterDeadline::Nothing };
         let unknown = Failure::Unknown(UnknownReason::NoAnswer { waited, last, after });
+
         if is_release || call.ask.facts().grants {
-            let (ask, caller) = (call.ask.clone(), call.caller);
+            let ask = call.ask.clone();
+            let caller = call.caller;
             self.report(id, ask, caller, Outcome::Failed(unknown));
             self.orphan(id);
             self.cancel_long_wait(now, id);

@@ -11,6 +11,7 @@
 //! - A denial ends no session, and no call that releases a lock or a message.
 
 use super::calls::Call;
+use super::routes::Unready;
 use crate::core::base::time::Moment;
 use crate::core::types::outcome::{ConnectionError, Event, NodeError, Obstacle};
 use crate::core::types::request::ShardRequest;
@@ -32,9 +33,9 @@ impl Denial {
     /// extends `earlier` if that is recent, and starts a new record otherwise. Returns `None` if
     /// `why` is not a denial of access.
     pub fn after(earlier: Option<&Denial>, now: Moment, why: &ConnectionError) -> Option<Denial> {
-        let node_error = why.denial()?.1.clone();
+        let (_, node_error) = why.denial()?;
         let since = earlier.filter(|it| it.is_recent(now)).map_or(now, |it| it.since);
-        Some(Denial { since, last_at: now, node_error })
+        Some(Denial { since, last_at: now, node_error: node_error.clone() })
     }
 
     /// Returns the latest time at which to reconnect to the refusing address: the end of
@@ -87,7 +88,8 @@ impl<A: ShardRequest> Core<A> {
         if denial.is_none_or(|denial| now < denial.since + CREDENTIAL_GRACE) {
             return;
         }
-        if let Some((begun, _)) = self.unready
+
+        if let Some(Unready { begun, .. }) = self.unready
             && self.settings.addresses.iter().all(|seed| self.backoffs.contains_key(seed))
             && !self.has_open_link()
         {
@@ -95,6 +97,7 @@ impl<A: ShardRequest> Core<A> {
             let tried = self.tried(now, begun);
             self.event(Event::Unreached { tried });
         }
+
         // Skip calls that have neither a caller nor a deadline. They release a lock or a message,
         // and are retried until their session ends.
         let can_end = |call: &Call<A>| call.caller == Caller::Waits || call.deadline != Moment::MAX;
@@ -116,6 +119,7 @@ impl<A: ShardRequest> Core<A> {
         if call.link().is_some_and(|link| self.links.get(link.0).is_some_and(|link| link.up)) {
             return None;
         }
+
         let denial_at = |address: &Arc<str>| {
             let denial =
                 self.backoffs.get(address)?.denial.as_ref().filter(|it| it.is_recent(now))?;
@@ -155,6 +159,7 @@ impl<A: ShardRequest> Core<A> {
         if call.ask.is_owed() || call.may_be_applied() {
             return self.leave_in_doubt(now, id, Obstacle::Refused(Arc::new((by, node_error))));
         }
+
         let code = node_error.denial().expect("the caller checked the code");
         let finished = self.on_final_refusal(now, id, code, by, node_error);
         self.out.finished.extend(finished);

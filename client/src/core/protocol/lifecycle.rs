@@ -1,7 +1,7 @@
 //! The lifecycle of sessions: opening them in shards, admitting calls to their windows, heartbeats
 //! and expiry.
 
-use super::calls::{FreedEarly, Place, WindowSlot};
+use super::calls::{Call, FreedEarly, Place, WindowSlot};
 use super::links::{Beat, Purpose};
 use super::session::{CallClass, Opening, Renewal, Session};
 use crate::core::base::time::{Moment, millis};
@@ -46,10 +46,12 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn wait_for_slot(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.last = Some(Obstacle::WindowFull);
-        let (key, shard, class) = (call.session, call.shard, CallClass::of(&call.ask));
+        let Call { session: key, shard, .. } = *call;
+        let class = CallClass::of(&call.ask);
         let in_shard = self.sessions[key.0 as usize].in_shard_or_insert(shard, now);
         in_shard.queue_for(class).push_back(id);
         self.place(id, Place::Window);
+
         self.free_blocking_pops(key, shard);
         self.fill_window(now, key, shard);
     }
@@ -71,6 +73,7 @@ impl<A: ShardRequest> Core<A> {
             if !waits || !matches!(call.place, Place::InFlight(..)) {
                 return;
             }
+
             call.freed_early = FreedEarly::Moved;
             in_shard.window.free(sequence);
         }
@@ -89,8 +92,10 @@ impl<A: ShardRequest> Core<A> {
         if session.incarnation != slot.incarnation {
             return;
         }
+
         let in_shard = session.in_shard_mut(shard).expect("a numbered call has a window");
-        if in_shard.free(slot.sequence) {
+        let is_slot_awaited = in_shard.free(slot.sequence);
+        if is_slot_awaited {
             self.fill_window(now, key, shard);
         }
     }
@@ -110,9 +115,11 @@ impl<A: ShardRequest> Core<A> {
             let Some(in_shard) = session.in_shard_mut(shard) else { return };
             let Some(id) = in_shard.queue_for(class).front().copied() else { return };
             let Some(call) = self.calls.get_mut(id.0).filter(|c| c.slot.is_none()) else {
+                // The call has ended, or already has a slot.
                 in_shard.queue_for(class).pop_front();
                 continue;
             };
+
             let Some(sequence) = in_shard.reserve(id, class) else { return };
             in_shard.queue_for(class).pop_front();
             call.assign_slot(incarnation, sequence, class);
@@ -130,7 +137,7 @@ impl<A: ShardRequest> Core<A> {
         shard: u32,
     ) {
         let session = &mut self.sessions[key.0 as usize];
-        let (id, incarnation) = (session.id, session.incarnation);
+        let Session { id, incarnation, .. } = *session;
         let in_shard = session.in_shard_or_insert(shard, now);
         let since = match in_shard.opening {
             Opening::Confirmed | Opening::Resumed { .. } => return,
@@ -138,16 +145,18 @@ impl<A: ShardRequest> Core<A> {
             Opening::Due { since } => since.unwrap_or(now),
             Opening::Sent { since, .. } => since,
         };
+
         in_shard.opening = Opening::Sent { since, on: link };
         if !self.patience.is_zero() {
             // The session outlasts the call that opens it here, so it must repeat a lost request by
             // itself.
             in_shard.beat_at = now + self.lease;
         }
+
         let header = Header { shard, ..Header::new(SessionOpen::KIND, 0) };
         let ttl_ms = millis(self.ttl_of(key));
-        let what = Purpose::Open { session: key, incarnation, shard };
-        self.send_prompt(now, link, header, what, |out| {
+        let purpose = Purpose::Open { session: key, incarnation, shard };
+        self.send_prompt(now, link, header, purpose, |out| {
             SessionOpen { session: id, ttl_ms }.encode(out);
         });
         self.session_due(since + self.lease_of(key));
@@ -178,6 +187,7 @@ impl<A: ShardRequest> Core<A> {
         let lease = self.lease_of(key);
         let Some(session) = self.current_session(key, incarnation) else { return };
         let in_shard = session.in_shard_or_insert(shard, now);
+
         if let Opening::Sent { since, on } = in_shard.opening
             && on == link
         {
@@ -195,11 +205,12 @@ impl<A: ShardRequest> Core<A> {
     /// parent never outlasts the child's. A renewal in the child can therefore extend the lease
     /// reported for the parent.
     fn report_lease(&mut self, key: SessionKey, shard: u32) {
-        let (session, lease) = (&self.sessions[key.0 as usize], self.lease_of(key));
+        let session = &self.sessions[key.0 as usize];
+        let lease = self.lease_of(key);
+
         let mut next = Some(shard);
-        while let Some((shard, in_shard)) =
-            next.and_then(|shard| Some((shard, session.in_shard(shard)?)))
-        {
+        while let Some(shard) = next {
+            let Some(in_shard) = session.in_shard(shard) else { break };
             if in_shard.opening == Opening::Confirmed {
                 let until = session.capped_by_children(in_shard, in_shard.until, lease);
                 let standing = SessionLease { session: session.id, shard, until };
@@ -234,9 +245,11 @@ impl<A: ShardRequest> Core<A> {
         if now < self.sessions_due {
             return self.due(self.sessions_due);
         }
+
         self.close_idle_wait_sessions(now);
         self.end_expired_sessions(now);
         self.send_heartbeats(now);
+
         self.sessions_due = Moment::MAX;
         let wake_at = |key: SessionKey| {
             self.sessions[key.0 as usize].wake_at(self.lease_of(key), self.patience)
@@ -298,6 +311,7 @@ impl<A: ShardRequest> Core<A> {
         let due = by_shard.filter(|(_, in_shard)| in_shard.beat_at <= now);
         let due: Vec<_> =
             due.map(|(shard, in_shard)| (shard, in_shard.opening.is_known())).collect();
+
         let mut by_link = BTreeMap::<LinkId, Vec<u32>>::new();
         for (shard, is_open) in due {
             let again = match self.leader_link(now, shard) {
@@ -320,10 +334,12 @@ impl<A: ShardRequest> Core<A> {
                     at.max(now + Duration::from_millis(10))
                 }
             };
+
             let in_shard = self.sessions[key.0 as usize].in_shard_mut(shard);
             in_shard.expect("it is due").beat_at = again;
             self.session_due(again);
         }
+
         for (link, shards) in by_link {
             self.send_heartbeat(now, link, key, shards);
         }
@@ -358,7 +374,9 @@ impl<A: ShardRequest> Core<A> {
         let lease = self.lease_of(key);
         let patience = self.patience;
         let Some(session) = self.current_session(key, incarnation) else { return };
-        let (mut late, mut renewed) = (None, Vec::with_capacity(alive.len()));
+
+        let mut late = None;
+        let mut renewed = Vec::with_capacity(alive.len());
         for shard in alive {
             let shard = u32::from_le_bytes(*shard);
             let Some(in_shard) = session.in_shard_mut(shard).filter(|s| s.opening.is_known())
@@ -373,6 +391,7 @@ impl<A: ShardRequest> Core<A> {
                 Renewal::TooLate => late = Some(shard),
             }
         }
+
         let mut missing = false;
         for shard in expected.iter().filter(|s| !alive.contains(&s.to_le_bytes())) {
             if let Some(in_shard) = session.in_shard_mut(*shard) {
@@ -380,6 +399,7 @@ impl<A: ShardRequest> Core<A> {
             }
             missing = true;
         }
+
         let wake_at = session.wake_at(lease, patience);
         for shard in renewed {
             self.report_lease(key, shard);
@@ -426,6 +446,7 @@ impl<A: ShardRequest> Core<A> {
         self.event(Event::Ended { session: key, id, why: why.clone() });
         let replacement = Session::new(self.rng.session_id(), incarnation.wrapping_add(1));
         self.sessions[key.0 as usize] = replacement;
+
         let mut lookups = Vec::new();
         for call_id in self.calls_that(|call| call.session == key) {
             match self.recovery(call_id) {
@@ -443,6 +464,7 @@ impl<A: ShardRequest> Core<A> {
                 Recovery::Unaffected => {}
             }
         }
+
         // A shard that is paused extends the session, so its locks would stay held after the pause.
         let close_limit =
             if matches!(why, SessionEnd::Silent { .. }) { PATIENCE } else { CLOSE_MAX };
@@ -450,6 +472,7 @@ impl<A: ShardRequest> Core<A> {
             let ask = A::close_session(id);
             self.register(now, shard, background(ask, key, close_limit));
         }
+
         // A gateway's grants outlive its session. These calls have no caller, so the grants that
         // they find are released.
         for ask in lookups {
@@ -472,6 +495,7 @@ impl<A: ShardRequest> Core<A> {
         if begun && call.may_be_applied() {
             return Recovery::Unknown;
         }
+
         // Restart a call that was waiting for a window slot, or that has a sequence number but was
         // not applied.
         let waits = call.place == Place::Window && call.slot.is_none();

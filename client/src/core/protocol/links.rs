@@ -181,14 +181,19 @@ impl Link {
         if ask.facts().gives_back && !is_large() {
             return self.unanswered < self.credit_frames + CREDIT_GIVE_BACK;
         }
+
         let more = ask.bytes() + CALL_FRAME_BYTES_MAX;
         if ask.facts().apart {
-            let is_near = usize::from(renews_lease(ask.kind()));
-            return self.long_waits
-                < WINDOW_WAITS_MAX as usize + is_near * CREDIT_NEAR_FRAMES as usize
-                && self.long_wait_bytes + more
-                    <= self.credit_bytes + is_near * CREDIT_NEAR_BYTES as usize;
+            let mut frames_max = WINDOW_WAITS_MAX as usize;
+            let mut extra_bytes = 0;
+            if renews_lease(ask.kind()) {
+                frames_max += CREDIT_NEAR_FRAMES as usize;
+                extra_bytes = CREDIT_NEAR_BYTES as usize;
+            }
+            return self.long_waits < frames_max
+                && self.long_wait_bytes + more <= self.credit_bytes + extra_bytes;
         }
+
         let bytes = self.bytes + more;
         self.unanswered == 0 || (self.unanswered < self.credit_frames && bytes <= self.credit_bytes)
     }
@@ -233,10 +238,12 @@ impl Link {
         let before = self.out.len();
         wire::frame(&mut self.out, header, body);
         let bytes = self.out.len() - before;
+
         let (frames, all_bytes) = self.taken_by(long_wait);
         *frames += 1;
         *all_bytes += bytes;
         self.prompts += u32::from(prompt);
+
         let bytes = u32::try_from(bytes).expect("limits keep a frame under 4 GiB");
         Sent { request: header.request, at, bytes, prompt, long_wait }
     }
@@ -280,6 +287,7 @@ impl Link {
         if !call.is_in_flight_on(id) {
             return None;
         }
+
         let sent = call.sent.take_if(|sent| sent.request == request)?;
         self.answered(sent);
         if call.attempts > 1 {
@@ -335,10 +343,11 @@ impl<A: ShardRequest> Core<A> {
         {
             return Err(backoff.until);
         }
+
         let id = LinkId(self.links.insert(Link::new(key.clone(), now)));
         self.by_key.insert(key.clone(), id);
-        let (address, engine) = (Arc::clone(&key.address), key.engine);
-        self.event(Event::Connect { link: id, address, engine });
+        let address = Arc::clone(&key.address);
+        self.event(Event::Connect { link: id, address, engine: key.engine });
         Ok(id)
     }
 
@@ -356,15 +365,18 @@ impl<A: ShardRequest> Core<A> {
             return self.disconnect(now, id, ConnectionError::OtherCluster);
         }
         if link.key.engine != welcome.engine {
-            let (wanted, got) = (link.key.engine, welcome.engine);
-            return self.disconnect(now, id, ConnectionError::OtherEngine { wanted, got });
+            let why = ConnectionError::OtherEngine { wanted: link.key.engine, got: welcome.engine };
+            return self.disconnect(now, id, why);
         }
-        (link.up, link.node) = (true, welcome.node);
+
+        link.up = true;
+        link.node = welcome.node;
         link.heard = now;
         let frames = usize::try_from(welcome.credit_frames).unwrap_or(usize::MAX);
         link.credit_frames = frames.saturating_sub(CREDIT_RESERVED).max(1);
         let bytes = usize::try_from(welcome.credit_bytes).unwrap_or(usize::MAX);
         link.credit_bytes = bytes.saturating_sub(CREDIT_RESERVED_BYTES);
+
         self.backoffs.remove(&link.key.address);
         if let Some(seeds) = &mut self.seeds {
             seeds.on_welcome(now, &link.key.address, welcome.cluster);
@@ -372,6 +384,8 @@ impl<A: ShardRequest> Core<A> {
         let address = Arc::clone(&link.key.address);
         self.check_lone_node(&address, welcome.node);
         self.on_engine_count(address, welcome);
+
+        // Send everything that was waiting for this connection. The layout request must be first.
         if self.seeds.is_none() {
             self.follow_layout(now, id);
         }
@@ -394,12 +408,17 @@ impl<A: ShardRequest> Core<A> {
         if self.phase == Phase::Gone {
             return;
         }
+
         let address = link.key.address;
         // An open connection gets no new welcome, so nothing else would correct the count in an
         // outdated topology.
-        if !self.links.iter().any(|(_, it)| it.up && it.key.address == address) {
+        let is_still_connected =
+            self.links.iter().any(|(_, other)| other.up && other.key.address == address);
+        if !is_still_connected {
             self.engine_counts.remove(&address);
         }
+
+        // Back off from the address. Only a failed attempt to connect lengthens the backoff.
         let earlier = self.backoffs.get(&address);
         let denial = Denial::after(earlier.and_then(|backoff| backoff.denial.as_ref()), now, &why);
         let why = link.last_error.filter(|_| denial.is_none()).unwrap_or(why);
@@ -409,18 +428,47 @@ impl<A: ShardRequest> Core<A> {
         let until = denial.as_ref().map_or(until, |denial| until.min(denial.retry_by(now)));
         self.backoffs
             .insert(Arc::clone(&address), Backoff { failures, until, why: why.clone(), denial });
+
         let lost = match link.up {
             true => Obstacle::Lost(Arc::new((Arc::clone(&address), why))),
             false => self.unreachable(Arc::clone(&address)),
         };
-        let mut unanswered = link.others;
-        for (key, call) in self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id)) {
-            unanswered
-                .extend(call.sent.map(|sent| (sent.request, (Purpose::Call(CallId(key)), sent))));
+        self.on_requests_lost(now, id, link.others, &lost);
+
+        // The queued calls were not sent on this connection, so they do not become ambiguous.
+        let long_wait = link.queue_near.into_iter().chain(link.queue_long);
+        for call in link.releases.into_iter().chain(link.queue).chain(long_wait) {
+            if self.calls.get(call.0).is_some_and(|c| c.place == Place::Queued(id)) {
+                let pause = self.pause(call);
+                self.retry(now, call, pause, lost.clone());
+            }
         }
+
+        self.on_denied(now, &address);
+        self.schedule_heartbeats(now);
+        self.on_fetch_lost(now, id);
+        self.on_subscription_link_lost(now, id);
+        self.want_map(now);
+    }
+
+    /// Handles the unanswered requests of the closed connection `id`, in sending order.
+    /// `unanswered` is the connection's `Link::others`.
+    fn on_requests_lost(
+        &mut self,
+        now: Moment,
+        id: LinkId,
+        mut unanswered: BTreeMap<u64, (Purpose, Sent)>,
+        lost: &Obstacle,
+    ) {
+        for (key, call) in self.calls.iter().filter(|(_, call)| call.is_in_flight_on(id)) {
+            if let Some(sent) = call.sent {
+                unanswered.insert(sent.request, (Purpose::Call(CallId(key)), sent));
+            }
+        }
+
         for (purpose, _) in unanswered.into_values() {
             match purpose {
-                Purpose::Call(call) => self.on_call_lost(now, id, call, &lost),
+                Purpose::Call(call) => self.on_call_lost(now, id, call, lost),
                 Purpose::Open { session, incarnation, shard } => {
                     self.on_unopened(id, session, incarnation, shard)
                 }
@@ -433,18 +481,6 @@ impl<A: ShardRequest> Core<A> {
                 | Purpose::PushesRead => {}
             }
         }
-        let long_wait = link.queue_near.into_iter().chain(link.queue_long);
-        for call in link.releases.into_iter().chain(link.queue).chain(long_wait) {
-            if self.calls.get(call.0).is_some_and(|c| c.place == Place::Queued(id)) {
-                let pause = self.pause(call);
-                self.retry(now, call, pause, lost.clone());
-            }
-        }
-        self.on_denied(now, &address);
-        self.schedule_heartbeats(now);
-        self.on_fetch_lost(now, id);
-        self.on_subscription_link_lost(now, id);
-        self.want_map(now);
     }
 
     /// Closes a connection that the core itself has decided to drop.
@@ -464,6 +500,7 @@ impl<A: ShardRequest> Core<A> {
         if !call.is_in_flight_on(link) {
             return;
         }
+
         call.ambiguous = true;
         let pause = self.pause(id);
         self.retry(now, id, pause, why.clone());
@@ -486,10 +523,13 @@ impl<A: ShardRequest> Core<A> {
         loop {
             let Some(link) = self.links.get_mut(id.0).filter(|l| l.up) else { return };
             let Some(next) = queue_for(link).front().copied() else { return };
+
+            // A call that has ended, or is no longer queued here, is removed without being sent.
             let call = self.calls.get(next.0).filter(|c| c.place == Place::Queued(id));
             if call.is_some_and(|call| !link.has_credit(&call.ask)) {
                 return;
             }
+
             queue_for(link).pop_front();
             if call.is_some() {
                 self.send_call(now, id, next);
@@ -500,17 +540,18 @@ impl<A: ShardRequest> Core<A> {
     /// Sends a call, preceded by `SessionOpen` if the shard may not know the session yet.
     fn send_call(&mut self, now: Moment, to: LinkId, id: CallId) {
         let call = self.calls.get(id.0).expect("the caller found it");
-        let (key, shard) = (call.session, call.shard);
+        let Call { session: key, shard, .. } = *call;
         let mut identity = wire::Call::NONE;
         if let Some(WindowSlot { sequence, .. }) = call.slot {
             let session = &mut self.sessions[key.0 as usize];
-            let of = session.id;
+            let session_id = session.id;
             let in_shard = session.in_shard_mut(shard).expect("a numbered call has a window");
-            identity = in_shard.identity(of, sequence);
+            identity = in_shard.identity(session_id, sequence);
             if !in_shard.opening.is_known() {
                 self.open_ahead(now, to, key, shard);
             }
         }
+
         self.requests += 1;
         let epoch = self.map.as_ref().map_or(0, |map| map.epoch);
         let call = self.calls.get_mut(id.0).expect("an opening ends no call");
@@ -523,9 +564,11 @@ impl<A: ShardRequest> Core<A> {
     /// detects an unresponsive connection.
     pub(in crate::core) fn on_sent(&mut self, now: Moment, id: LinkId) {
         let link = self.links.get_mut(id.0).expect("the caller found it");
-        if !core::mem::replace(&mut link.is_dirty, true) {
+        if !link.is_dirty {
+            link.is_dirty = true;
             self.out.dirty.push(id);
         }
+
         if link.prompts == 1 {
             // Exactly one request awaits an immediate reply, so schedule a check that the
             // connection still responds. With more such requests, a check is already scheduled:
@@ -538,7 +581,8 @@ impl<A: ShardRequest> Core<A> {
     /// request counts against the connection's flow-control credit until it is answered, so it must
     /// still be tracked.
     pub(in crate::core) fn retire_attempt(&mut self, id: CallId, place: Place, sent: Option<Sent>) {
-        if let (Place::InFlight(link), Some(sent)) = (place, sent)
+        if let Place::InFlight(link) = place
+            && let Some(sent) = sent
             && let Some(link) = self.links.get_mut(link.0)
         {
             link.others.insert(sent.request, (Purpose::Call(id), sent));
@@ -556,6 +600,7 @@ impl<A: ShardRequest> Core<A> {
     ) -> u64 {
         self.requests += 1;
         header.request = self.requests << INDEX_BITS | NO_INDEX;
+
         let link = self.links.get_mut(id.0).expect("the caller found it");
         link.beats += u32::from(matches!(purpose, Purpose::Beat(_)));
         let sent = link.send(&header, now, true, false, body);
@@ -587,6 +632,7 @@ impl<A: ShardRequest> Core<A> {
         let is_due = |link: &Link| link.up && (link.prompts > 0 || link.has_subscription);
         let waits = self.links.iter().filter(|(_, link)| is_due(link));
         let waits: Vec<LinkId> = waits.map(|(key, _)| LinkId(key)).collect();
+
         for id in waits {
             let Some(link) = self.links.get(id.0) else { continue };
             if now.since(link.heard) < self.half_silence {
@@ -594,12 +640,14 @@ impl<A: ShardRequest> Core<A> {
                 self.due(check_at);
                 continue;
             }
+
             // If no reply is due, the connection only carries an idle subscription. Probe it with a
             // heartbeat.
             let Some(since) = self.waits_since(id) else {
                 self.send_heartbeat(now, id, SessionKey(0), Vec::new());
                 continue;
             };
+
             let quiet = now.since(since);
             if quiet >= silence {
                 self.disconnect(now, id, ConnectionError::Silent(quiet));
@@ -630,16 +678,25 @@ impl<A: ShardRequest> Call<A> {
         // The timer of a call in flight must be at its deadline. `Core::place` would set it, but
         // this function assigns `self.place` directly, so the timer must be correct already.
         debug_assert!(self.timer == self.deadline);
+
         let deadline_ms = match self.deadline {
             Moment::MAX => 0,
             at => at.millis_since(now),
         };
-        let (shard, kind) = (self.shard, self.ask.kind());
-        let header = Header { kind, request, shard, deadline_ms, epoch, trace: self.ask.trace() };
-        let (ask, prompt) = (&self.ask, self.ask.wait_ms() == 0);
+        let ask = &self.ask;
+        let header = Header {
+            kind: ask.kind(),
+            request,
+            shard: self.shard,
+            deadline_ms,
+            epoch,
+            trace: ask.trace(),
+        };
+        let prompt = ask.wait_ms() == 0;
         let long_wait = ask.facts().apart;
-        self.sent =
-            Some(link.send(&header, now, prompt, long_wait, |out| ask.encode(identity, out)));
+        let sent = link.send(&header, now, prompt, long_wait, |out| ask.encode(identity, out));
+
+        self.sent = Some(sent);
         self.place = Place::InFlight(to);
         self.attempts += 1;
         self.first_sent.get_or_insert(now);

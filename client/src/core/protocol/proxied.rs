@@ -29,6 +29,7 @@
 //!   only if a clock is set back to the exact millisecond of the session's last run.
 //! - A call that may have been applied is never renumbered.
 
+use super::calls::Call;
 use super::session::Session;
 use crate::core::base::time::{Moment, millis};
 use crate::core::types::outcome::Obstacle;
@@ -154,8 +155,12 @@ impl<A: ShardRequest> Core<A> {
         if let Some(own) = self.session_keys().find(|key| self.session_id(*key) == id) {
             return own;
         }
+
         let known = self.proxied.by_id.get(&id).filter(|_| numbering == Numbering::Runs);
-        let key = known.copied().unwrap_or_else(|| self.admit(now, id, numbering));
+        let key = match known {
+            Some(&key) => key,
+            None => self.admit(now, id, numbering),
+        };
         self.proxied.usages.get_mut(&key).expect("it is attached").users += 1;
         key
     }
@@ -163,7 +168,8 @@ impl<A: ShardRequest> Core<A> {
     /// Decrements an attached session's user count. The session's calls in progress continue.
     pub fn detach_session(&mut self, now: Moment, key: SessionKey) {
         if let Some(usage) = self.proxied.usages.get_mut(&key) {
-            (usage.users, usage.used_at) = (usage.users - 1, now);
+            usage.users -= 1;
+            usage.used_at = now;
         }
     }
 
@@ -171,11 +177,13 @@ impl<A: ShardRequest> Core<A> {
         if self.proxied.usages.len() >= self.proxied.sweep_at {
             self.sweep(now);
         }
+
         let key = self.proxied.free.pop().unwrap_or(SessionKey(self.sessions.len() as u32));
         match self.sessions.get_mut(key.0 as usize) {
             Some(before) => *before = Session::proxied(id, before.incarnation.wrapping_add(1)),
             None => self.sessions.push(Session::proxied(id, 0)),
         }
+
         self.proxied.usages.insert(key, Usage { numbering, users: 0, used_at: now });
         if numbering == Numbering::Runs {
             self.proxied.by_id.insert(id, key);
@@ -187,14 +195,15 @@ impl<A: ShardRequest> Core<A> {
     fn sweep(&mut self, now: Moment) {
         let calling: BTreeSet<SessionKey> = self.calls.iter().map(|(_, it)| it.session).collect();
         let ProxiedSessions { usages, by_id, free, sweep_at, .. } = &mut self.proxied;
-        usages.retain(|key, usage| {
+        for (key, usage) in usages.iter_mut() {
             if calling.contains(key) {
                 usage.used_at = now;
             }
-            let is_over = usage.users == 0 && now.since(usage.used_at) >= LINGER;
-            free.extend(is_over.then_some(*key));
-            !is_over
-        });
+        }
+
+        let is_over = |usage: &Usage| usage.users == 0 && now.since(usage.used_at) >= LINGER;
+        free.extend(usages.iter().filter(|(_, usage)| is_over(usage)).map(|(key, _)| *key));
+        usages.retain(|_, usage| !is_over(usage));
         by_id.retain(|_, key| usages.contains_key(key));
         *sweep_at = SWEEP_MIN.max(2 * usages.len());
     }
@@ -216,17 +225,20 @@ impl<A: ShardRequest> Core<A> {
     /// already waited is deducted from the call's wait.
     pub(in crate::core) fn renumber(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        let (key, shard) = (call.session, call.shard);
+        let Call { session: key, shard, .. } = *call;
         let slot = call.slot.take().expect("it was superseded");
         if call.ask.wait_ms() > 0 {
-            let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
+            let waited = millis(now.since(call.begun));
+            call.begun = now;
             call.ask.set_wait_ms(call.ask.wait_ms().saturating_sub(waited));
         }
+
         let in_shard = self.sessions[key.0 as usize]
             .in_shard_mut(shard)
             .expect("a numbered call has a window");
         in_shard.on_superseded(slot.sequence);
         in_shard.catch_up(self.proxied.run(now, key).expect("it was superseded"));
+
         let pause = self.pause(id);
         self.retry(now, id, pause, why);
         self.free_slot(now, key, shard, slot);

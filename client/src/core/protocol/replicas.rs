@@ -35,8 +35,8 @@ impl<A: ShardRequest> Core<A> {
     /// If the client has a zone configured, requests the list of nodes in that zone.
     pub(in crate::core) fn fetch_zone(&mut self, now: Moment, link: LinkId) {
         let Some(name) = self.zone.as_ref().map(|zone| zone.name.clone()) else { return };
-        let (header, request) =
-            (Header::new(ZoneNodes::KIND, 0), ZoneNodes { zone: name.as_bytes() });
+        let header = Header::new(ZoneNodes::KIND, 0);
+        let request = ZoneNodes { zone: name.as_bytes() };
         self.send_prompt(now, link, header, Purpose::Zone, |out| request.encode(out));
     }
 
@@ -59,9 +59,15 @@ impl<A: ShardRequest> Core<A> {
         let is_local = |node: &u32| self.zone.as_ref().is_some_and(|it| it.nodes.contains(node));
         let has_local = replicas.iter().any(is_local);
         let mut eligible = replicas.iter().filter(|node| !has_local || is_local(node));
+
         let drawn = self.rng.number().checked_rem(eligible.clone().count() as u64)?;
-        let key = self.route_at(*eligible.nth(usize::try_from(drawn).ok()?)?, shard)?;
-        let link = self.link_to(now, &key).ok().filter(|link| self.links[link.0].up)?;
+        let node = *eligible.nth(usize::try_from(drawn).ok()?)?;
+        let key = self.route_at(node, shard)?;
+        let link = self.link_to(now, &key).ok()?;
+        if !self.links[link.0].up {
+            return None;
+        }
+
         if has_local || !self.is_distant(link, shard) {
             return Some(link);
         }
@@ -74,7 +80,8 @@ impl<A: ShardRequest> Core<A> {
     fn measure_again(&mut self, now: Moment, id: LinkId) {
         let link = &self.links[id.0];
         if link.others.is_empty() && now.since(link.heard) >= MEASURE_EVERY {
-            let (header, probe) = (Header::new(Heartbeat::KIND, 0), Heartbeat { session: [0; 16] });
+            let header = Header::new(Heartbeat::KIND, 0);
+            let probe = Heartbeat { session: [0; 16] };
             self.send_prompt(now, id, header, Purpose::RoundTrip, |out| probe.encode(out));
         }
     }
@@ -84,6 +91,7 @@ impl<A: ShardRequest> Core<A> {
     fn is_distant(&self, link: LinkId, shard: u32) -> bool {
         let round_trip = |link: LinkId| self.links.get(link.0)?.round_trip;
         let leader = self.routes[shard as usize].and_then(round_trip);
-        round_trip(link).zip(leader).is_some_and(|(it, leader)| it > leader + REPLICA_FARTHER_MAX)
+        let both = round_trip(link).zip(leader);
+        both.is_some_and(|(replica, leader)| replica > leader + REPLICA_FARTHER_MAX)
     }
 }

@@ -35,6 +35,7 @@ impl<A: ShardRequest> Core<A> {
             Refusal::KIND => Some(Refusal::decode(body)),
             _ => None,
         };
+
         let link = self.links.get_mut(link_id.0)?;
         link.heard = now;
         let refusal = match refusal {
@@ -45,8 +46,10 @@ impl<A: ShardRequest> Core<A> {
             Some(Ok(refusal)) => Some(refusal),
             None => None,
         };
-        let waits = link.has_queued();
-        let finished = match link.answers(link_id, &mut self.calls, header.request) {
+
+        let has_queued = link.has_queued();
+        let answered = link.answers(link_id, &mut self.calls, header.request);
+        let finished = match answered {
             Some(id) => match refusal {
                 None => self.on_answer(now, link_id, id, header, body),
                 Some(refusal) => self.on_refusal(now, link_id, id, refusal),
@@ -56,7 +59,9 @@ impl<A: ShardRequest> Core<A> {
                 None
             }
         };
-        if waits {
+
+        // The frame may have freed credit for the queued calls.
+        if has_queued {
             self.pump(now, link_id);
         }
         finished
@@ -72,24 +77,26 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) {
         let link = self.links.get_mut(link_id.0).expect("the caller found it");
-        match (link.other_answered(header.request), refusal) {
+        let answered = link.other_answered(header.request);
+
+        match (answered, refusal) {
             (Some((purpose, at)), refusal) => {
                 let took = now.since(at);
                 link.round_trip = Some(link.round_trip.map_or(took, |least| least.min(took)));
-                if let Err(error) = self.on_other_answer(now, link_id, purpose, at, refusal, body) {
+
+                let handled = self.on_other_answer(now, link_id, purpose, at, refusal, body);
+                if let Err(error) = handled {
                     self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 }
             }
             (None, Some(refusal)) if header.request == 0 => {
                 // An error with request id 0 concerns the connection itself.
-                self.disconnect(
-                    now,
-                    link_id,
-                    ConnectionError::Said(NodeError::of(&refusal).into_owned()),
-                );
+                let said = NodeError::of(&refusal).into_owned();
+                self.disconnect(now, link_id, ConnectionError::Said(said));
             }
             (None, None) if header.kind == ShardLayout::KIND => {
-                if let Err(error) = self.on_layout(now, link_id, body) {
+                let handled = self.on_layout(now, link_id, body);
+                if let Err(error) = handled {
                     self.disconnect(now, link_id, ConnectionError::Malformed(error));
                 }
             }
@@ -173,6 +180,7 @@ impl<A: ShardRequest> Core<A> {
             self.on_call_lost(now, link, id, &Obstacle::Lost(Arc::new((address, why))));
             return None;
         };
+
         let Call { session, shard, caller, slot, freed_early, .. } = *call;
         // The reply does not say when a grant was made, so assume the earliest possible time: the
         // call's first send. Using `now` would overestimate the grant's remaining time if the reply
@@ -180,25 +188,35 @@ impl<A: ShardRequest> Core<A> {
         let granted_at = call.first_sent.unwrap_or(call.begun);
         let ask = self.calls.remove_with(id.0, |call| call.ask).expect("it was just found");
         self.forget(ask.bytes());
-        let of = &mut self.sessions[session.0 as usize];
-        let (mut standing, mut is_awaited, lease) = (None, false, self.lease);
-        if let Some(slot) = slot.filter(|slot| slot.incarnation == of.incarnation) {
-            let in_shard = of.in_shard(shard).expect("a numbered call has a window");
-            let until = of.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
-            standing = Some(SessionLease { session: of.id, shard, until });
-            let in_shard = of.in_shard_mut(shard).expect("it was just found");
-            is_awaited = freed_early == FreedEarly::No && in_shard.free(slot.sequence);
+
+        // A call with a sequence number reports its session's lease, and frees its window slot.
+        let state = &mut self.sessions[session.0 as usize];
+        let lease = self.lease;
+        let mut standing = None;
+        let mut is_slot_awaited = false;
+        if let Some(slot) = slot.filter(|slot| slot.incarnation == state.incarnation) {
+            let in_shard = state.in_shard(shard).expect("a numbered call has a window");
+            let until = state.capped_by_children(in_shard, in_shard.holds_until(lease), lease);
+            standing = Some(SessionLease { session: state.id, shard, until });
+
+            let in_shard = state.in_shard_mut(shard).expect("it was just found");
+            if freed_early == FreedEarly::No {
+                is_slot_awaited = in_shard.free(slot.sequence);
+            }
         }
-        if is_awaited {
+        if is_slot_awaited {
             self.fill_window(now, session, shard);
         }
+
         match caller {
             Caller::Waits => {
                 let outcome = Outcome::Done { reply, standing, granted_at };
                 Some(Finished { call: id, ask, outcome })
             }
             Caller::Nobody => {
-                if let (Some(undo), Some(standing)) = (ask.undo(&reply), standing) {
+                if let Some(undo) = ask.undo(&reply)
+                    && let Some(standing) = standing
+                {
                     self.give_back(now, session, undo, standing);
                 }
                 None
@@ -216,7 +234,10 @@ impl<A: ShardRequest> Core<A> {
             true => (SessionKey(0), None),
             false => (session, Some(standing.session)),
         };
-        if self.phase == Phase::Running && bound.is_none_or(|id| id == self.session_id(session)) {
+
+        let can_release =
+            self.phase == Phase::Running && bound.is_none_or(|id| id == self.session_id(session));
+        if can_release {
             let order = Submission {
                 ask,
                 session,
@@ -244,11 +265,14 @@ impl<A: ShardRequest> Core<A> {
             let said = NodeError::of(&refusal);
             return self.on_final_refusal(now, id, Code::UnknownKind, address, said);
         };
+
         let why = || Obstacle::refused(&address, &refusal);
         let asked_pause = Duration::from_millis(u64::from(refusal.retry_ms));
         let superseded = code == Code::SequenceStale && self.was_superseded(now, id);
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        let (shard, attempts, waited) = (call.shard, call.attempts, now.since(call.begun));
+        let Call { shard, attempts, .. } = *call;
+        let waited = now.since(call.begun);
+
         match code {
             Code::NotLeader => {
                 self.set_leader(now, shard, refusal.node);
@@ -348,6 +372,7 @@ impl<A: ShardRequest> Core<A> {
             self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
             return None;
         }
+
         let code = said.denial().expect("the caller checked the code");
         self.on_final_refusal(now, id, code, by, said)
     }
@@ -365,6 +390,7 @@ impl<A: ShardRequest> Core<A> {
         if let Some(slot) = call.slot.filter(|_| call.freed_early == FreedEarly::No) {
             self.free_slot(now, call.session, call.shard, slot);
         }
+
         let outcome = Outcome::Refused { code, by, said };
         let waits = call.caller == Caller::Waits;
         waits.then_some(Finished { call: id, ask: call.ask, outcome })
@@ -377,9 +403,11 @@ impl<A: ShardRequest> Core<A> {
         if call.freed_early == FreedEarly::Cancelled {
             return self.fail(now, id, Failure::Unknown(UnknownReason::Told(why)));
         }
-        let (session, shard) = (call.session, call.shard);
+
+        let Call { session, shard, .. } = *call;
         let slot = call.slot.filter(|_| call.freed_early == FreedEarly::No);
         call.renew_wait(now);
+
         let pause = self.pause(id);
         self.retry(now, id, pause, why);
         if let Some(slot) = slot {
@@ -391,9 +419,11 @@ impl<A: ShardRequest> Core<A> {
     /// sequence number.
     fn wait_on(&mut self, now: Moment, id: CallId, why: Obstacle) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
-        let (session, shard, slot) = (call.session, call.shard, call.slot.take());
+        let Call { session, shard, .. } = *call;
+        let slot = call.slot.take();
         call.ask.set_wait_ms(core::mem::take(&mut call.rest_ms));
         call.ambiguous = false;
+
         self.retry(now, id, Duration::ZERO, why);
         self.free_slot(now, session, shard, slot.expect("it waited under a number"));
     }
@@ -404,6 +434,7 @@ impl<A: ShardRequest> Core<A> {
         let session = call.session;
         let in_shard = self.sessions[session.0 as usize].in_shard_mut(call.shard);
         let in_shard = in_shard.expect("a numbered call has a window");
+
         if !in_shard.opening.is_known() {
             // The preceding `SessionOpen` did not succeed. It is resent with the next attempt.
             if let Opening::Sent { since, .. } = in_shard.opening {
@@ -414,9 +445,11 @@ impl<A: ShardRequest> Core<A> {
             let pause = self.pause(id);
             return self.retry(now, id, pause, last_error.unwrap_or(why));
         }
+
         if self.waits.repeats(call) {
             return self.end_session(now, session, SessionEnd::Told(why));
         }
+
         let failure = match call.ambiguous && !self.proxied.only_holds(session) {
             true => Failure::Unknown(UnknownReason::Told(why.clone())),
             false => Failure::SessionLost(SessionLoss::Told(why.clone())),
@@ -438,14 +471,16 @@ impl<A: ShardRequest> Core<A> {
         refusal: &Refusal<'_>,
     ) {
         self.on_unopened(link, session, incarnation, shard);
-        let of = &mut self.sessions[session.0 as usize];
-        let current = of.incarnation == incarnation;
-        if let Some(in_shard) = of.in_shard_mut(shard).filter(|_| current) {
+
+        let state = &mut self.sessions[session.0 as usize];
+        let is_current = state.incarnation == incarnation;
+        if let Some(in_shard) = state.in_shard_mut(shard).filter(|_| is_current) {
             in_shard.last_error = Some(Arc::new(NodeError::of(refusal).into_owned()));
         }
+
         match Code::from_number(refusal.code) {
             Some(Code::NotLeader) => self.set_leader(now, shard, refusal.node),
-            Some(Code::SessionUnknown) if current => {
+            Some(Code::SessionUnknown) if is_current => {
                 let address = &self.links[link.0].key.address;
                 let why = Obstacle::refused(address, refusal);
                 self.end_session(now, session, SessionEnd::Told(why));

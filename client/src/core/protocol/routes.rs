@@ -20,11 +20,37 @@ use wire::topology::{Node, engine_of_group};
 pub(in crate::core) struct Fetch {
     wanted: bool,
     /// The connection and the start time of the topology fetch in progress.
-    asked: Option<(LinkId, Moment)>,
+    asked: Option<Asked>,
     not_before: Option<Moment>,
     /// The number of consecutive fetches that returned nothing new.
     unchanged: u32,
     cursor: usize,
+}
+
+/// A request for the topology that has not been answered.
+#[derive(Clone, Copy)]
+struct Asked {
+    link: LinkId,
+    at: Moment,
+}
+
+/// The wait for the first cluster map.
+#[derive(Clone, Copy)]
+pub(in crate::core) struct Unready {
+    pub begun: Moment,
+    pub until: Moment,
+}
+
+/// The number of engines that a node reported in its welcome.
+pub(in crate::core) struct EngineCount {
+    node: u32,
+    engines: u32,
+}
+
+/// The only node of a cluster, and the address at which it answered.
+pub(in crate::core) struct LoneNode {
+    id: u32,
+    address: Arc<str>,
 }
 
 /// The result of fetching the topology: either it has changed, or it has not.
@@ -37,7 +63,7 @@ enum FetchResult {
 impl Fetch {
     /// Returns whether the topology fetch in progress uses `link`.
     pub fn is_from(&self, link: LinkId) -> bool {
-        self.asked.is_some_and(|(id, _)| id == link)
+        self.asked.is_some_and(|asked| asked.link == link)
     }
 }
 
@@ -75,6 +101,7 @@ impl<A: ShardRequest> Core<A> {
         let Some(why) = self.backoffs.get(&address).map(|backoff| &backoff.why) else {
             return Obstacle::Resting(address);
         };
+
         let why = match why {
             ConnectionError::World(_) | ConnectionError::OtherCluster
                 if !self.settings.addresses.contains(&address) =>
@@ -106,26 +133,32 @@ impl<A: ShardRequest> Core<A> {
     }
 
     fn address_of(&self, node: &Node) -> Arc<str> {
-        self.lone_node
-            .as_ref()
-            .map_or_else(|| Arc::from(node.address.as_str()), |it| Arc::clone(&it.1))
+        match &self.lone_node {
+            Some(lone) => Arc::clone(&lone.address),
+            None => Arc::from(node.address.as_str()),
+        }
     }
 
     /// If `map`, which arrived on connection `from`, has exactly one node, returns that node's id
     /// and an address at which the client is connected to it.
-    fn find_lone_node(&self, map: &ClusterMap, from: LinkId) -> Option<(u32, Arc<str>)> {
+    fn find_lone_node(&self, map: &ClusterMap, from: LinkId) -> Option<LoneNode> {
         let id = *map.nodes.keys().next().filter(|_| map.nodes.len() == 1)?;
-        let is_in_use =
-            |link: &&Link| self.lone_node.as_ref().is_some_and(|it| it.1 == link.key.address);
+
+        // Prefer the address that is already in use to that of `from`.
+        let is_in_use = |link: &&Link| {
+            self.lone_node.as_ref().is_some_and(|lone| lone.address == link.key.address)
+        };
         let in_use = self.links.iter().map(|(_, link)| link).filter(is_in_use);
         let link = in_use.chain(self.links.get(from.0)).find(|link| link.up && link.node == id)?;
-        Some((id, Arc::clone(&link.key.address)))
+        Some(LoneNode { id, address: Arc::clone(&link.key.address) })
     }
 
     /// Clears `lone_node`, the address used instead of a one-node cluster's advertised address, if
     /// a different node has answered there. Routing then uses the advertised addresses again.
     pub(in crate::core) fn check_lone_node(&mut self, address: &str, node: u32) {
-        if self.lone_node.take_if(|(id, at)| **at == *address && *id != node).is_some() {
+        let is_replaced = |lone: &LoneNode| *lone.address == *address && lone.id != node;
+        if self.lone_node.as_ref().is_some_and(is_replaced) {
+            self.lone_node = None;
             self.routes.fill(None);
         }
     }
@@ -141,6 +174,7 @@ impl<A: ShardRequest> Core<A> {
         if let Some(route) = self.routes.get_mut(shard as usize) {
             *route = None;
         }
+
         if !known {
             self.want_map(now);
         }
@@ -149,8 +183,12 @@ impl<A: ShardRequest> Core<A> {
     /// Records a node's engine count from its welcome. The node may have restarted with a different
     /// count, which the topology shows only later.
     pub(in crate::core) fn on_engine_count(&mut self, address: Arc<str>, welcome: &Welcome) {
-        self.engine_counts.insert(address, (welcome.node, welcome.engines));
-        if self.map.as_mut().is_some_and(|map| set_engines(map, welcome.node, welcome.engines)) {
+        let Welcome { node, engines, .. } = *welcome;
+        self.engine_counts.insert(address, EngineCount { node, engines });
+
+        let Some(map) = &mut self.map else { return };
+        let has_changed = set_engines(map, node, engines);
+        if has_changed {
             self.routes.fill(None);
         }
     }
@@ -166,12 +204,15 @@ impl<A: ShardRequest> Core<A> {
         if self.seeds.is_some() {
             return self.tick_seeds(now);
         }
-        if let Some((link, at)) = self.fetch.asked {
+
+        // Wait for the fetch in progress, unless it has timed out or its connection is closed.
+        if let Some(Asked { link, at }) = self.fetch.asked {
             if now < at + TOPOLOGY_MAX && self.links.contains(link.0) {
                 return self.due(at + TOPOLOGY_MAX);
             }
             self.fetch.asked = None;
         }
+
         if !self.fetch.wanted {
             return;
         }
@@ -193,9 +234,10 @@ impl<A: ShardRequest> Core<A> {
         } else {
             self.any_link(now, 0, rotation / 2)
         };
+
         match chosen {
             Some(link) => {
-                self.fetch.asked = Some((link, now));
+                self.fetch.asked = Some(Asked { link, at: now });
                 self.due(now + TOPOLOGY_MAX);
                 if self.links[link.0].up {
                     self.send_fetch(now, link);
@@ -216,9 +258,13 @@ impl<A: ShardRequest> Core<A> {
         let mut addresses = self.addresses();
         let from = rotation % addresses.len();
         addresses.rotate_left(from);
-        addresses
-            .into_iter()
-            .find_map(|address| self.link_to(now, &LinkKey { address, engine, lane: 0 }).ok())
+
+        for address in addresses {
+            if let Ok(link) = self.link_to(now, &LinkKey { address, engine, lane: 0 }) {
+                return Some(link);
+            }
+        }
+        None
     }
 
     /// Returns the addresses in the cluster map, followed by the remaining seed addresses.
@@ -247,6 +293,7 @@ impl<A: ShardRequest> Core<A> {
             FetchResult::Unchanged if calm => 1,
             FetchResult::Unchanged => self.fetch.unchanged + 1,
         };
+
         let full = (FETCH_PAUSE_MIN * (1 << self.fetch.unchanged.min(8))).min(FETCH_PAUSE_MAX);
         let at = now + self.rng.jitter(full);
         self.fetch.not_before = Some(at);
@@ -286,7 +333,9 @@ impl<A: ShardRequest> Core<A> {
                 return self.on_fetch_refused(now, link, ConnectionError::Malformed(error));
             }
         };
-        let (layout, is_related) = (map.layout(), self.is_related(map.layout()));
+
+        let layout = map.layout();
+        let is_related = self.is_related(layout);
         match &self.map {
             Some(old) if old.cluster != map.cluster || !is_related => {
                 return self.disconnect(now, link, ConnectionError::OtherCluster);
@@ -295,14 +344,18 @@ impl<A: ShardRequest> Core<A> {
             None if is_related => self.layout = self.layout.max(layout),
             None => self.layout = layout,
         }
+
+        // The reply may be older than the layout and the engine counts that the core knows.
         splits::extend(&mut map, self.layout);
-        self.engine_counts
-            .values()
-            .for_each(|(node, count)| _ = set_engines(&mut map, *node, *count));
+        for &EngineCount { node, engines } in self.engine_counts.values() {
+            set_engines(&mut map, node, engines);
+        }
+
         self.fetch.asked = None;
         self.fetch.wanted = false;
         let same = self.map.as_ref().is_some_and(|old| *old == map);
         self.delay_fetch(now, if same { FetchResult::Unchanged } else { FetchResult::Changed });
+
         if self.map.as_ref().is_none_or(|old| old.epoch <= map.epoch) {
             self.routes.clear();
             self.routes.resize(self.layout.count() as usize, None);
@@ -310,7 +363,9 @@ impl<A: ShardRequest> Core<A> {
             self.map = Some(map);
             self.fetch_zone(now, link);
         }
-        if self.unready.take().is_some() {
+
+        if self.unready.is_some() {
+            self.unready = None;
             self.event(Event::Ready);
         }
         self.unpark(now);
@@ -318,10 +373,11 @@ impl<A: ShardRequest> Core<A> {
 
     /// Emits `Event::Unreached` if no topology has arrived by the startup deadline.
     pub(in crate::core) fn tick_ready(&mut self, now: Moment) {
-        let Some((begun, until)) = self.unready else { return };
+        let Some(Unready { begun, until }) = self.unready else { return };
         if now < until {
             return self.due(until);
         }
+
         self.unready = None;
         let tried = self.tried(now, begun);
         self.event(Event::Unreached { tried });
@@ -343,6 +399,8 @@ impl<A: ShardRequest> Core<A> {
 
 /// Sets a node's engine count in the cluster map. Returns whether the count changed.
 fn set_engines(map: &mut ClusterMap, node: u32, engines: u32) -> bool {
-    let row = map.nodes.get_mut(&node).filter(|_| engines > 0);
-    row.is_some_and(|row| core::mem::replace(&mut row.engines, engines) != engines)
+    let Some(row) = map.nodes.get_mut(&node).filter(|_| engines > 0) else { return false };
+    let has_changed = row.engines != engines;
+    row.engines = engines;
+    has_changed
 }

@@ -63,7 +63,8 @@ pub(crate) fn conflict<'a>(
     let clusters: BTreeSet<[u8; 16]> = answers.clone().map(|(_, cluster)| cluster).collect();
     let report = |(address, cluster): (&str, [u8; 16])| {
         let text = format!("cluster {:032x}", u128::from_be_bytes(cluster));
-        let (code, text) = (Code::WrongCluster.number(), Cow::Owned(text.into_bytes()));
+        let code = Code::WrongCluster.number();
+        let text = Cow::Owned(text.into_bytes());
         (Arc::from(address), ConnectionError::Said(NodeError { code, text, detail: None }))
     };
     (clusters.len() > 1).then(|| answers.map(report).collect())
@@ -73,6 +74,8 @@ impl<A: ShardRequest> Core<A> {
     /// Advances the seed check, if it is in progress.
     pub(in crate::core) fn tick_seeds(&mut self, now: Moment) {
         let Some(check) = self.seeds.as_ref().filter(|check| !check.is_over) else { return };
+
+        // Until a seed answers, keep connecting to all of them.
         let Some(first_answer_at) = check.first_answer_at else {
             for key in self.seed_keys() {
                 if let Err(backoff_until) = self.link_to(now, &key) {
@@ -81,6 +84,7 @@ impl<A: ShardRequest> Core<A> {
             }
             return;
         };
+
         let has_majority = 2 * check.answers().count() > check.seeds.len();
         let wait = if has_majority { WAIT_AFTER_MAJORITY } else { WAIT };
         let until = first_answer_at + wait.min(self.settings.ready_within / 4);
@@ -95,6 +99,7 @@ impl<A: ShardRequest> Core<A> {
         check.is_over = true;
         let answers: Vec<_> = check.answers().map(|(at, cluster)| (&**at, cluster)).collect();
         let conflict = conflict(answers.into_iter());
+
         // Keep one seed connection to fetch the topology, and close the rest. If left open, they
         // would count towards the connection limits of nodes that the client may never use.
         let links = self.seed_links();
@@ -104,10 +109,13 @@ impl<A: ShardRequest> Core<A> {
             self.disconnect(now, *link, ConnectionError::Unwanted);
             self.backoffs.remove(&address);
         }
+
         if let Some(tried) = conflict {
             self.unready = None;
             return self.event(Event::Unreached { tried: tried.into() });
         }
+
+        // `on_connected` does not follow the layout while the check is in progress.
         self.seeds = None;
         let up = self.links.iter().filter(|(_, link)| link.up).map(|(key, _)| LinkId(key));
         for link in up.collect::<Vec<_>>() {
@@ -123,8 +131,14 @@ impl<A: ShardRequest> Core<A> {
 
     /// Returns the connections to the seed addresses in the configured order, without duplicates.
     fn seed_links(&self) -> Vec<LinkId> {
-        let mut seen = BTreeSet::new();
-        let links = self.seed_keys().into_iter().filter_map(|key| self.by_key.get(&key).copied());
-        links.filter(|link| seen.insert(*link)).collect()
+        let mut links = Vec::new();
+        for key in self.seed_keys() {
+            if let Some(link) = self.by_key.get(&key)
+                && !links.contains(link)
+            {
+                links.push(*link);
+            }
+        }
+        links
     }
 }

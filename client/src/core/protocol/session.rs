@@ -156,7 +156,9 @@ impl ShardSession {
     /// block, unless the shard already refuses that block because another gateway has used a later
     /// one.
     pub fn catch_up(&mut self, run: u64) {
-        (self.run, self.first) = (Some(run), run);
+        self.run = Some(run);
+        self.first = run;
+
         self.window.catch_up(run);
         if let Some(wait_window) = &mut self.wait_window {
             wait_window.catch_up(wire::Call::WAIT_WINDOW_START | run);
@@ -202,10 +204,11 @@ impl ShardSession {
         let index = u32::try_from(call.0.index()).expect("a key's index has 32 bits");
         if let Some(run) = self.run {
             self.window.renew_exhausted_run(run);
-            self.wait_window
-                .iter_mut()
-                .for_each(|it| it.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | run));
+            if let Some(wait_window) = &mut self.wait_window {
+                wait_window.renew_exhausted_run(wire::Call::WAIT_WINDOW_START | run);
+            }
         }
+
         if class == CallClass::LongWait {
             let first = wire::Call::WAIT_WINDOW_START | self.first;
             let wait_window = self.wait_window.get_or_insert_with(|| Window::new(first));
@@ -217,6 +220,7 @@ impl ShardSession {
                 sequence => sequence,
             };
         }
+
         self.window.take(index, class.room())
     }
 
@@ -273,6 +277,7 @@ impl ShardSession {
         if now >= self.until + patience {
             return Renewal::TooLate;
         }
+
         self.until = self.until.max(sent + lease);
         Renewal::Renewed
     }
@@ -364,6 +369,7 @@ impl Session {
         let Some(in_shard) = self.in_shard_mut(parent) else { return };
         let mut inherited =
             ShardSession { parent: Some(parent), children: Vec::new(), ..in_shard.clone() };
+
         if let Opening::Due { since: Some(since) } | Opening::Sent { since, .. } = in_shard.opening
         {
             // The session is not confirmed yet, so both parent and child need a `SessionOpen`. That
@@ -371,8 +377,10 @@ impl Session {
             // further call. So make a heartbeat due in both: for an unconfirmed session, `beat_for`
             // sends `SessionOpen` instead of the heartbeat.
             inherited.opening = Opening::Due { since: Some(since) };
-            (in_shard.beat_at, inherited.beat_at) = (now, now);
+            in_shard.beat_at = now;
+            inherited.beat_at = now;
         }
+
         in_shard.children.push(child);
         *self.in_shard_or_insert(child, now) = inherited;
     }
@@ -401,9 +409,10 @@ impl Session {
         if in_shard.children.is_empty() {
             return until;
         }
+
         let children = in_shard.children.iter().filter_map(|shard| self.in_shard(*shard));
         children
-            .map(|it| self.capped_by_children(it, it.holds_until(lease), lease))
+            .map(|child| self.capped_by_children(child, child.holds_until(lease), lease))
             .fold(until, Moment::min)
     }
 
@@ -419,7 +428,7 @@ impl Session {
     /// Returns a shard in which the session's lease expired at least `patience` ago, if there is
     /// one.
     pub fn expired_shard(&self, now: Moment, lease: Duration, patience: Duration) -> Option<u32> {
-        let out = |in_shard: &ShardSession| match in_shard.opening {
+        let has_expired = |in_shard: &ShardSession| match in_shard.opening {
             Opening::Confirmed => now >= in_shard.until + patience,
             // The shard has not confirmed the session, but may have opened it, so its TTL may be
             // running. Count the lease from `since`: when `SessionOpen` was first sent, or when the
@@ -429,7 +438,7 @@ impl Session {
             | Opening::Resumed { since } => now >= since + lease + patience,
             Opening::Due { since: None } => false,
         };
-        self.by_shard().find(|(_, in_shard)| out(in_shard)).map(|(shard, _)| shard)
+        self.by_shard().find(|(_, in_shard)| has_expired(in_shard)).map(|(shard, _)| shard)
     }
 
     /// Returns the time of the next heartbeat, or at which the session ends without one.

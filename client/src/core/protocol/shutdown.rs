@@ -16,9 +16,11 @@ impl<A: ShardRequest> Core<A> {
         if self.phase != Phase::Running {
             return;
         }
+
         self.stop_calls(now);
         self.phase = Phase::Leaving;
         self.end_sessions();
+
         for key in self.session_keys() {
             let session = &self.sessions[key.0 as usize];
             let id = session.id;
@@ -26,6 +28,7 @@ impl<A: ShardRequest> Core<A> {
                 self.register(now, shard, background(A::close_session(id), key, limit));
             }
         }
+
         if self.calls.is_empty() {
             self.event(Event::Left);
         }
@@ -36,10 +39,12 @@ impl<A: ShardRequest> Core<A> {
         if self.phase == Phase::Gone {
             return;
         }
+
         self.stop_calls(now);
         self.phase = Phase::Gone;
         self.unready = None;
         self.end_sessions();
+
         let links: Vec<LinkId> = self.links.iter().map(|(key, _)| LinkId(key)).collect();
         for link in links {
             self.links.remove(link.0);
@@ -67,6 +72,7 @@ impl<A: ShardRequest> Core<A> {
                 in_shard.releases.clear();
             }
         }
+
         for id in self.calls_that(|_| true) {
             let failure = match self.calls[id.0].may_be_applied() {
                 true => Failure::Unknown(UnknownReason::Closed),

@@ -74,6 +74,7 @@ impl<A: ShardRequest> Core<A> {
         if self.layout.count() == initial_shards || name.is_empty() {
             return shard;
         }
+
         let hash = wire::name::hash(name);
         if self.layout.descends(initial_shards, hash, shard) {
             self.layout.shard_of_hash(hash)
@@ -84,7 +85,8 @@ impl<A: ShardRequest> Core<A> {
 
     /// Subscribes to layout changes on a connection. This must be the connection's first request.
     pub(in crate::core) fn follow_layout(&mut self, now: Moment, link: LinkId) {
-        let (header, follow) = (Header::new(LayoutFollow::KIND, 0), LayoutFollow { reserved: 0 });
+        let header = Header::new(LayoutFollow::KIND, 0);
+        let follow = LayoutFollow { reserved: 0 };
         self.send_prompt(now, link, header, Purpose::Layout, |out| follow.encode(out));
     }
 
@@ -97,6 +99,7 @@ impl<A: ShardRequest> Core<A> {
     ) -> Result<(), WireError> {
         let announced = ShardLayout::decode(body)?;
         let layout = announced.layout().ok_or(WireError::Malformed)?;
+
         if self.map.is_none() {
             // There is no topology yet. Remember the newest layout, because the first topology may
             // come from a node that knows of fewer splits.
@@ -107,6 +110,7 @@ impl<A: ShardRequest> Core<A> {
             self.disconnect(now, link, ConnectionError::OtherCluster);
             return Ok(());
         }
+
         self.bootstrap_shards = Some(announced.birth);
         Ok(())
     }
@@ -131,22 +135,28 @@ impl<A: ShardRequest> Core<A> {
         for session in &mut self.sessions {
             session.inherit(now, parent, child.shard);
         }
+
         let calls = self.calls_that(|call| call.shard == parent);
-        calls.iter().for_each(|id| self.assign(*id, parent, child));
+        for &id in &calls {
+            self.assign(id, parent, child);
+        }
         for session in &mut self.sessions {
             let has_moved = |id: &CallId| self.calls.get(id.0).is_some_and(|it| it.shard != parent);
             session.divide_queues(parent, child.shard, has_moved);
         }
+
         // Send calls only now, once the windows of both shards are consistent.
         for id in calls {
             let Some(call) = self.calls.get(id.0) else { continue };
             if call.shard == child.shard && call.anchor.is_some() {
                 self.resend(now, id);
             } else if call.ask.kind() == SessionClose::KIND && call.caller == Caller::Nobody {
+                // The child has inherited the session, so it must be closed there too.
                 let order = background(call.ask.clone(), call.session, call.deadline.since(now));
                 self.register(now, child.shard, order);
             }
         }
+
         for key in (0..).map(SessionKey).take(self.sessions.len()) {
             self.fill_window(now, key, parent);
             self.fill_window(now, key, child.shard);
@@ -160,13 +170,14 @@ impl<A: ShardRequest> Core<A> {
     fn assign(&mut self, id: CallId, parent: u32, child: Range) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         let name = Some(call.ask.name()).filter(|name| !name.is_empty());
-        let moves =
-            name.map(wire::name::hash).or(call.anchor).is_some_and(|it| child.contains_hash(it));
+        let hash = name.map(wire::name::hash).or(call.anchor);
+        let moves = hash.is_some_and(|hash| child.contains_hash(hash));
         let (own, other) = if moves { (child.shard, parent) } else { (parent, child.shard) };
         call.shard = own;
+
         let session = &mut self.sessions[call.session.0 as usize];
-        let slot = call.slot.filter(|it| {
-            it.incarnation == session.incarnation && call.freed_early == FreedEarly::No
+        let slot = call.slot.filter(|slot| {
+            slot.incarnation == session.incarnation && call.freed_early == FreedEarly::No
         });
         let Some(slot) = slot else { return };
         let in_shard = session.in_shard_mut(other).expect("both halves have the session");
@@ -179,12 +190,14 @@ impl<A: ShardRequest> Core<A> {
 pub(super) fn extend(map: &mut ClusterMap, layout: Layout) {
     let mut known = map.layout();
     while known.count() < layout.count() {
-        let (shard, parent) = (known.count(), map.placement.get(&known.split()));
+        let shard = known.count();
+        let parent = map.placement.get(&known.split());
         let (leader, replicas) =
-            parent.map(|it| (it.leader, it.replicas.clone())).unwrap_or_default();
+            parent.map(|row| (row.leader, row.replicas.clone())).unwrap_or_default();
         map.placement.insert(shard, Placement { shard, leader, replicas });
         known = known.next();
     }
+
     map.shards = map.shards.max(layout.base());
 }
 

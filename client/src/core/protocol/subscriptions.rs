@@ -154,6 +154,7 @@ impl<A: ShardRequest> Core<A> {
             failures: 0,
             outage: Outage::Since(now),
         });
+
         self.try_next_node(now, id);
         id
     }
@@ -165,6 +166,7 @@ impl<A: ShardRequest> Core<A> {
         let read = flow.unread.iter().position(|unread| *unread == cursor);
         let Some(last) = read else { return };
         flow.unread.drain(..=last);
+
         let Place::On(link, request) = flow.place else { return self.resubscribe(now, id) };
         let read = PushesRead { subscription: request, cursor };
         let header = Header::new(PushesRead::KIND, 0);
@@ -187,10 +189,13 @@ impl<A: ShardRequest> Core<A> {
         if self.phase != Phase::Running {
             return;
         }
+
         let has_untried = self.subscriptions.flows[id.0].failures < self.addresses().len();
         let flow = &mut self.subscriptions.flows[id.0];
-        let (engine, rotation) = (flow.feed.engine(), flow.rotation);
+        let engine = flow.feed.engine();
+        let rotation = flow.rotation;
         flow.rotation += 1;
+
         let next = if has_untried { self.any_link(now, engine, rotation) } else { None };
         match next {
             Some(link) if self.links[link.0].up => self.send_subscribe(now, link, id),
@@ -206,7 +211,9 @@ impl<A: ShardRequest> Core<A> {
         flow.place = Place::Backoff(again);
         // Report an outage only if an attempt to subscribe has failed. This point is also reached
         // without any attempt, when every address is in reconnection backoff.
-        let has_failed = core::mem::take(&mut flow.failures) > 0;
+
+        let has_failed = flow.failures > 0;
+        flow.failures = 0;
         if let Outage::Since(since) = flow.outage
             && has_failed
         {
@@ -218,10 +225,12 @@ impl<A: ShardRequest> Core<A> {
 
     fn send_subscribe(&mut self, now: Moment, on: LinkId, id: SubscriptionId) {
         let Flow { feed, cursor, credit, .. } = self.subscriptions.flows[id.0];
-        let (header, what) = (Header::new(feed.kind(), 0), Purpose::Subscription(id));
+        let header = Header::new(feed.kind(), 0);
+        let purpose = Purpose::Subscription(id);
         let request =
-            self.send_prompt(now, on, header, what, |out| feed.encode(cursor, credit, out));
+            self.send_prompt(now, on, header, purpose, |out| feed.encode(cursor, credit, out));
         self.links.get_mut(on.0).expect("it was just sent on it").has_subscription = true;
+
         let flow = &mut self.subscriptions.flows[id.0];
         assert!(flow.unread.is_empty(), "all notifications are acknowledged first");
         flow.place = Place::On(on, request);
@@ -237,9 +246,12 @@ impl<A: ShardRequest> Core<A> {
     /// Handles a node's acceptance of a subscription.
     pub(in crate::core) fn on_subscribed(&mut self, link: LinkId, id: SubscriptionId) {
         let flow = &mut self.subscriptions.flows[id.0];
-        (flow.failures, flow.outage) = (0, Outage::No);
+        flow.failures = 0;
+        flow.outage = Outage::No;
+
         let link = &self.links[link.0];
-        let (node, address) = (link.node, Arc::clone(&link.key.address));
+        let node = link.node;
+        let address = Arc::clone(&link.key.address);
         self.event(Event::Subscribed { subscription: id, node, address });
     }
 
@@ -254,17 +266,12 @@ impl<A: ShardRequest> Core<A> {
         body: &[u8],
     ) {
         let place = Place::On(link, header.request);
-        let Some(id) = self
-            .subscriptions
-            .on(link)
-            .into_iter()
-            .find(|id| self.subscriptions.flows[id.0].place == place)
-        else {
-            return;
-        };
+        let is_addressed = |id: &SubscriptionId| self.subscriptions.flows[id.0].place == place;
+        let Some(id) = self.subscriptions.on(link).into_iter().find(is_addressed) else { return };
         if let Some(refusal) = refusal {
             return self.on_subscription_refused(now, link, id, &refusal);
         }
+
         let flow = &mut self.subscriptions.flows[id.0];
         let cursor = match flow.feed.cursor(header.kind, body) {
             Ok(Some(cursor)) => cursor,
@@ -275,6 +282,7 @@ impl<A: ShardRequest> Core<A> {
         if flow.unread.len() >= flow.credit as usize {
             return self.disconnect(now, link, ConnectionError::PushedTooMuch);
         }
+
         flow.unread.push_back(cursor);
         flow.cursor = cursor;
         self.event(Event::Pushed { subscription: id, cursor, body: Box::from(body) });
@@ -291,6 +299,7 @@ impl<A: ShardRequest> Core<A> {
         let last_error = ConnectionError::Said(NodeError::of(why).into_owned());
         self.links.get_mut(link.0).expect("it was heard on it").last_error = Some(last_error);
         self.resubscribe(now, id);
+
         let has_subscription = !self.subscriptions.on(link).is_empty();
         if let Some(link) = self.links.get_mut(link.0) {
             link.has_subscription = has_subscription;
@@ -311,6 +320,7 @@ impl<A: ShardRequest> Core<A> {
             flow.place = Place::Unread;
             return;
         }
+
         match flow.outage {
             Outage::No => flow.outage = Outage::Since(now),
             Outage::Since(_) | Outage::Reported => flow.failures += 1,

@@ -71,6 +71,7 @@ impl<A: ShardRequest> Core<A> {
             self.sessions.len() == self.settings.sessions as usize,
             "it has no proxied session"
         );
+
         self.waits = WaitSessions {
             first: self.settings.sessions,
             used_at: alloc::vec![now; WAIT_SESSIONS],
@@ -113,10 +114,10 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn close_idle_wait_sessions(&mut self, now: Moment) {
         for (at, key) in self.waits.keys().enumerate() {
             let session = &self.sessions[key.0 as usize];
-            if now.since(self.waits.used_at[at]) >= WAIT_SESSION_IDLE
+            let is_idle = now.since(self.waits.used_at[at]) >= WAIT_SESSION_IDLE
                 && session.by_shard().next().is_some()
-                && session.by_shard().all(|(_, in_shard)| in_shard.is_idle())
-            {
+                && session.by_shard().all(|(_, in_shard)| in_shard.is_idle());
+            if is_idle {
                 self.end_session(now, key, SessionEnd::Closed);
             }
         }
@@ -127,15 +128,19 @@ impl<A: ShardRequest> Core<A> {
     pub(in crate::core) fn repeat_wait(&mut self, now: Moment, id: CallId) {
         let call = self.calls.get_mut(id.0).expect("the caller found it");
         call.ambiguous |= call.may_be_applied();
+
         if call.ask.wait_ms() > 0 {
-            let waited = millis(now.since(core::mem::replace(&mut call.begun, now)));
+            let waited = millis(now.since(call.begun));
+            call.begun = now;
             let all = call.ask.wait_ms() + core::mem::take(&mut call.rest_ms);
             // Wait at least 1 ms. The earlier attempt may still be waiting in the shard, and only a
             // retry with a nonzero wait replaces it.
             call.ask.set_wait_ms(all.saturating_sub(waited).max(1));
         }
+
         call.slot = None;
-        let (place, sent) = (call.place, call.sent.take());
+        let place = call.place;
+        let sent = call.sent.take();
         self.retire_attempt(id, place, sent);
         self.dispatch(now, id);
     }

@@ -77,8 +77,11 @@ impl Window {
             let at = self.slot_of(sequence);
             self.open[at] = FREE;
         }
-        (self.first, self.answered_below, self.next, self.is_superseded) =
-            (first, first, first, false);
+
+        self.first = first;
+        self.answered_below = first;
+        self.next = first;
+        self.is_superseded = false;
     }
 
     /// Returns the sequence number below which every call is answered or will never be resent.
@@ -110,6 +113,7 @@ impl Window {
         if !self.has_room(self.open.len() as u64) {
             self.widen();
         }
+
         let sequence = self.next;
         let at = self.slot_of(sequence);
         assert!(self.open[at] == FREE, "a slot has one sequence at a time");
@@ -124,10 +128,12 @@ impl Window {
         if sequence < self.first {
             return;
         }
+
         assert!(self.answered_below <= sequence && sequence < self.next, "it was taken");
         let at = self.slot_of(sequence);
         assert!(self.open[at] != FREE, "a sequence is freed once");
         self.open[at] = FREE;
+
         while self.answered_below < self.next
             && self.open[self.slot_of(self.answered_below)] == FREE
         {

@@ -54,8 +54,14 @@ impl fmt::Display for Obstacle {
             Obstacle::NoMap => f.write_str("the topology is not known yet"),
             Obstacle::NoLeader { shard } => write!(f, "no leader of shard {shard} is known"),
             Obstacle::Resting(address) => write!(f, "{address} can't be reached"),
-            Obstacle::Lost(lost) => write!(f, "{}: {}", lost.0, lost.1),
-            Obstacle::Refused(refused) => write!(f, "{}: {}", refused.0, refused.1),
+            Obstacle::Lost(lost) => {
+                let (address, error) = &**lost;
+                write!(f, "{address}: {error}")
+            }
+            Obstacle::Refused(refused) => {
+                let (address, error) = &**refused;
+                write!(f, "{address}: {error}")
+            }
             Obstacle::Unopened(said) => write!(f, "the session was not opened: {said}"),
         }
     }

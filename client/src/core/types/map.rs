@@ -40,6 +40,7 @@ impl ClusterMap {
         if nodes.iter().any(|n| n.engines == 0) {
             return Err(WireError::Malformed);
         }
+
         let placement = read_placement(reply.placement)?;
         Ok(ClusterMap {
             epoch: reply.epoch,
