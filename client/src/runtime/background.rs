@@ -116,7 +116,10 @@ impl<T: Clone> Promise<T> {
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (_, wakers) = std::mem::replace(&mut *state, (Some(result), Vec::new()));
         drop(state);
-        wakers.into_iter().for_each(Waker::wake);
+
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Waits for the result.
@@ -127,6 +130,8 @@ impl<T: Clone> Promise<T> {
             if let Some(result) = result {
                 return Poll::Ready(result.clone());
             }
+
+            // A future that is polled again replaces its own waker.
             let at = *place.get_or_insert(wakers.len());
             match wakers.get_mut(at) {
                 Some(waker) => waker.clone_from(context.waker()),
@@ -140,15 +145,25 @@ impl<T: Clone> Promise<T> {
 
 impl Wake for Job {
     fn wake(self: Arc<Self>) {
-        if self.wakes.fetch_add(1, Ordering::AcqRel) > 0 {
+        let earlier_wakes = self.wakes.fetch_add(1, Ordering::AcqRel);
+        if earlier_wakes > 0 {
             return;
         }
-        let (_scope, waker) = (NonBlocking::enter(), Waker::from(Arc::clone(&self)));
+
+        let _scope = NonBlocking::enter();
+        let waker = Waker::from(Arc::clone(&self));
         let mut covered = 1;
         while covered > 0 {
             let mut future = self.future.lock().unwrap_or_else(PoisonError::into_inner);
-            future.take_if(|it| it.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
+            if let Some(running) = future.as_mut() {
+                let polled = running.as_mut().poll(&mut Context::from_waker(&waker));
+                if polled.is_ready() {
+                    drop(future.take());
+                }
+            }
             drop(future);
+
+            // The wake-ups that arrived during this poll need another one.
             covered = self.wakes.fetch_sub(covered, Ordering::AcqRel) - covered;
         }
     }

@@ -179,27 +179,32 @@ impl Config {
         if let Some(problem) = &self.problem {
             return Err(problem.clone());
         }
+
         let wrong = |what: String| Err(invalid(what));
-        let ttl = self.session_ttl.as_millis();
         if self.addresses.is_empty() {
             return wrong(String::from("no address given. Name at least one node as host:port"));
         }
         if let Some(why) = self.addresses.iter().find_map(|it| address(it, PORT).err()) {
             return wrong(why);
         }
+
+        let ttl = self.session_ttl.as_millis();
         if ttl < u128::from(SESSION_TTL_MS_MIN) || ttl > u128::from(SESSION_TTL_MS_MAX) {
-            let (min, max) = (SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX);
+            let min = SESSION_TTL_MS_MIN;
+            let max = SESSION_TTL_MS_MAX;
             return wrong(super::text::out_of_range("the session TTL", min, max, self.session_ttl));
         }
         if self.deadline.is_zero() {
             return wrong(String::from("the deadline must be greater than 0"));
         }
+
         if self.name.len() > 64 {
             return wrong(String::from("the client's name must have at most 64 bytes"));
         }
         if let Some(why) = self.zone.as_deref().and_then(|it| wire::cluster::check_zone(it).err()) {
             return wrong(why);
         }
+
         if self.connections == 0 || self.connections > CONNECTIONS_MAX {
             return wrong(format!("connections per engine must be 1 to {CONNECTIONS_MAX}"));
         }

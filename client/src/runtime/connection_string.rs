@@ -161,7 +161,8 @@ impl ConnectionString {
         self,
         fingerprints: impl IntoIterator<Item = [u8; 32]>,
     ) -> ConnectionString {
-        let (fingerprints, origin) = (fingerprints.into_iter().collect(), Origin::default());
+        let fingerprints = fingerprints.into_iter().collect();
+        let origin = Origin::default();
         ConnectionString { is_tls: true, fingerprints, ca_file: None, origin, ..self }
     }
 
@@ -195,16 +196,21 @@ impl ConnectionString {
     }
 
     fn reload(&self) -> Option<Reload> {
-        let (path, mut last) = (self.origin.0.clone()?, self.clone());
+        let path = self.origin.0.clone()?;
+        let mut last = self.clone();
+
         Some(Box::new(move || {
             check_no_pipe(&path)?;
             let new = ConnectionString::from_file(&path)?;
             last.check_successor(&new).map_err(|why| {
                 format!("{} {why}. Correct the file, or restart the client", path.display())
             })?;
+
+            // A reload never changes the client's addresses, so they are not compared.
             if new.clone().with_addresses(&last.addresses) == last {
                 return Ok(None);
             }
+
             let access = new.access()?;
             last = new;
             Ok(Some(access))
@@ -219,6 +225,7 @@ impl ConnectionString {
         if !new.is_tls || (self.has_credential() && !new.has_credential()) {
             return Err("no longer has TLS or a credential, which a running client never drops");
         }
+
         let is_related = new.addresses.iter().any(|it| self.addresses.contains(it))
             || new.fingerprints.iter().any(|it| self.fingerprints.contains(it));
         if !is_related {
@@ -250,6 +257,7 @@ impl ConnectionString {
 
     fn from_file(path: &Path) -> Result<ConnectionString, String> {
         let text = read_text(path)?;
+
         // The file may contain a key or another secret, so the error message quotes no part of it.
         let parsed = match unwrapped(&text) {
             text if strip_scheme(text).is_some() => ConnectionString::from_text(text),
@@ -258,9 +266,12 @@ impl ConnectionString {
             }),
         };
         let mut parsed = parsed.map_err(|why| format!("{}: {why}", path.display()))?;
+
         let absolute = std::path::absolute(path).unwrap_or_default();
         let directory = absolute.with_file_name("");
         parsed.origin = Origin((!is_pipe(path)).then_some(absolute));
+
+        // Relative paths start at the file's directory.
         let ConnectionString { token_file, ca_file, cert, key, .. } = &mut parsed;
         for file in [token_file, ca_file, cert, key].into_iter().flatten() {
             *file = directory.join(&*file);
@@ -269,22 +280,34 @@ impl ConnectionString {
     }
 
     fn from_text(text: &str) -> Result<ConnectionString, String> {
-        let Some(rest) = strip_scheme(text) else {
-            let (hosts, threads) = text.split_once("?io-threads=").unzip();
-            let hosts = hosts.unwrap_or(text);
-            if hosts.contains(['@', '?']) || has_token(text) {
-                return Err(format!("a token or a parameter needs TLS and an address. {FORM}"));
-            }
-            let addresses = wire::text::addresses(hosts).and_then(some_addresses)?;
-            let io_threads = threads.map(parse_io_threads).transpose()?;
-            return Ok(ConnectionString { io_threads, ..Self::plain(addresses) });
-        };
+        match strip_scheme(text) {
+            Some(rest) => ConnectionString::from_url(rest),
+            None => ConnectionString::from_address_list(text),
+        }
+    }
+
+    /// Parses the plain-text form.
+    fn from_address_list(text: &str) -> Result<ConnectionString, String> {
+        let (hosts, threads) = text.split_once("?io-threads=").unzip();
+        let hosts = hosts.unwrap_or(text);
+        if hosts.contains(['@', '?']) || has_token(text) {
+            return Err(format!("a token or a parameter needs TLS and an address. {FORM}"));
+        }
+
+        let addresses = wire::text::addresses(hosts).and_then(some_addresses)?;
+        let io_threads = threads.map(parse_io_threads).transpose()?;
+        Ok(ConnectionString { io_threads, ..Self::plain(addresses) })
+    }
+
+    /// Parses the text that follows `tercets://`.
+    fn from_url(rest: &str) -> Result<ConnectionString, String> {
         let (authority, parameters) = rest.split_once('?').unwrap_or((rest, ""));
         let (token, hosts) = match authority.rsplit_once('@') {
             Some((token, hosts)) => (Some(parse_token(token)?), hosts),
             None => (None, authority),
         };
         let addresses = parse_hosts(hosts.strip_suffix('/').unwrap_or(hosts))?;
+
         let mut parsed = ConnectionString { is_tls: true, token, ..Self::plain(addresses) };
         for parameter in parameters.split('&').filter(|it| !it.is_empty()) {
             parsed.set(parameter)?;
@@ -296,12 +319,11 @@ impl ConnectionString {
     fn set(&mut self, parameter: &str) -> Result<(), String> {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let twice = || Err(format!("the connection string has {name}= twice. Remove one"));
+
         let file = match name {
             "io-threads" => {
-                return self
-                    .io_threads
-                    .replace(parse_io_threads(value)?)
-                    .map_or(Ok(()), |_| twice());
+                let earlier = self.io_threads.replace(parse_io_threads(value)?);
+                return if earlier.is_some() { twice() } else { Ok(()) };
             }
             "ca" => {
                 for item in decoded(value)?.split(',') {
@@ -319,10 +341,12 @@ impl ConnectionString {
                 ));
             }
         };
+
         if value.is_empty() || has_token(value) {
             return Err(format!("{name}= must be followed by the path of a file"));
         }
-        file.replace(PathBuf::from(decoded(value)?)).map_or(Ok(()), |_| twice())
+        let earlier = file.replace(PathBuf::from(decoded(value)?));
+        if earlier.is_some() { twice() } else { Ok(()) }
     }
 
     fn check_parameters(&self) -> Result<(), String> {
@@ -346,7 +370,8 @@ impl ConnectionString {
         if !self.is_tls {
             return threads.map(|threads| format!("{hosts}?{threads}")).unwrap_or(hosts);
         }
-        let hex = |it: &[u8; 32]| it.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+
+        let hex = |pin: &[u8; 32]| pin.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let pins: Vec<String> = self.fingerprints.iter().map(hex).collect();
         let mut parameters =
             Vec::from_iter((!pins.is_empty()).then(|| format!("ca={}", pins.join(","))));
@@ -360,6 +385,7 @@ impl ConnectionString {
             parameters.extend(file.map(|file| format!("{name}={file}")));
         }
         parameters.extend(threads);
+
         let token = token.map(|token| format!("{token}@")).unwrap_or_default();
         format!("{SCHEME}{token}{hosts}?{}", parameters.join("&"))
     }
@@ -484,13 +510,15 @@ fn hex_byte(digits: &[u8]) -> Option<u8> {
 
 fn decoded(text: &str) -> Result<String, String> {
     let wrong = || String::from("the connection string has a malformed % escape. Write % as %25");
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text);
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once('%') {
         let (digits, after) = after.split_at_checked(2).ok_or_else(wrong)?;
         bytes.extend_from_slice(before.as_bytes());
         bytes.push(hex_byte(digits.as_bytes()).ok_or_else(wrong)?);
         rest = after;
     }
+
     bytes.extend_from_slice(rest.as_bytes());
     String::from_utf8(bytes).map_err(|_| wrong())
 }

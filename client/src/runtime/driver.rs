@@ -40,6 +40,7 @@ impl Driver {
             let what = "a driven client has no I/O threads. Remove io-threads, or set it to 1";
             return Err(invalid(what.into()));
         }
+
         let (poller, registry) = Poller::for_driver().map_err(no_poller)?;
         let (handle, ready) = assemble(config, poller, vec![registry])?;
         let shared = Arc::clone(handle.shared());
@@ -53,7 +54,11 @@ impl Driver {
         let _io = DoingIo::begin();
         self.shared.poller.set_waker(waker);
         self.shared.on_awake();
-        while is_readable && self.shared.read_ready() {}
+
+        let mut may_have_more = is_readable;
+        while may_have_more {
+            may_have_more = self.shared.read_ready();
+        }
         loop {
             match self.shared.step() {
                 Step::Continue => {}

@@ -194,15 +194,21 @@ impl Error {
         if let Some((node, why)) = tried.iter().find(|(_, why)| why.denial().is_some()) {
             return Error::at_node("connect", node, why);
         }
+
         let code = Code::WrongCluster;
-        let names_cluster = |why: &ConnectionError| matches!(why, ConnectionError::Said(it) if it.code == code.number());
+        let names_cluster = |why: &ConnectionError| match why {
+            ConnectionError::Said(said) => said.code == code.number(),
+            _ => false,
+        };
         let is_split = tried.len() > 1 && tried.iter().all(|(_, why)| names_cluster(why));
+
         let node = tried.first().map(|(address, _)| address.to_string()).unwrap_or_default();
         let tried = tried.iter().map(|(address, why)| format!("{address}: {why}"));
         let tried = tried.collect::<Vec<_>>().join("; ");
         if !is_split {
             return Error::Connect { tried };
         }
+
         let text = format!(
             "the addresses answer for different clusters ({tried}), and each could grant the same lock. Give the addresses of one cluster only, or stop the node that should not be there"
         );
@@ -214,7 +220,8 @@ impl Error {
         let Some((code, said)) = why.denial() else {
             return Error::Connect { tried: format!("{node}: {why}") };
         };
-        let (subject, node) = (String::from(subject), String::from(node));
+        let subject = String::from(subject);
+        let node = String::from(node);
         Error::Refused { code, subject, node, text: said.to_string(), detail: None }
     }
 

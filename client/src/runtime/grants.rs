@@ -34,7 +34,12 @@ type Lookup = Arc<Promise<Result<Arc<Grants>, Error>>>;
 /// with the time at which that lookup expires. Each shard has its own lookup, so that a call to one
 /// shard does not fail because another shard is unavailable.
 #[derive(Default)]
-struct Lookups(BTreeMap<u32, (Moment, Lookup)>);
+struct Lookups(BTreeMap<u32, CachedLookup>);
+
+struct CachedLookup {
+    until: Moment,
+    lookup: Lookup,
+}
 
 impl Grants {
     /// Returns the client's permissions, as recently reported by the leader of `name`'s shard.
@@ -43,17 +48,23 @@ impl Grants {
         if !handle.shared().config.transport.is_tls() {
             return Ok(Grants::anonymous());
         }
-        let (shard, now) = (handle.layout().shard(name), Moment::now());
+
+        let shard = handle.layout().shard(name);
+        let now = Moment::now();
         let (lookup, is_new) = handle.with_extension(|lookups: &mut Lookups| {
-            if let Some((_, lookup)) = lookups.0.get(&shard).filter(|it| now < it.0) {
-                return (Arc::clone(lookup), false);
+            if let Some(cached) = lookups.0.get(&shard).filter(|cached| now < cached.until) {
+                return (Arc::clone(&cached.lookup), false);
             }
             let lookup: Lookup = Promise::new();
-            lookups.0.insert(shard, (now + GRANTS_TTL, Arc::clone(&lookup)));
+            let cached = CachedLookup { until: now + GRANTS_TTL, lookup: Arc::clone(&lookup) };
+            lookups.0.insert(shard, cached);
             (lookup, true)
         });
+
+        // The call is made outside the handle's mutex, because it may poll a background future.
         if is_new {
-            let (op, shared) = (Op::new(AuthWho { reserved: 0 }), Arc::clone(&lookup));
+            let op = Op::new(AuthWho { reserved: 0 });
+            let shared = Arc::clone(&lookup);
             let reply = handle.shared().ask_shard(op, shard, Duration::ZERO, Grants::read);
             spawn(async move {
                 let grants = reply.await;
@@ -93,6 +104,7 @@ impl Grants {
         if prefixes.len() == 1 {
             return Ok([prefixes[0], RESERVED, name].concat());
         }
+
         let verbs = verbs.iter().map(|verb| verb.slug()).collect::<Vec<_>>().join(",");
         let count = prefixes.len();
         Err(Error::Refused {
@@ -115,9 +127,11 @@ impl Grants {
         if matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
             return Ok(Grants::anonymous());
         }
+
         let OwnedReply::Value { version: principal, value } = outcome?.reply else {
             unreachable!("the core has checked the answer's kind")
         };
+
         // A policy from a later release may fail to decode. Treat the client as anonymous then: it
         // uses shared namespaces such as `fill/`, and the nodes still allow or deny each request.
         let Ok(policy) = Policy::decode(&value) else { return Ok(Grants::anonymous()) };

@@ -9,7 +9,6 @@ use super::background::may_block;
 use super::clock::Moment;
 use super::io::closing::{self, WriteBuffer};
 use super::io::shared::Shared;
-use super::io::state::Inner;
 use super::io::timer::{Sleep, sleep};
 use crate::core::gateway::Behalf;
 use crate::core::{SessionId, SessionKey, Watermarks};
@@ -61,16 +60,15 @@ impl Handle {
         host: Option<Arc<Handle>>,
         behalf: Option<Behalf>,
     ) -> Arc<Handle> {
-        let (watermarks, buffers, extensions, has_fallen_back) = Default::default();
         Arc::new(Handle {
             shared,
             session,
             host,
             behalf,
-            watermarks,
-            buffers,
-            extensions,
-            has_fallen_back,
+            watermarks: Mutex::default(),
+            buffers: Mutex::default(),
+            extensions: Mutex::default(),
+            has_fallen_back: AtomicBool::new(false),
             guards: AtomicUsize::new(0),
         })
     }
@@ -135,10 +133,13 @@ impl Handle {
     /// Runs `f` on this handle's value of type `S` under a mutex. The first use creates the value.
     pub fn with_extension<S: Any + Send + Default, R>(&self, f: impl FnOnce(&mut S) -> R) -> R {
         let mut all = self.extensions.lock().unwrap_or_else(PoisonError::into_inner);
-        let at = all.iter().position(|it| it.is::<S>()).unwrap_or_else(|| {
-            all.push(Box::new(S::default()));
-            all.len() - 1
-        });
+        let at = match all.iter().position(|it| it.is::<S>()) {
+            Some(at) => at,
+            None => {
+                all.push(Box::new(S::default()));
+                all.len() - 1
+            }
+        };
         f(all[at].downcast_mut().expect("it was found by its type"))
     }
 
@@ -169,11 +170,16 @@ impl Handle {
             inner.core.schedule_heartbeats(now);
             inner.core.send_heartbeats(now);
         });
+
         let limit = self.shared.config.deadline.min(Duration::from_secs(1));
-        let confirmed = |inner: &mut Inner, _| inner.core.is_confirmed_since(begun);
-        while Moment::now().since(begun) < limit && !self.shared.with(confirmed) {
+        while Moment::now().since(begun) < limit {
+            let is_confirmed = self.shared.with(|inner, _| inner.core.is_confirmed_since(begun));
+            if is_confirmed {
+                break;
+            }
             std::thread::sleep(Duration::from_millis(1));
         }
+
         self.shared.abort();
     }
 }

@@ -33,9 +33,11 @@ impl<T: Clone> Joint<T> {
         if let Some(result) = self.result.get() {
             return Poll::Ready(result.clone());
         }
+
         lock(&self.waiters.0).push(context.waker().clone());
         let all = Waker::from(Arc::clone(&self.waiters));
         let result = ready!(Pin::new(&mut *operation).poll(&mut Context::from_waker(&all)));
+
         self.result.get_or_init(|| result.clone());
         drop(operation);
         all.wake();
@@ -46,7 +48,9 @@ impl<T: Clone> Joint<T> {
 impl Wake for Waiters {
     fn wake(self: Arc<Self>) {
         let waiters = std::mem::take(&mut *lock(&self.0));
-        waiters.into_iter().for_each(Waker::wake);
+        for waiter in waiters {
+            waiter.wake();
+        }
     }
 }
 

@@ -38,8 +38,8 @@ pub(crate) struct Pages {
     pub shard: Option<u32>,
     /// If set, only the shard that contains this name hash is listed.
     pub anchor: Option<u64>,
-    /// The shard and the cursor of the next page, or `None` before the first page.
-    at: Option<(u32, u64)>,
+    /// The position of the next page, or `None` before the first page.
+    at: Option<Cursor>,
     /// True if the listing was resumed from a `Cursor`, so another process may have read the
     /// earlier shards.
     is_resumed: bool,
@@ -59,20 +59,19 @@ pub(crate) struct Pages {
 
 impl Pages {
     pub fn new(handle: Arc<Handle>) -> Pages {
-        let (prefix, shard, anchor, at, covered, seen, inherited, hash) = Default::default();
-        let (begun_in, is_resumed) = (handle.layout(), false);
+        let begun_in = handle.layout();
         Pages {
             handle,
-            prefix,
-            shard,
-            anchor,
-            at,
-            is_resumed,
+            prefix: Vec::new(),
+            shard: None,
+            anchor: None,
+            at: None,
+            is_resumed: false,
             begun_in,
-            covered,
-            seen,
-            inherited,
-            hash,
+            covered: Vec::new(),
+            seen: HashSet::new(),
+            inherited: HashSet::new(),
+            hash: RandomState::new(),
         }
     }
 
@@ -84,19 +83,20 @@ impl Pages {
 
     /// Returns the shard and the cursor of the next page.
     pub fn next(&self) -> (u32, u64) {
-        self.at.unwrap_or_else(|| (self.only(self.handle.layout()).unwrap_or(0), 0))
+        let Cursor { shard, place } = self.cursor();
+        (shard, place)
     }
 
     pub fn cursor(&self) -> Cursor {
-        let (shard, place) = self.next();
-        Cursor { shard, place }
+        let start = || Cursor { shard: self.only(self.handle.layout()).unwrap_or(0), place: 0 };
+        self.at.unwrap_or_else(start)
     }
 
     /// Resumes the listing at a cursor. A cursor from another listing gives an arbitrary position.
     /// If the cursor names a shard that this client does not know yet, the listing starts over, so
     /// that no item is missed.
-    pub fn seek(&mut self, Cursor { shard, place }: Cursor) {
-        self.at = (shard < self.handle.shards()).then_some((shard, place));
+    pub fn seek(&mut self, cursor: Cursor) {
+        self.at = (cursor.shard < self.handle.shards()).then_some(cursor);
         self.is_resumed = true;
     }
 
@@ -109,30 +109,37 @@ impl Pages {
     /// Records a listed item. Returns true if this listing has not returned the item before.
     pub fn is_new(&mut self, key: impl Hash) -> bool {
         let hash = self.hash.hash_one(key);
-        !self.inherited.contains(&hash) && self.seen.insert(hash)
+        if self.inherited.contains(&hash) {
+            return false;
+        }
+        self.seen.insert(hash)
     }
 
     /// Advances past a page of `shard`. `cursor` is the position of the shard's next page, or 0
     /// after its last page. Returns whether more pages follow.
     pub fn advance(&mut self, shard: u32, cursor: u64) -> bool {
         let layout = self.handle.layout();
-        let (range, only) = (layout.range(shard), self.only(layout));
+        let range = layout.range(shard);
+        let only = self.only(layout);
         if cursor > 0 && only.is_none_or(|only| only == shard) {
-            self.at = Some((shard, cursor));
+            self.at = Some(Cursor { shard, place: cursor });
             return true;
         }
+
+        // If the shard split while it was listed, some of its items may appear again in a child.
         if shard >= self.begun_in.count() || self.begun_in.range(shard) != range {
             self.inherited.extend(&self.seen);
         }
         self.seen.clear();
         self.covered.push(range);
         self.begun_in = layout;
+
         let is_due = |shard: &u32| !self.covered.iter().any(|range| range.leads_to(*shard));
         let next = match only {
             Some(only) => Some(only).filter(|only| *only != shard),
             None => (shard + 1..layout.count()).find(is_due),
         };
-        self.at = Some((next.unwrap_or(shard + 1), 0));
+        self.at = Some(Cursor { shard: next.unwrap_or(shard + 1), place: 0 });
         next.is_some()
     }
 }
@@ -164,6 +171,7 @@ pub(crate) fn ask_resumed<T: Send + 'static>(
     if shard + 1 < layout.count() || shard == layout.split() {
         return handle.call_shard(op, shard, Duration::ZERO, finish);
     }
+
     let steps = Operation::new(async move {
         handle.call_shard(op.clone(), layout.split(), Duration::ZERO, |_, it| it.map(drop)).await?;
         handle.call_shard(op, shard, Duration::ZERO, finish).await
@@ -184,6 +192,7 @@ pub(crate) fn in_all_shards(
             |shard| handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| it.map(drop));
         (0..handle.shards()).skip(first).map(ask).collect()
     };
+
     let mut calls = ask_from(0);
     async move {
         let mut outcomes = Vec::new();
@@ -204,13 +213,14 @@ pub(crate) fn each<L, T>(
     page: impl Fn(L) -> Result<(Vec<T>, Option<L>), Error>,
 ) -> impl Iterator<Item = Result<T, Error>> {
     let mut rest = Some(list);
-    let pages = std::iter::from_fn(move || {
-        let page = page(rest.take()?);
-        Some(page.map(|(items, more)| {
+    let pages = std::iter::from_fn(move || match page(rest.take()?) {
+        Ok((items, more)) => {
             rest = more;
-            items
-        }))
+            Some(Ok(items))
+        }
+        Err(error) => Some(Err(error)),
     });
+
     pages.flat_map(|page| match page {
         Ok(items) => items.into_iter().map(Ok).collect(),
         Err(error) => vec![Err(error)],

@@ -72,7 +72,10 @@ impl<T> Pending<T> {
     /// Runs `f` on the client's state, if this is a single submitted call.
     fn with_call<R>(&self, f: impl FnOnce(&mut Inner, Moment, CallId) -> R) -> Option<R> {
         let Some(Stage::Call { handle, slot, .. }) = &self.stage else { return None };
-        handle.shared().with(|inner, now| inner.call_of(*slot).map(|call| f(inner, now, call)))
+        handle.shared().with(|inner, now| {
+            let call = inner.call_of(*slot)?;
+            Some(f(inner, now, call))
+        })
     }
 
     /// Returns the call's id, if this is a single submitted call.
@@ -110,13 +113,14 @@ impl<T> Pending<T> {
     }
 
     fn advance(&mut self, context: &mut Context<'_>) -> Poll<Result<T, Error>> {
-        let outcome = match self.stage.as_mut().expect("a future is not polled after it was ready")
-        {
+        let stage = self.stage.as_mut().expect("a future is not polled after it was ready");
+        let outcome = match stage {
             Stage::Failed(error) => return Poll::Ready(Err(Error::clone(error))),
             Stage::Steps(steps) => return Pin::new(steps).poll(context),
             Stage::Call { slot, handle, .. } => ready!(poll_slot(*slot, handle.shared(), context)),
             Stage::Detached { slot, shared, .. } => ready!(poll_slot(*slot, shared, context)),
         };
+
         match self.stage.take().expect("it was there a moment ago") {
             Stage::Call { handle, finish, .. } => match finish(handle, outcome)? {
                 Next::Done(result) => Poll::Ready(Ok(result)),

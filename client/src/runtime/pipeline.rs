@@ -35,7 +35,8 @@ struct InFlight<T> {
 
 impl Pipeline {
     pub fn new(handle: Arc<Handle>) -> Pipeline {
-        let (layout, begun) = (handle.layout(), Moment::now());
+        let layout = handle.layout();
+        let begun = Moment::now();
         Pipeline { handle, layout, begun, unavailable: BTreeMap::new() }
     }
 
@@ -49,19 +50,27 @@ impl Pipeline {
     ) -> Vec<Result<T, Error>> {
         let mut results = Vec::with_capacity(ops.len());
         let mut open = VecDeque::<InFlight<T>>::new();
-        let (mut written, mut open_bytes) = (HashSet::default(), 0);
+        let mut written = HashSet::<u64>::default();
+        let mut open_bytes = 0;
+
         for op in ops {
             let name_hash = written.hasher().hash_one(op.name());
+            let is_write = op.facts().is_call;
             while open.len() >= window
                 || open_bytes >= BYTES_IN_FLIGHT
-                || (op.facts().is_call && !written.insert(name_hash))
+                || (is_write && written.contains(&name_hash))
             {
                 let oldest = open.pop_front().expect("only an open call delays another");
                 open_bytes -= oldest.bytes;
                 written.remove(&oldest.name_hash);
                 results.push(self.result_of(oldest).await);
             }
-            let (shard, bytes) = (self.layout.shard(op.name()), op.bytes());
+            if is_write {
+                written.insert(name_hash);
+            }
+
+            let shard = self.layout.shard(op.name());
+            let bytes = op.bytes();
             let call = match self.unavailable.get(&shard).filter(|_| op.has_valid_name()) {
                 Some(cause) => Pending::failed(not_sent(op.to_string(), self.begun, cause)),
                 None => self.handle.call(op, Duration::ZERO, None, move |_, it| finish(it)),
@@ -69,6 +78,7 @@ impl Pipeline {
             open_bytes += bytes;
             open.push_back(InFlight { call, shard, bytes, name_hash });
         }
+
         for call in open {
             results.push(self.result_of(call).await);
         }
@@ -76,11 +86,13 @@ impl Pipeline {
     }
 
     async fn result_of<T>(&mut self, sent: InFlight<T>) -> Result<T, Error> {
-        sent.call.await.inspect_err(|error| {
-            if is_timeout(error) {
-                self.unavailable.entry(sent.shard).or_insert_with(|| error.clone());
-            }
-        })
+        let result = sent.call.await;
+        if let Err(error) = &result
+            && is_timeout(error)
+        {
+            self.unavailable.entry(sent.shard).or_insert_with(|| error.clone());
+        }
+        result
     }
 }
 

@@ -20,6 +20,7 @@ pub(crate) fn launch(config: Config) -> Result<(Arc<Handle>, SlotId), Error> {
     let (readers, mut registries): (Vec<_>, Vec<_>) =
         extra.collect::<Result<_, _>>().map_err(no_poller)?;
     registries.insert(0, registry);
+
     let (handle, slot) = assemble(config, poller, registries)?;
     threads::start(handle.shared(), sleeper, readers).map_err(|what| Error::Machine { what })?;
     Ok((handle, slot))
@@ -41,6 +42,7 @@ pub(super) fn assemble(
         let what = format!("no randomness for a session's id: {error}");
         return Err(Error::Machine { what });
     }
+
     let (inner, slot) = Inner::new(Moment::now(), settings(&config, seed), &config, registries);
     let handle = Handle::new(Shared::new(config, whoami(), poller, inner), SESSION, None, None);
     Ok((handle, slot))
@@ -62,6 +64,7 @@ fn settings(config: &Config, seed: [u8; 16]) -> Settings {
         let sequence = u64::try_from(now.as_micros()).unwrap_or(u64::MAX / 2);
         Resume { session, sequence }
     });
+
     Settings {
         addresses: config.addresses.iter().map(|address| Arc::from(address.as_str())).collect(),
         map: None,

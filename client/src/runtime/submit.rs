@@ -47,8 +47,8 @@ impl Handle {
         wait: Duration,
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        self.submit(op, Target::Shard(shard), wait, None, |it, outcome| {
-            finish(it, outcome).map(Next::Done)
+        self.submit(op, Target::Shard(shard), wait, None, |handle, outcome| {
+            finish(handle, outcome).map(Next::Done)
         })
     }
 
@@ -62,7 +62,9 @@ impl Handle {
         finish: impl FnOnce(Arc<Handle>, Result<Answer, Error>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
         let target = Target::Hash(wire::name::hash(name));
-        self.submit(op, target, wait, None, |it, outcome| finish(it, outcome).map(Next::Done))
+        self.submit(op, target, wait, None, |handle, outcome| {
+            finish(handle, outcome).map(Next::Done)
+        })
     }
 
     /// Sends a release in the background, and retries until it is answered or the session ends.
@@ -98,6 +100,7 @@ impl Handle {
             Some(behalf) => op.on_behalf(behalf),
             None => op,
         };
+
         let slot = self.shared().slots.open();
         let request = CallRequest::new(op, Recipient::Caller(slot));
         let limit = self.shared().config.deadline + wait;
@@ -118,7 +121,8 @@ impl Shared {
     ) -> Pending<T> {
         let slot = self.slots.open();
         let request = CallRequest::own(op, Recipient::Caller(slot));
-        let (target, limit) = (Target::Shard(shard), self.config.deadline + wait);
+        let target = Target::Shard(shard);
+        let limit = self.config.deadline + wait;
         self.submit(NewCall { request, session: SESSION, target, limit, bound: None });
         Pending::detached(Arc::clone(self), slot, finish)
     }
@@ -134,9 +138,11 @@ impl Shared {
         if let Err(error) = check(&op) {
             return Pending::failed(error);
         }
+
         let slot = self.slots.open();
         let request = CallRequest::new(op, Recipient::Caller(slot));
-        let (target, limit) = (Target::Named, self.config.deadline + wait);
+        let target = Target::Named;
+        let limit = self.config.deadline + wait;
         self.submit(NewCall { request, session: BUFFER_SESSION, target, limit, bound: None });
         Pending::detached(Arc::clone(self), slot, finish)
     }
@@ -156,6 +162,7 @@ fn check_fully(op: &Op) -> Result<(), Error> {
         let length = op.name().len();
         return invalid(format!("a name has 1 to {NAME_BYTES_MAX} bytes, not {length}"));
     }
+
     let payload = op.value_bytes();
     match op.facts().kind() {
         // Do not check the size of a queue send. Its value includes metadata, so a valid message of

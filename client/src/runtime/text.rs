@@ -13,8 +13,12 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 
 /// Formats a duration with at most two components, such as `1.2s` or `2m03s`.
 pub fn format_duration(span: Duration) -> String {
-    let (seconds, millis) = (span.as_secs(), span.subsec_millis());
-    let (minutes, hours, days) = (seconds / 60, seconds / 3600, seconds / 86_400);
+    let seconds = span.as_secs();
+    let millis = span.subsec_millis();
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = seconds / 86_400;
+
     match seconds {
         0 => format!("{millis}ms"),
         1..60 => format!("{seconds}.{}s", millis / 100),
@@ -44,12 +48,15 @@ fn exact_duration(span: Duration) -> String {
         ("us", 1_000),
         ("ns", 1),
     ];
+
     // Do not print `u32::MAX` seconds as an exact value. The Python package clamps all longer
     // durations to it, including infinity.
     if span == Duration::from_secs(u32::MAX.into()) {
         return String::from("more than 136 years");
     }
-    let (mut text, mut left) = (String::new(), span.as_nanos());
+
+    let mut text = String::new();
+    let mut left = span.as_nanos();
     for (unit, nanos) in UNITS {
         if left >= nanos {
             text += &format!("{}{unit}", left / nanos);
@@ -68,6 +75,7 @@ pub fn format_ranges(numbers: &[u32]) -> String {
             _ => runs.push((*n, *n)),
         }
     }
+
     let run = |(from, to): (u32, u32)| match from == to {
         true => from.to_string(),
         false => format!("{from}-{to}"),
@@ -82,7 +90,9 @@ pub fn format_ranges(numbers: &[u32]) -> String {
 pub fn kebab_case(choice: impl std::fmt::Debug) -> String {
     let mut word = String::new();
     for character in format!("{choice:?}").chars() {
-        word.extend((character.is_ascii_uppercase() && !word.is_empty()).then_some('-'));
+        if character.is_ascii_uppercase() && !word.is_empty() {
+            word.push('-');
+        }
         word.push(character.to_ascii_lowercase());
     }
     word

@@ -66,8 +66,14 @@ impl Op {
     /// Makes the request conditional on a lock being held with a fencing token.
     pub fn guarded(self, guard: Option<&Guard>) -> Op {
         let Some(Guard { lock, fence }) = guard else { return self };
-        let (call, fence, kind) = (Call::NONE, *fence, self.facts.kind().0);
-        Op::new(LockGuarded { call, fence, kind, name: lock, request: &self.body })
+        let kind = self.facts.kind().0;
+        Op::new(LockGuarded {
+            call: Call::NONE,
+            fence: *fence,
+            kind,
+            name: lock,
+            request: &self.body,
+        })
     }
 
     /// Adds the owner or idempotency key in `behalf` to the request. A gateway, such as the HTTP
@@ -103,7 +109,8 @@ impl Op {
     /// Returns whether the request releases a lock or a message. For a `LockGuarded` request,
     /// checks the enclosed write.
     pub fn gives_back(&self) -> bool {
-        self.write().0.gives_back
+        let (facts, _) = self.write();
+        facts.gives_back
     }
 
     /// Returns the size of the request's value, in bytes.
@@ -154,6 +161,7 @@ fn locate(name: &[u8], body: &[u8], kind: Kind) -> Range<u32> {
         let decoded = Request::read(kind, body).ok().and_then(|it| it.name());
         decoded.expect("it was encoded here").as_ptr().addr() - body.as_ptr().addr()
     };
+
     // Saturating is harmless: a body whose offsets exceed `u32` is refused before it is sent.
     let narrow = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
     narrow(start)..narrow(start + name.len())
@@ -162,8 +170,8 @@ fn locate(name: &[u8], body: &[u8], kind: Kind) -> Range<u32> {
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.request() {
-            Request::Cache(message::CacheRequest::CacheOnce(it)) => {
-                Request::read(Kind(it.kind), it.request).expect("it was encoded here").fmt(f)
+            Request::Cache(message::CacheRequest::CacheOnce(once)) => {
+                Request::read(Kind(once.kind), once.request).expect("it was encoded here").fmt(f)
             }
             request => request.fmt(f),
         }

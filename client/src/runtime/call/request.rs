@@ -101,17 +101,18 @@ impl ShardRequest for CallRequest {
         if !self.op.facts().grants {
             return None;
         }
-        let call = Call::NONE;
+
         // There is nothing to undo for a lock conversion that keeps its fencing token. The caller's
         // `LockGuard` still has that token, and will release the lock.
-        if let (
-            Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })),
-            Reply::Done { token, .. },
-        ) = (self.op.request(), reply)
+        if let Request::Lock(LockRequest::LockConvert(LockConvert { fence, .. })) =
+            self.op.request()
+            && let Reply::Done { token, .. } = reply
             && fence == *token
         {
             return None;
         }
+
+        let call = Call::NONE;
         let back = match (self.op.request(), *reply) {
             (
                 Request::Lock(
@@ -130,7 +131,8 @@ impl ShardRequest for CallRequest {
                 Request::Queue(QueueRequest::QueueReceive(QueueReceive { name, .. })),
                 Reply::Queue(QueueRows { rows, .. }),
             ) if !rows.is_empty() => {
-                let (how, mut receipts) = (Settlement::GiveBack, Vec::new());
+                let how = Settlement::GiveBack;
+                let mut receipts = Vec::new();
                 for Envelope { label, .. } in Envelope::each(rows).flatten() {
                     Receipt { id: label.id, number: label.delivery }.write(&mut receipts);
                 }

@@ -49,6 +49,7 @@ impl SharedLease {
         if let Some(why) = self.session_state.ended.get() {
             return Some(why.clone());
         }
+
         // An `until` of 0 means that no heartbeat has been confirmed yet. Do not report that as an
         // expired lease.
         let until = self.until();

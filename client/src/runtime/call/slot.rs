@@ -132,6 +132,7 @@ impl Slots {
             on_abandoned(completion.content.into_outcome());
             return None;
         }
+
         state.content = Some(completion.content);
         state.waker.take()
     }
@@ -150,7 +151,10 @@ impl Slots {
             self.free(id, slot, state);
             return Poll::Ready(content.into_outcome());
         }
-        if !state.waker.as_ref().is_some_and(|it| it.will_wake(context.waker())) {
+
+        let is_registered = state.waker.as_ref().is_some_and(|it| it.will_wake(context.waker()));
+        if !is_registered {
+            // The old waker is dropped only after the slot is unlocked.
             let _replaced = state.waker.replace(context.waker().clone());
             drop(state);
         }
@@ -161,7 +165,9 @@ impl Slots {
     pub fn abandon(&self, id: SlotId) -> Option<Outcome> {
         let slot = self.slot(id);
         let mut state = slot.lock();
-        let (_waker, content) = (state.waker.take(), state.content.take());
+        // The waker is dropped only after `free` has unlocked the slot.
+        let _waker = state.waker.take();
+        let content = state.content.take();
         self.free(id, slot, state);
         content.map(Content::into_outcome)
     }
@@ -172,6 +178,7 @@ impl Slots {
         let next_use = SlotId::new(id.index(), id.generation().wrapping_add(1));
         state.generation = next_use.generation();
         drop(state);
+
         let _always_pushed = self.free.fetch_update(Ordering::Release, Ordering::Relaxed, |head| {
             slot.next_free.store(head, Ordering::Relaxed);
             Some(next_use.0)

@@ -30,11 +30,18 @@ pub(crate) fn close_blocking(
     // Give the write buffers only half of `limit` to flush, and reserve the rest for closing the
     // session. Otherwise a flush to one unresponsive shard could use up all of `limit`, and the
     // session's locks would stay held even in healthy shards.
-    let (flushed_by, until) = (Moment::now() + limit / 2, Moment::now() + limit);
-    buffers.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
-    if !does_io() {
-        buffers.iter().for_each(|buffer| buffer.await_flush(flushed_by.since(Moment::now())));
+    let flushed_by = Moment::now() + limit / 2;
+    let until = Moment::now() + limit;
+
+    for buffer in buffers {
+        Arc::clone(buffer).begin_close();
     }
+    if !does_io() {
+        for buffer in buffers {
+            buffer.await_flush(flushed_by.since(Moment::now()));
+        }
+    }
+
     shared.end(until.since(Moment::now()));
 }
 
@@ -45,11 +52,16 @@ pub(crate) fn close(
     buffers: Vec<Arc<dyn WriteBuffer>>,
     limit: Duration,
 ) -> Arc<Promise<()>> {
-    let (shared, begun) = (Arc::clone(shared), Moment::now());
+    let shared = Arc::clone(shared);
+    let begun = Moment::now();
+
     Promise::of(async move {
-        buffers.iter().for_each(|buffer| Arc::clone(buffer).begin_close());
+        for buffer in &buffers {
+            Arc::clone(buffer).begin_close();
+        }
         // Reserve half of the time for closing the session, which releases its locks.
         until(&shared, begun + limit / 2, || buffers.iter().all(|it| it.is_flushed())).await;
+
         shared.with(|inner, now| inner.core.begin_shutdown(now, (begun + limit).since(now)));
         until(&shared, begun + limit, || shared.with(|inner, _| inner.core.calls() == 0)).await;
         shared.with(Inner::abort);
@@ -60,7 +72,9 @@ pub(crate) fn close(
 async fn until(shared: &Arc<Shared>, deadline: Moment, is_done: impl Fn() -> bool) {
     while !is_done() && Moment::now() < deadline {
         let next = Moment::now() + CHECK_EVERY;
-        if sleep(shared, next).await.is_err() || Moment::now() < next {
+        // A sleep ends early only if the client has stopped.
+        let slept = sleep(shared, next).await;
+        if slept.is_err() || Moment::now() < next {
             return;
         }
     }

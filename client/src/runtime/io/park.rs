@@ -95,27 +95,33 @@ pub(crate) fn block_until<T>(
     mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
 ) -> Option<T> {
     let mut parker = PARKER.try_with(Cell::take).ok().flatten().unwrap_or_else(Parker::new);
+
     let result = loop {
+        // The signal is cleared before the poll, so that a wake-up during the poll is not lost.
         parker.signal.is_set.swap(false, Ordering::SeqCst);
         let outer = swap_awaited(Awaited::Unknown);
         let polled = poll(&mut Context::from_waker(&parker.waker));
         let awaited = swap_awaited(outer);
+
         if let Poll::Ready(result) = polled {
             break Some(result);
         }
         if time_until(deadline) == Some(Duration::ZERO) {
             break None;
         }
+
         let Awaited::Client(shared) = awaited else {
             parker.park(deadline);
             continue;
         };
-        if shared.blocked.fetch_add(1, Ordering::Relaxed) == 0 {
+        let others_blocked = shared.blocked.fetch_add(1, Ordering::Relaxed);
+        if others_blocked == 0 {
             parker.read(&shared, deadline);
         }
         parker.park(deadline);
         shared.blocked.fetch_sub(1, Ordering::Relaxed);
     };
+
     let _exiting = PARKER.try_with(|kept| kept.set(Some(parker)));
     result
 }
@@ -149,9 +155,11 @@ impl Wake for Signal {
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.is_set.swap(true, Ordering::SeqCst) {
+        let was_set = self.is_set.swap(true, Ordering::SeqCst);
+        if was_set {
             return;
         }
+
         let sleeps_on = self.sleeps_on.lock().unwrap_or_else(PoisonError::into_inner).take();
         match sleeps_on {
             Some(shared) => shared.poller.interrupt_reader(),
@@ -168,8 +176,11 @@ struct Parker {
 
 impl Parker {
     fn new() -> Box<Parker> {
-        let (thread, (is_set, sleeps_on)) = (std::thread::current(), Default::default());
-        let signal = Arc::new(Signal { thread, is_set, sleeps_on });
+        let signal = Arc::new(Signal {
+            thread: std::thread::current(),
+            is_set: AtomicBool::new(false),
+            sleeps_on: Mutex::new(None),
+        });
         Box::new(Parker { waker: Waker::from(Arc::clone(&signal)), signal, spin: Spin::default() })
     }
 
@@ -188,18 +199,26 @@ impl Parker {
     /// if another thread reads them.
     fn read(&mut self, shared: &Arc<Shared>, deadline: Moment) {
         let Some(mut takeover) = shared.poller.take_over() else { return };
-        let (reader, begun) = (&mut *takeover.reader, Moment::now());
-        let (mut now, spin_until) = (begun, self.spin.until(begun));
+        let reader = &mut *takeover.reader;
+        let begun = Moment::now();
+        let spin_until = self.spin.until(begun);
+
+        let mut now = begun;
         while !self.signal.is_set() && now < deadline {
             shared.flush();
+
             let has_events = if now < spin_until {
                 reader.wait(Some(Duration::ZERO))
             } else {
+                // The signal is checked again after `sleep_on`, because an earlier wake-up does not
+                // interrupt the wait.
                 self.signal.sleep_on(Some(shared));
-                let has_events = !self.signal.is_set() && reader.wait(time_until(deadline));
+                let has_events =
+                    if self.signal.is_set() { false } else { reader.wait(time_until(deadline)) };
                 self.signal.sleep_on(None);
                 has_events
             };
+
             if has_events {
                 shared.read_for_caller(reader);
             } else if now < spin_until {
@@ -208,6 +227,7 @@ impl Parker {
             }
             now = Moment::now();
         }
+
         self.spin.on_wait(now.since(begun));
     }
 }

@@ -103,11 +103,14 @@ pub(in crate::runtime) enum Step {
 type Counter = fn(&mut Progress) -> &mut usize;
 
 /// A guard that decrements a thread count in `Progress` when its thread ends.
-struct Counted(Arc<Shared>, Counter);
+struct Counted {
+    shared: Arc<Shared>,
+    counter: Counter,
+}
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.advance(|progress| *self.1(progress) -= 1);
+        self.shared.advance(|progress| *(self.counter)(progress) -= 1);
     }
 }
 
@@ -118,20 +121,17 @@ impl Shared {
         poller: Poller,
         inner: Inner,
     ) -> Arc<Shared> {
-        let (slots, submissions) = (Arc::clone(&inner.slots), Arc::clone(&inner.submissions));
-        let (inner, (blocked, progress, progressed)) = (Mutex::new(inner), Default::default());
-        let layout = AtomicU64::new(1 << 32);
         Arc::new(Shared {
             config,
             whoami,
-            slots,
-            submissions,
+            slots: Arc::clone(&inner.slots),
+            submissions: Arc::clone(&inner.submissions),
             poller,
-            blocked,
-            layout,
-            inner,
-            progress,
-            progressed,
+            blocked: AtomicUsize::new(0),
+            layout: AtomicU64::new(1 << 32),
+            inner: Mutex::new(inner),
+            progress: Mutex::default(),
+            progressed: Condvar::new(),
         })
     }
 
@@ -139,7 +139,8 @@ impl Shared {
     /// received.
     pub fn layout(&self) -> Layout {
         let packed = self.layout.load(Ordering::Acquire);
-        let (base, split) = ((packed >> 32) as u32, packed as u32);
+        let base = (packed >> 32) as u32;
+        let split = packed as u32;
         Layout::new(base, split).unwrap_or(Layout::even(base))
     }
 
@@ -174,16 +175,19 @@ impl Shared {
         if todo.wakes_io_thread {
             self.poller.wake_sleeper();
         }
+
         if let Some(mut write) = todo.write.take() {
             write.run();
             self.with(|inner, _| inner.connections.on_written(write, &mut inner.core));
         }
+
         if todo.is_session_closed {
             self.advance(|progress| progress.is_session_closed = true);
         }
         if !todo.done.is_empty() {
             self.complete(&mut todo.done);
         }
+
         if todo.starts_resolver {
             self.start_resolver();
         }
@@ -194,13 +198,17 @@ impl Shared {
     fn complete(self: &Arc<Shared>, done: &mut Vec<Completion>) {
         let mut wakers = WAKERS.try_with(Cell::take).unwrap_or_default();
         for completion in done.drain(..) {
-            if let Some(waker) = self.slots.complete(completion, |outcome| self.undo(outcome))
+            let waker = self.slots.complete(completion, |outcome| self.undo(outcome));
+            if let Some(waker) = waker
                 && !wakers.last().is_some_and(|last| last.will_wake(&waker))
             {
                 wakers.push(waker);
             }
         }
-        wakers.drain(..).for_each(Waker::wake);
+
+        for waker in wakers.drain(..) {
+            waker.wake();
+        }
         let _exiting = WAKERS.try_with(|spare| spare.set(wakers));
     }
 
@@ -223,12 +231,14 @@ impl Shared {
     pub(super) fn flush(self: &Arc<Shared>) {
         let mut inner = self.lock();
         if inner.is_batching {
+            // `with` submits the queued calls.
             drop(inner);
             self.with(|_, _| ());
             inner = self.lock();
         }
         let waiting = inner.connections.unsent();
         drop(inner);
+
         for _ in 0..waiting {
             let next = {
                 let inner = &mut *self.lock();
@@ -253,10 +263,19 @@ impl Shared {
     /// thread and want to read the sockets itself.
     pub(super) fn read(self: &Arc<Shared>, reader: impl Deref<Target = Reader>) {
         let (mut reads, done) = SPARE.try_with(Cell::take).unwrap_or_default();
-        let (mut inner, now) = (self.lock(), Moment::now());
-        reads.extend(reader.events().iter().filter_map(|it| inner.connections.on_event(now, it)));
+        let mut inner = self.lock();
+        let now = Moment::now();
+        for event in reader.events() {
+            if let Some(read) = inner.connections.on_event(now, event) {
+                reads.push(read);
+            }
+        }
         drop(inner);
-        reads.iter_mut().for_each(Read::run);
+
+        for read in &mut reads {
+            read.run();
+        }
+
         let ((), mut todo) = self.change(|inner, now| {
             inner.on_reads(now, &mut reads, done);
             self.publish(inner.core.layout());
@@ -291,6 +310,7 @@ impl Shared {
         if inner.core.phase() == Phase::Gone {
             return Step::Exit;
         }
+
         if inner.connections.unsent() == 0 {
             inner.stop_batching();
         }
@@ -298,6 +318,7 @@ impl Shared {
         if inner.wake_at() <= now {
             inner.tick(now);
         }
+
         let mut todo = inner.take_todo(now);
         // The submission queue is still open if a timer has just closed the connection that had
         // bytes waiting.
@@ -306,6 +327,7 @@ impl Shared {
             inner.io_sleeps_until = Some(now + sleep);
             return Step::Sleep(sleep);
         }
+
         drop(inner);
         self.perform(&mut todo);
         Step::Continue
@@ -321,9 +343,11 @@ impl Shared {
     /// more may be ready.
     pub(in crate::runtime) fn read_ready(self: &Arc<Shared>) -> bool {
         let Some(mut reader) = self.poller.reader() else { return false };
-        if !reader.wait(Some(Duration::ZERO)) {
+        let has_events = reader.wait(Some(Duration::ZERO));
+        if !has_events {
             return false;
         }
+
         let has_more = reader.has_more();
         self.read(reader);
         has_more
@@ -353,12 +377,15 @@ impl Shared {
         run: impl FnOnce(&Arc<Shared>) + Send + 'static,
     ) -> Result<(), String> {
         self.advance(|progress| *counter(progress) += 1);
+
         // If the thread cannot be started, this guard is dropped with the closure, which undoes the
         // increment.
-        let counted = Counted(Arc::clone(self), counter);
+        let counted = Counted { shared: Arc::clone(self), counter };
         let thread = std::thread::Builder::new().name(String::from(name)).spawn(move || {
-            let (counted, _io) = (counted, DoingIo::begin());
-            run(&counted.0);
+            // The thread owns the guard, and drops it when it ends.
+            let counted = counted;
+            let _io = DoingIo::begin();
+            run(&counted.shared);
         });
         thread.map(drop).map_err(|e| format!("could not start a thread: {e}"))
     }

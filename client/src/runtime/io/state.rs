@@ -123,6 +123,7 @@ impl Inner {
         if config.outlasts_outages {
             core.outlast_outages();
         }
+
         let slots = Arc::<Slots>::default();
         let ready = slots.open();
         let inner = Inner {
@@ -161,12 +162,15 @@ impl Inner {
             Recipient::Caller(_) | Recipient::Task { .. } => Caller::Waits,
             Recipient::Nobody => Caller::Nobody,
         };
+
         let order = |shard| Submission { ask: request, session, shard, limit, bound, caller };
         let call = match target {
             Target::Named => self.core.submit(now, order(None)),
             Target::Shard(shard) => self.core.submit(now, order(Some(shard))),
             Target::Hash(hash) => self.core.submit_for_hash(now, order(None), hash),
         };
+
+        // Remember the call, so that `call_of` can find it by its slot.
         if let Recipient::Caller(slot) = to {
             let index = slot.index() as usize;
             if self.calls.len() <= index {
@@ -190,7 +194,8 @@ impl Inner {
 
     /// Closes the submission queue, and submits its calls.
     pub fn stop_batching(&mut self) {
-        if std::mem::take(&mut self.is_batching) {
+        if self.is_batching {
+            self.is_batching = false;
             self.submit_batch();
         }
     }
@@ -198,10 +203,13 @@ impl Inner {
     fn submit_batch(&mut self) -> Moment {
         let mut batch = std::mem::take(&mut self.batch);
         self.submissions.take(&mut batch, self.is_batching);
+
         // The clock is read second, so that no call's deadline counts from before the call was
         // made.
         let now = Moment::now();
-        batch.drain(..).for_each(|call| self.submit(now, call));
+        for call in batch.drain(..) {
+            self.submit(now, call);
+        }
         self.batch = batch;
         now
     }
@@ -309,15 +317,19 @@ impl Inner {
     pub fn on_reads(&mut self, now: Moment, reads: &mut Vec<Read>, spare: Vec<Completion>) {
         debug_assert!(self.todo.done.is_empty() && spare.is_empty());
         self.todo.done = spare;
+
         for mut read in reads.drain(..) {
-            let (link, mut is_greeting) = (read.link, read.is_greeting);
+            let link = read.link;
+            let mut is_greeting = read.is_greeting;
             let framed = read.inbox.frames(|header, body| {
-                if std::mem::take(&mut is_greeting) {
+                if is_greeting {
+                    is_greeting = false;
                     self.connections.on_greeted(now, link, header, body.bytes(), &mut self.core);
                 } else {
                     self.on_frame(now, link, header, body);
                 }
             });
+
             match framed {
                 Ok(()) => {}
                 Err(_) if is_greeting => self.connections.fail(link, WRONG_PORT.into()),
@@ -346,6 +358,7 @@ impl Inner {
         self.stop_batching();
         self.each_task(now, |task, cx| task.on_shutdown(cx));
         self.wake_until(Moment::MAX);
+
         if let Some(ready) = self.ready.take() {
             let closed = Error::Closed { subject: String::from("connect") };
             self.todo.done.push(Completion::new(ready, Err(closed)));
@@ -359,26 +372,29 @@ impl Inner {
             let (_, release) = self.deferred.swap_remove(at);
             self.submit(now, release);
         }
+
         self.drain(now);
         self.todo.write = self.connections.collect(&mut self.core);
         self.todo.starts_resolver = self.connections.take_wants_resolver();
+
+        // Wake the I/O thread if it has work before its sleep ends.
         if let Some(until) = self.io_sleeps_until {
             let has_work = self.connections.unsent() > 0 || self.core.phase() == Phase::Gone;
             if has_work || self.wake_at() < until {
-                (self.io_sleeps_until, self.todo.wakes_io_thread) = (None, true);
+                self.io_sleeps_until = None;
+                self.todo.wakes_io_thread = true;
             }
         }
+
         // More calls are likely to follow one that waits for a write, and a batch of replies.
         let is_busy =
             self.connections.unsent() > 0 || self.todo.done.len() > DIRECT_WRITES_MAX as usize;
-        if is_busy
-            && !self.is_batching
-            && self.io_sleeps_until.is_none()
-            && self.core.phase() != Phase::Gone
-        {
+        let is_io_awake = self.io_sleeps_until.is_none();
+        if is_busy && !self.is_batching && is_io_awake && self.core.phase() != Phase::Gone {
             self.is_batching = true;
             self.submissions.open();
         }
+
         std::mem::take(&mut self.todo)
     }
 
@@ -397,10 +413,12 @@ impl Inner {
             while let Some(event) = self.core.next_event() {
                 self.on_event(now, event);
             }
+
             if let Some((link, why)) = self.connections.next_failed() {
                 self.core.on_closed(now, link, why);
                 continue;
             }
+
             // Complete one call per iteration, because its outcome may start another call and so
             // cause further events.
             let Some(finished) = self.core.next_finished() else { return };
@@ -416,15 +434,15 @@ impl Inner {
             Event::Close { link } => self.connections.close(link),
             Event::Ready => {
                 let answer = Answer::without_grant(OwnedReply::Ready);
-                self.todo
-                    .done
-                    .extend(self.ready.take().map(|slot| Completion::new(slot, Ok(answer))));
+                if let Some(slot) = self.ready.take() {
+                    self.todo.done.push(Completion::new(slot, Ok(answer)));
+                }
             }
             Event::Unreached { tried } => {
                 let error = Error::unreached(&tried);
-                self.todo
-                    .done
-                    .extend(self.ready.take().map(|slot| Completion::new(slot, Err(error))));
+                if let Some(slot) = self.ready.take() {
+                    self.todo.done.push(Completion::new(slot, Err(error)));
+                }
             }
             Event::Subscribed { subscription, node, address } => {
                 self.notify(subscription, FeedEvent::Subscribed { node, address });
@@ -475,18 +493,23 @@ impl Inner {
                 });
             }
         };
+
         let outcome = match finished.outcome {
             CoreOutcome::Done { reply, standing, granted_at } => {
-                let grant = standing.filter(|_| op.facts().grants).map(|standing| {
-                    let undo = finished.ask.undo(&reply).map(|undo| (undo.op, standing));
-                    let session_lease = self.shared_lease(&standing);
-                    Box::new(Grant { session_lease, granted_at, received_at: now, undo })
-                });
+                let grant = match standing {
+                    Some(standing) if op.facts().grants => {
+                        let undo = finished.ask.undo(&reply).map(|undo| (undo.op, standing));
+                        let session_lease = self.shared_lease(&standing);
+                        Some(Box::new(Grant { session_lease, granted_at, received_at: now, undo }))
+                    }
+                    _ => None,
+                };
                 Ok(Answer { reply: OwnedReply::of(reply, keep), grant })
             }
             CoreOutcome::Refused { code, by, said } => Err(Error::refused(op, code, &by, &said)),
             CoreOutcome::Failed(failure) => Err(Error::failed(op, failure)),
         };
+
         self.todo.done.push(Completion::new(slot, outcome).returning(finished.ask.op.body));
     }
 
@@ -500,11 +523,8 @@ impl Inner {
             // or it is used only for waiting and holds no locks or messages.
             return SharedLease::new(SessionState::new(standing.session), Moment::MAX);
         }
-        let shared_lease = self.leases.entry(standing.shard);
-        let session_state = &self.session_state;
-        Arc::clone(
-            shared_lease
-                .or_insert_with(|| SharedLease::new(Arc::clone(session_state), standing.until)),
-        )
+
+        let create = || SharedLease::new(Arc::clone(&self.session_state), standing.until);
+        Arc::clone(self.leases.entry(standing.shard).or_insert_with(create))
     }
 }

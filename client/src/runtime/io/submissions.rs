@@ -44,8 +44,13 @@ pub(crate) struct NewCall {
 impl NewCall {
     /// Creates a release, which is retried until it is answered or the session `bound` ends.
     pub fn release(request: CallRequest, session: SessionKey, bound: SessionId) -> NewCall {
-        let (target, limit) = (Target::Named, Duration::MAX);
-        NewCall { request, session, target, limit, bound: Some(bound) }
+        NewCall {
+            request,
+            session,
+            target: Target::Named,
+            limit: Duration::MAX,
+            bound: Some(bound),
+        }
     }
 }
 

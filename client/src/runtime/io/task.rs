@@ -55,9 +55,15 @@ impl<'a> Context<'a> {
     /// Makes a call whose outcome goes to [`Task::on_outcome`] with `token`.
     pub fn submit(&mut self, token: u64, op: Op, limit: Duration) {
         let ask = CallRequest::own(op, Recipient::Task { task: self.task, token });
-        let (session, caller) = (self.session, Caller::Waits);
-        self.core
-            .submit(self.now, Submission { ask, session, shard: None, limit, bound: None, caller });
+        let order = Submission {
+            ask,
+            session: self.session,
+            shard: None,
+            limit,
+            bound: None,
+            caller: Caller::Waits,
+        };
+        self.core.submit(self.now, order);
     }
 
     /// Queues `outcome` for the caller that waits on `slot`. The outcome is delivered after the
@@ -86,10 +92,13 @@ impl Tasks {
     /// Returns the index of the task of type `T`, and creates the task if there is none.
     pub fn index_of<T: Task + Default>(&mut self) -> u32 {
         let found = self.all.iter().position(|task| (&**task as &dyn Any).is::<T>());
-        let index = found.unwrap_or_else(|| {
-            self.all.push(Box::new(T::default()));
-            self.all.len() - 1
-        });
+        let index = match found {
+            Some(index) => index,
+            None => {
+                self.all.push(Box::new(T::default()));
+                self.all.len() - 1
+            }
+        };
         u32::try_from(index).expect("there is one task per type")
     }
 

@@ -67,9 +67,11 @@ fn start_further(shared: &Arc<Shared>, mut reader: Reader) -> Result<Running, St
     let interrupt = reader.interrupter().map_err(|e| format!("could not create a poller: {e}"))?;
     let stop = Arc::new(Stop { is_set: AtomicBool::new(false), interrupt });
     let running = Running(Arc::clone(&stop));
+
     shared.spawn_io(move |shared| {
         while !stop.is_set.load(Ordering::Acquire) {
-            if reader.wait(None) {
+            let has_events = reader.wait(None);
+            if has_events {
                 shared.read(&reader);
                 shared.flush();
             }

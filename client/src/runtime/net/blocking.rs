@@ -89,6 +89,9 @@ impl Channel {
         self.request += 1;
         let mut bytes = Vec::new();
         wire::frame(&mut bytes, &Header { shard, ..Header::new(kind, self.request) }, body);
+
+        // Skip the frames that answer other requests. An error with request id 0 concerns the
+        // connection itself.
         let (mut header, mut body) = self.exchange(bytes, within)?;
         while header.request != self.request {
             if header.request == 0 && header.kind == Refusal::KIND {
@@ -117,16 +120,19 @@ impl Channel {
             let frame = channel.exchange(first(credentials.as_deref()), within)?;
             Ok((channel, frame))
         };
-        let (mut refused, mut errors) = (None, Vec::new());
+
+        let mut refused = None;
+        let mut errors = Vec::new();
         for target in look_up(address).map_err(failed)? {
             match attempt(target) {
-                Ok((channel, frame)) if frame.0.kind != Refusal::KIND => {
-                    return Ok((channel, frame));
+                Ok((channel, (header, body))) if header.kind != Refusal::KIND => {
+                    return Ok((channel, (header, body)));
                 }
                 Ok(refusal) => refused = Some(refusal),
                 Err(error) => errors.push(error.to_string()),
             }
         }
+
         errors.dedup();
         refused.ok_or_else(|| {
             if errors.is_empty() { failed(NO_ADDRESS) } else { failed(errors.join("; ")) }
@@ -150,14 +156,19 @@ impl Channel {
     }
 
     fn read_frame(&mut self, within: Duration) -> Result<Frame, ConnectionError> {
-        let (mut read, is_first) = (io::Result::Ok(()), self.request == 0);
+        let is_first = self.request == 0;
         let malformed = |error| if is_first { failed(WRONG_PORT) } else { failed(error) };
+
+        let mut read = io::Result::Ok(());
         loop {
             if let Some(frame) = wire::split(&self.input, FRAME_BYTES_MAX).map_err(malformed)? {
-                let (header, body, used) = (frame.header, frame.body.to_vec(), frame.used);
+                let header = frame.header;
+                let body = frame.body.to_vec();
+                let used = frame.used;
                 self.input.drain(..used);
                 return Ok((header, body));
             }
+
             // Check the last read's error only now, because a failed read may still have delivered
             // a complete frame.
             match read {
@@ -178,6 +189,7 @@ impl Channel {
             self.input.extend_from_slice(&piece[..count]);
             return if count == 0 { Err(io::Error::other(CLOSED)) } else { Ok(()) };
         };
+
         let read = decryptor.read(&self.socket);
         self.input.append(&mut decryptor.plaintext);
         if decryptor.wants_write {

@@ -126,18 +126,24 @@ impl Write {
             encryptor.seal(bytes);
         }
         *is_begun = true;
+
         while *sent < bytes.len() {
             match (&*self.socket).write(&bytes[*sent..]) {
                 Ok(written) => *sent += written,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return self.error = Some(error),
+                Err(error) => {
+                    self.error = Some(error);
+                    return;
+                }
             }
         }
+
         if bytes.capacity() > OUTBOX_KEPT_BYTES.max(16 * bytes.len()) {
             *bytes = Vec::new();
         }
         bytes.clear();
-        (*sent, *is_begun) = (0, false);
+        *sent = 0;
+        *is_begun = false;
     }
 }
 
@@ -219,7 +225,8 @@ impl Connections {
     fn enter(&mut self, link: LinkId, stage: Stage, deadline: Moment) {
         self.wake_at = self.wake_at.min(deadline);
         let connection = self.get(link).expect("the caller found it");
-        (connection.stage, connection.deadline) = (stage, deadline);
+        connection.stage = stage;
+        connection.deadline = deadline;
     }
 
     /// Starts a connection to "host:port", on which `hello` is sent first. With TLS, the hello
@@ -232,7 +239,9 @@ impl Connections {
         let credentials = credentials.as_deref().unwrap_or_default();
         let hello = handshake::frame_of(&Hello { credentials, ..*hello });
         let (encryptor, decryptor) = session.map(tunnel::split).unzip();
-        let (index, literal) = (link.0.index(), address.parse());
+
+        let index = link.0.index();
+        let literal = address.parse();
         if self.table.len() <= index {
             self.table.resize_with(index + 1, || None);
         }
@@ -250,6 +259,8 @@ impl Connections {
             is_blocked: false,
             is_listed: false,
         });
+
+        // An IP address needs no lookup.
         if let Ok(target) = literal {
             return self.connect(now, link, vec![target], handshake::NO_ADDRESS.into());
         }
@@ -262,8 +273,9 @@ impl Connections {
     /// Closes a connection if it is still open.
     pub fn close(&mut self, link: LinkId) {
         self.end_attempt(link, false);
-        let place = self.table.get_mut(link.0.index());
-        let closed = place.and_then(|place| place.take_if(|it| it.link == link));
+
+        let Some(place) = self.table.get_mut(link.0.index()) else { return };
+        let closed = place.take_if(|it| it.link == link);
         if let Some(socket) = closed.and_then(|it| it.socket) {
             // Shut the socket down explicitly, because another thread or a forked child may keep it
             // open. Ignore the error if it is already shut down.
@@ -301,6 +313,7 @@ impl Connections {
         if now < self.wake_at {
             return;
         }
+
         let mut is_lookup_stuck = false;
         for link in self.links_that(|it| it.deadline <= now) {
             match self.get(link).expect("it was just found").stage {
@@ -315,9 +328,11 @@ impl Connections {
         }
         // Start another lookup thread if all are busy and a host name is still queued. A DNS lookup
         // cannot be interrupted, so one slow name would otherwise delay all queued names.
-        if is_lookup_stuck && self.resolvers == self.lookups.len() && self.queued_name().is_some() {
+        let are_all_busy = self.resolvers == self.lookups.len();
+        if is_lookup_stuck && are_all_busy && self.queued_name().is_some() {
             self.add_resolver();
         }
+
         let deadlines = self.table.iter().flatten().map(|it| it.deadline);
         self.wake_at = deadlines.fold(Moment::MAX, Moment::min);
     }
@@ -359,13 +374,18 @@ impl Connections {
         found: Result<Vec<SocketAddr>, String>,
     ) {
         self.lookups.retain(|it| **it != *address);
-        let waits =
-            |it: &Connection| matches!(it.stage, Stage::LookingUp) && *it.address == *address;
+
+        let waits = |connection: &Connection| {
+            matches!(connection.stage, Stage::LookingUp) && *connection.address == *address
+        };
         for link in self.links_that(waits) {
             match &found {
                 Ok(targets) => {
+                    // Addresses that failed recently are tried last, and `connect` starts at the
+                    // end.
                     let mut targets = targets.clone();
-                    targets.sort_by_key(|it| self.unwelcomed.iter().position(|bad| bad == it));
+                    targets
+                        .sort_by_key(|target| self.unwelcomed.iter().position(|bad| bad == target));
                     targets.reverse();
                     self.connect(now, link, targets, handshake::NO_ADDRESS.into());
                 }
@@ -389,12 +409,14 @@ impl Connections {
             match self.start_socket(link, target) {
                 Ok(socket) => {
                     let connection = self.get(link).expect("the caller found it");
-                    (connection.socket, connection.target) = (Some(Arc::new(socket)), Some(target));
+                    connection.socket = Some(Arc::new(socket));
+                    connection.target = Some(target);
                     return self.enter(link, Stage::Connecting(targets), now + CONNECT_MAX);
                 }
                 Err(error) => why = error.to_string(),
             }
         }
+
         self.fail(link, why);
     }
 
@@ -414,9 +436,13 @@ impl Connections {
     }
 
     fn end_attempt(&mut self, link: LinkId, is_welcomed: bool) {
-        let Some(target) = self.get(link).and_then(|it| it.target.take()) else { return };
+        let Some(connection) = self.get(link) else { return };
+        let Some(target) = connection.target.take() else { return };
+
         self.unwelcomed.retain(|it| *it != target);
-        self.unwelcomed.extend((!is_welcomed).then_some(target));
+        if !is_welcomed {
+            self.unwelcomed.push_back(target);
+        }
         if self.unwelcomed.len() > UNWELCOMED_MAX {
             self.unwelcomed.pop_front();
         }
@@ -434,9 +460,11 @@ impl Connections {
         if self.get(link).is_none() {
             return;
         }
+
         match handshake::welcome(header, body) {
             Ok(welcome) => {
-                self.end_attempt(link, core.map().is_none_or(|it| it.cluster == welcome.cluster));
+                let is_our_cluster = core.map().is_none_or(|map| map.cluster == welcome.cluster);
+                self.end_attempt(link, is_our_cluster);
                 self.enter(link, Stage::Open, Moment::MAX);
                 core.on_connected(now, link, &welcome);
             }
@@ -450,24 +478,31 @@ impl Connections {
     /// and no other thread is reading it.
     pub fn on_event(&mut self, now: Moment, event: &Event) -> Option<Read> {
         let connection = self.table.get_mut(event.token().0)?.as_mut()?;
-        let (link, socket) = (connection.link, Arc::clone(connection.socket.as_ref()?));
+        let link = connection.link;
+        let socket = Arc::clone(connection.socket.as_ref()?);
+
         if let Stage::Connecting(_) = connection.stage {
             if let Ok(Some(error)) | Err(error) = socket.take_error() {
                 self.try_next(now, link, error.to_string());
                 return None;
             }
+            // A socket without a peer is still connecting.
             socket.peer_addr().ok()?;
+
             let limit =
                 if connection.decryptor.is_some() { TLS_HANDSHAKE_MAX } else { CONNECT_MAX };
             self.enter(link, Stage::Greeting, now + limit);
             self.list(link);
-        } else if event.is_writable() && std::mem::take(&mut connection.is_blocked) {
+        } else if event.is_writable() && connection.is_blocked {
+            connection.is_blocked = false;
             self.list(link);
         }
+
         let is_closing = event.is_read_closed() || event.is_error();
         let connection = self.get(link).filter(|_| event.is_readable() || is_closing)?;
         let is_greeting = matches!(connection.stage, Stage::Greeting);
-        let (inbox, decryptor) = (connection.inbox.take()?, connection.decryptor.take());
+        let inbox = connection.inbox.take()?;
+        let decryptor = connection.decryptor.take();
         Some(Read { link, inbox, is_greeting, decryptor, socket, is_closing, result: Ok(false) })
     }
 
@@ -484,6 +519,7 @@ impl Connections {
                 self.list(read.link);
             }
         }
+
         match read.result {
             Ok(false) => {}
             Ok(true) => self.repeat_event(read.link, &read.socket),
@@ -492,8 +528,10 @@ impl Connections {
     }
 
     fn repeat_event(&mut self, link: LinkId, socket: &TcpStream) {
-        let (fd, token) = (socket.as_raw_fd(), Token(link.0.index()));
-        if let Err(error) = self.registry(link).reregister(&mut SourceFd(&fd), token, BOTH) {
+        let fd = socket.as_raw_fd();
+        let token = Token(link.0.index());
+        let registered = self.registry(link).reregister(&mut SourceFd(&fd), token, BOTH);
+        if let Err(error) = registered {
             self.fail(link, error.to_string());
         }
     }
@@ -509,10 +547,10 @@ impl Connections {
     pub fn collect<A: ShardRequest>(&mut self, core: &mut Core<A>) -> Option<Write> {
         let mut direct = None;
         while let Some(link) = core.next_to_send() {
-            if self.allows_direct_writes
+            let is_direct = self.allows_direct_writes
                 && direct.is_none()
-                && core.replies_due(link) <= DIRECT_WRITES_MAX
-            {
+                && core.replies_due(link) <= DIRECT_WRITES_MAX;
+            if is_direct {
                 direct = self.take_write(link, core);
             } else {
                 self.list(link);
@@ -522,7 +560,9 @@ impl Connections {
     }
 
     fn list(&mut self, link: LinkId) {
-        if self.get(link).is_some_and(|it| !std::mem::replace(&mut it.is_listed, true)) {
+        let Some(connection) = self.get(link) else { return };
+        if !connection.is_listed {
+            connection.is_listed = true;
             self.unsent.push_back(link);
         }
     }
@@ -553,8 +593,16 @@ impl Connections {
         if outbox.bytes.is_empty() {
             std::mem::swap(&mut outbox.bytes, core.bytes_of(link)?);
         }
-        let has_tls_output = !outbox.is_begun && std::mem::take(&mut connection.has_tls_output);
-        let outbox = connection.outbox.take_if(|it| has_tls_output || !it.bytes.is_empty())?;
+
+        // The rest of an unfinished write is already encrypted, so it cannot carry new TLS output.
+        let has_tls_output = !outbox.is_begun && connection.has_tls_output;
+        if has_tls_output {
+            connection.has_tls_output = false;
+        } else if outbox.bytes.is_empty() {
+            return None;
+        }
+
+        let outbox = connection.outbox.take()?;
         let socket = connection.socket.clone().expect("only a connected socket has output");
         Some(Write { link, socket, outbox, error: None })
     }
@@ -564,6 +612,7 @@ impl Connections {
         let Write { link, socket, outbox, error } = write;
         let Some(connection) = self.get(link) else { return };
         connection.outbox = Some(outbox);
+
         match error {
             None if connection.has_tls_output => self.list(link),
             None if core.bytes_of(link).is_some_and(|more| !more.is_empty()) => self.list(link),

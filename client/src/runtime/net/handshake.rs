@@ -46,6 +46,7 @@ pub(super) fn welcome(header: &Header, body: &[u8]) -> Result<Welcome, Connectio
     if header.kind != Welcome::KIND {
         return Err(failed(format!("expected a welcome, got message kind {:#x}", header.kind.0)));
     }
+
     let welcome = Welcome::decode(body).map_err(failed)?;
     let version = welcome.version;
     if !(wire::header::VERSION..=wire::header::PROTOCOL_MAX).contains(&version) {

@@ -86,12 +86,14 @@ impl Inbox {
     }
 
     fn make_room(&mut self, count: usize) {
-        let (size, needed) = (self.buffer.len(), self.filled + count);
+        let size = self.buffer.len();
+        let needed = self.filled + count;
         if size < needed || size < READ_BYTES / PARTS_MAX {
             let wanted = (size * 2).clamp(READ_BYTES, FRAME_BYTES_MAX + HEADER_BYTES).max(needed);
             let mut larger = BytesMut::zeroed(wanted);
             larger[..self.filled].copy_from_slice(&self.buffer[..self.filled]);
-            (self.buffer, self.whole) = (larger, wanted);
+            self.buffer = larger;
+            self.whole = wanted;
         }
     }
 
@@ -121,7 +123,12 @@ impl Inbox {
         let is_large = |size: usize| size * PARTS_MAX >= self.whole;
         let mut sizes = self.frames.iter().map(|(_, size)| *size);
         let used = sizes.clone().sum();
-        let shared = sizes.any(is_large).then(|| self.buffer.split_to(used).freeze());
+
+        // If any frame is large, the frames are split off the buffer, so that callers can keep
+        // parts of it without a copy.
+        let has_large = sizes.any(is_large);
+        let shared = if has_large { Some(self.buffer.split_to(used).freeze()) } else { None };
+
         let mut rest = shared.as_deref().unwrap_or_else(|| &self.buffer[..used]);
         let mut values = Values::new(rest);
         for (header, size) in &self.frames {
@@ -133,6 +140,8 @@ impl Inbox {
             on_frame(header, body);
             rest = &rest[*size..];
         }
+
+        // Move an incomplete frame to the front. After `split_to`, it is already there.
         if shared.is_none() && used > 0 {
             self.buffer.copy_within(used..self.filled, 0);
         }

@@ -87,8 +87,10 @@ impl Drop for WatchOff<'_> {
 impl Poller {
     /// Returns the poller, the I/O thread's part of it, and the registry for sockets.
     pub fn new() -> io::Result<(Poller, Sleeper, Registry)> {
-        let ((poller, registry), outer) = (Poller::for_driver()?, Poll::new()?);
+        let (poller, registry) = Poller::for_driver()?;
+        let outer = Poll::new()?;
         outer.registry().register(&mut SourceFd(&poller.sockets), NO_SOCKET, Interest::READABLE)?;
+
         let runner = Runner::Thread {
             interrupt: Waker::new(&registry, NO_SOCKET)?,
             watch: outer.registry().try_clone()?,
@@ -101,7 +103,8 @@ impl Poller {
     /// Returns a poller for a client without an I/O thread, and the registry for sockets.
     pub fn for_driver() -> io::Result<(Poller, Registry)> {
         let (reader, registry) = Reader::new()?;
-        let (sockets, reader) = (reader.poll.as_raw_fd(), Mutex::new(reader));
+        let sockets = reader.poll.as_raw_fd();
+        let reader = Mutex::new(reader);
         let runner = Runner::Driver(Mutex::new(task::Waker::noop().clone()));
         Ok((Poller { reader, sockets, runner }, registry))
     }
@@ -133,6 +136,7 @@ impl Poller {
     pub fn take_over(&self) -> Option<Takeover<'_>> {
         let Runner::Thread { watch, .. } = &self.runner else { return None };
         let reader = self.reader()?;
+
         let watch = WatchOff { watch, sockets: self.sockets };
         // Stop the I/O thread from watching the sockets. mio has no empty interest, so use
         // `WRITABLE`, which never fires for an epoll instance.

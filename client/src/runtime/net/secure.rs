@@ -83,7 +83,10 @@ impl Dialer {
     /// unreadable or do not match each other.
     pub fn refresh(&mut self) -> Result<(), String> {
         let Some(files) = &self.files else { return Ok(()) };
-        files.paths().into_iter().flatten().try_for_each(|path| check_no_pipe(path))?;
+        for path in files.paths().into_iter().flatten() {
+            check_no_pipe(path)?;
+        }
+
         let contents = files.read()?;
         if contents != self.contents {
             self.connector =
@@ -100,10 +103,8 @@ fn connector(fingerprints: &[[u8; 32]], contents: &Contents) -> Result<Connector
         Some(pem) => Trust::CaPem(pem.clone().into_bytes()),
         None => Trust::Fingerprints(fingerprints.iter().copied().map(Fingerprint).collect()),
     };
-    Connector::new(
-        trust,
-        cert.clone().map(String::into_bytes).zip(key.clone().map(String::into_bytes)),
-    )
+    let identity = cert.clone().map(String::into_bytes).zip(key.clone().map(String::into_bytes));
+    Connector::new(trust, identity)
 }
 
 impl Session {

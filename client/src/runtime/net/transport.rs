@@ -77,7 +77,8 @@ impl Transport {
     /// Returns a transport for TLS that presents `credentials`, such as a token, in each hello.
     #[cfg(feature = "tls")]
     pub fn tls(connector: tls::Connector, credentials: impl Into<Vec<u8>>) -> Transport {
-        let (dialer, token) = (Dialer::fixed(connector), Token::fixed(credentials.into()));
+        let dialer = Dialer::fixed(connector);
+        let token = Token::fixed(credentials.into());
         Transport::secure(Access { dialer, token }, None)
     }
 
@@ -90,7 +91,8 @@ impl Transport {
     /// itself. Returns `None` for plain text.
     #[cfg(feature = "tls")]
     pub fn tls_parts(&self) -> Option<(tls::Connector, Vec<u8>)> {
-        self.refreshed().map(|it| (it.access.dialer.connector(), it.access.token.last.clone()))
+        let secure = self.refreshed()?;
+        Some((secure.access.dialer.connector(), secure.access.token.last.clone()))
     }
 
     /// Reads the connection string's files now. Returns the reason why one is unusable, or `None`
@@ -117,6 +119,7 @@ impl Transport {
     /// The client still uses the file's old content, which may be why the connection failed.
     pub(crate) fn explain(&self, error: ConnectionError) -> ConnectionError {
         let Some(why) = self.lock().and_then(|it| it.file_error.clone()) else { return error };
+
         let note = format!("(the client still uses a file's earlier content: {why})");
         match error {
             ConnectionError::World(text) => ConnectionError::io(&format!("{text} {note}")),
@@ -142,12 +145,17 @@ impl Transport {
 impl Secure {
     /// Reloads each usable file, and returns the error of the first unusable one.
     fn refresh(&mut self) -> Result<(), String> {
-        let reloaded = self.reload.as_mut().map_or(Ok(None), |reload| reload());
+        let reloaded = match &mut self.reload {
+            Some(reload) => reload(),
+            None => Ok(None),
+        };
         if let Ok(Some(access)) = reloaded {
             self.access = access;
             return Ok(());
         }
-        let (token, dialer) = (self.access.token.refresh(), self.access.dialer.refresh());
+
+        let token = self.access.token.refresh();
+        let dialer = self.access.dialer.refresh();
         reloaded.and(token).and(dialer)
     }
 }

@@ -65,14 +65,17 @@ impl Decryptor {
                 Err(error) => return Err(error),
             }
         };
+
         let mut session = lock(&self.session);
         let Err(why) = session.open(&self.ciphertext[..count], &mut self.plaintext) else {
             self.wants_write = session.wants_write();
             return Ok(count == self.ciphertext.len());
         };
+
         let mut alert = Vec::new();
         session.seal(&mut alert);
         drop(session);
+
         // Send the TLS alert, so that the node can log the cause. Ignore a write error, because the
         // connection fails anyway.
         let _sent = socket.write(&alert);

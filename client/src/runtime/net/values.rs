@@ -31,8 +31,10 @@ impl<'a> Values<'a> {
         if part.is_empty() {
             return Bytes::new();
         }
+
         let start = part.as_ptr().addr() - self.source.as_ptr().addr();
-        if start < self.block_start || start + part.len() > self.block_start + self.block.len() {
+        let block_end = self.block_start + self.block.len();
+        if start < self.block_start || start + part.len() > block_end {
             let rest = &self.source[start..];
             if part.len() > BLOCK_BYTES / 4 || rest.len() - part.len() <= TRAILER_BYTES_MAX {
                 return Bytes::copy_from_slice(part);
@@ -40,6 +42,7 @@ impl<'a> Values<'a> {
             self.block = Bytes::copy_from_slice(&rest[..rest.len().min(BLOCK_BYTES)]);
             self.block_start = start;
         }
+
         let at = start - self.block_start;
         self.block.slice(at..at + part.len())
     }
