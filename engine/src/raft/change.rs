@@ -141,18 +141,23 @@ impl Raft {
     pub fn change(&mut self, change: MemberChange) -> Result<Index, ChangeError> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeError::NotLeader) };
         self.check_internal_room().map_err(|_| ChangeError::Busy)?;
+
+        // These two rules keep the majorities of all configurations in use overlapping.
         if !self.has_committed_in_term(leader) {
             return Err(ChangeError::Unopened);
         }
         if let Some(index) = self.change_in_flight() {
             return Err(ChangeError::InFlight { index });
         }
-        let (next, was_sole_voter) = (self.changed(change)?, self.is_sole_voter());
+
+        let next = self.changed(change)?;
         if self.heard(&next) < next.majority() {
             return Err(ChangeError::Silent);
         }
         assert!(next.voters().count() > 0, "a configuration has a voter");
         assert!(next.members().len() <= MEMBERS_MAX, "a group is small");
+
+        let was_sole_voter = self.is_sole_voter();
         let index = self.append_members(&next);
         assert_eq!(
             self.log.configuration_index(),
@@ -160,6 +165,7 @@ impl Raft {
             "a configuration takes effect when appended"
         );
         self.follow_members();
+
         if let Role::Leader(leader) = &mut self.role
             && was_sole_voter
         {
@@ -190,76 +196,79 @@ impl Raft {
     /// [`Refused`] if the entry cannot be proposed now. The caller should retry.
     pub fn propose_stickiness(&mut self) -> Result<Index, Refused> {
         self.check_internal_room()?;
+
         let next = self.configuration().clone().with_stickiness(self.election_timeout_min);
         let index = self.append_members(&next);
+
         if let Role::Leader(leader) = &mut self.role {
-            (leader.agreed, leader.leased) = (index, None);
+            leader.agreed = index;
+            leader.leased = None;
         }
         Ok(index)
     }
 
     fn changed(&self, change: MemberChange) -> Result<Configuration, ChangeError> {
-        let now = self.configuration();
         let (MemberChange::AddLearner { node, incarnation }
         | MemberChange::Promote { node, incarnation }
         | MemberChange::Remove { node, incarnation }) = change;
-        let there = now.member(node).filter(|m| m.incarnation == incarnation);
-        match (change, there) {
+        let current = self.configuration();
+        let listed = current.member(node).filter(|m| m.incarnation == incarnation);
+
+        match (change, listed) {
             (MemberChange::AddLearner { .. }, _) => {
-                if now.member(node).is_some() {
+                if current.member(node).is_some() {
                     return Err(ChangeError::Known { node });
                 }
-                if now.members().len() >= MEMBERS_MAX {
+                if current.members().len() >= MEMBERS_MAX {
                     return Err(ChangeError::TooMany);
                 }
-                Ok(now.with(Member { node, incarnation, suffrage: Suffrage::Learner }))
+                Ok(current.with(Member { node, incarnation, suffrage: Suffrage::Learner }))
             }
             (_, None) => Err(ChangeError::Unknown { node }),
             (MemberChange::Promote { .. }, Some(member)) => {
                 if member.suffrage == Suffrage::Voter {
                     return Err(ChangeError::Known { node });
                 }
-                if now.voters().count() >= VOTERS_MAX {
+                if current.voters().count() >= VOTERS_MAX {
                     return Err(ChangeError::TooMany);
                 }
                 self.check_caught_up(node)?;
-                Ok(now.with(Member { suffrage: Suffrage::Voter, ..*member }))
+                Ok(current.with(Member { suffrage: Suffrage::Voter, ..*member }))
             }
             (MemberChange::Remove { .. }, Some(_)) => {
-                let next = now.without(node);
-                let left = next.voters().count();
-                if left == 0 { Err(ChangeError::LastVoter { node }) } else { Ok(next) }
+                let next = current.without(node);
+                let voters_left = next.voters().count();
+                if voters_left == 0 { Err(ChangeError::LastVoter { node }) } else { Ok(next) }
             }
         }
     }
 
     /// The number of voters in `configuration` that have replied recently, including this replica.
     pub(super) fn heard(&self, configuration: &Configuration) -> usize {
-        let (now, timeout) = (self.now, self.election_timeout_max);
-        let heard = |member: &&Member| {
-            let of_it =
-                |f: &&Progress| f.node == member.node && f.incarnation == member.incarnation;
-            let follower = self.progress().iter().find(of_it);
-            let heard = |f: &Progress| f.is_heard(now, timeout) && !f.is_absent();
-            member.node == self.node || follower.is_some_and(heard)
+        let is_reachable =
+            |f: &Progress| f.is_heard(self.now, self.election_timeout_max) && !f.is_absent();
+        let is_heard = |member: &&Member| {
+            let follower = self.progress().iter().find(|f| f.is_of(member));
+            member.node == self.node || follower.is_some_and(is_reachable)
         };
-        configuration.voters().filter(heard).count()
+
+        configuration.voters().filter(is_heard).count()
     }
 
     /// A learner has caught up if it is in the `Replicate` state, lacks at most `learner_lag`
     /// entries, and has replied within two heartbeat intervals.
     fn check_caught_up(&self, node: NodeId) -> Result<(), ChangeError> {
-        let (last, timeout) = (self.log.last_index(), self.heartbeat * 2);
         let follower = self.progress().iter().find(|f| f.node == node);
         let follower = follower.expect("every other member is followed");
-        let close = follower.matched.0 + self.limits.learner_lag >= last.0;
-        if close
+
+        let last = self.log.last_index();
+        let has_caught_up = follower.matched.0 + self.limits.learner_lag >= last.0
             && follower.state == ProgressState::Replicate
-            && follower.is_heard(self.now, timeout)
-        {
-            return Ok(());
+            && follower.is_heard(self.now, self.heartbeat * 2);
+        if !has_caught_up {
+            return Err(ChangeError::Behind { node, matched: follower.matched, last });
         }
-        Err(ChangeError::Behind { node, matched: follower.matched, last })
+        Ok(())
     }
 
     pub(super) fn append_members(&mut self, configuration: &Configuration) -> Index {
@@ -273,18 +282,15 @@ impl Raft {
     fn follow_members(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let next = self.log.last_index();
-        let (before, stamp) = (core::mem::take(&mut leader.followers), leader.stamp);
+        let stamp = leader.stamp;
+        let before = core::mem::take(&mut leader.followers);
+
+        let progress_of = |member: &Member| match before.iter().find(|f| f.is_of(member)) {
+            Some(known) => Progress { suffrage: member.suffrage, ..*known },
+            None => Progress::joining(member, next, stamp),
+        };
         let others = self.log.configuration().members().iter().filter(|m| m.node != self.node);
-        leader.followers = others
-            .map(|member| {
-                let same =
-                    |f: &&Progress| f.node == member.node && f.incarnation == member.incarnation;
-                match before.iter().find(same) {
-                    Some(known) => Progress { suffrage: member.suffrage, ..*known },
-                    None => Progress::joining(member, next, stamp),
-                }
-            })
-            .collect();
+        leader.followers = others.map(progress_of).collect();
     }
 
     /// Handles a "no such replica" reply from `node`. `sent_at` is the timestamp that the reply
@@ -311,7 +317,9 @@ impl Raft {
         out: &mut Output,
     ) {
         self.advance(now);
-        let (incarnation, term) = (Incarnation(m.incarnation), Term(m.term));
+
+        let incarnation = Incarnation(m.incarnation);
+        let term = Term(m.term);
         if term > self.term && self.is_outside(from, incarnation) {
             self.adopt_term(term, out);
         } else {

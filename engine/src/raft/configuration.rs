@@ -116,11 +116,13 @@ impl Configuration {
         let count = u32::try_from(self.all.len()).expect("a group has few members");
         let follows = if self.stickiness > Duration::ZERO { STICKINESS_FOLLOWS } else { 0 };
         out.put_u32(count | follows);
+
         for member in &self.all {
             out.put_u32(member.node.0);
             out.put_u32(if member.suffrage == Suffrage::Voter { 1 } else { 2 });
             out.put(&member.incarnation.0);
         }
+
         if follows > 0 {
             out.put_u64(u64::try_from(self.stickiness.as_nanos()).unwrap_or(u64::MAX));
         }
@@ -132,9 +134,11 @@ impl Configuration {
         let mut bytes = Reader::new(bytes);
         let prefix = bytes.u32().ok()?;
         let count = usize::try_from(prefix & !STICKINESS_FOLLOWS).ok()?;
+
         let members = bytes.take(count.checked_mul(MEMBER_BYTES)?).ok()?;
         let members = members.chunks_exact(MEMBER_BYTES).map(read_member);
         let mut read = Configuration::unchecked(members.collect::<Option<_>>()?);
+
         if prefix & STICKINESS_FOLLOWS > 0 {
             read.stickiness = Duration::from_nanos(bytes.u64().ok()?);
         }
@@ -195,6 +199,7 @@ impl Configuration {
             count += 1;
         }
         assert!(count == self.voters, "each voter counts once");
+
         let sorted = &mut sorted[..count];
         sorted.sort_unstable_by(|a, b| b.cmp(a));
         sorted[self.majority() - 1].expect("as many values as voters were filled in")
@@ -215,13 +220,20 @@ impl Configuration {
 
 fn read_member(bytes: &[u8]) -> Option<Member> {
     let mut bytes = Reader::new(bytes);
-    let (node, suffrage) = (NodeId(bytes.u32().ok()?), bytes.u32().ok()?);
-    let suffrage = match suffrage {
+    let node = NodeId(bytes.u32().ok()?);
+    let suffrage = match bytes.u32().ok()? {
         1 => Suffrage::Voter,
         2 => Suffrage::Learner,
         _ => return None,
     };
     Some(Member { node, suffrage, incarnation: Incarnation(bytes.array().ok()?) })
+}
+
+/// A configuration, and the log index from which it is in effect.
+#[derive(Clone, Debug)]
+pub(super) struct Indexed {
+    pub index: Index,
+    pub configuration: Configuration,
 }
 
 /// The membership configurations in a Raft log, each with its log index.
@@ -231,45 +243,46 @@ fn read_member(bytes: &[u8]) -> Option<Member> {
 pub(super) struct Configurations {
     /// The configuration in effect just before the first entry in memory. The index is that of the
     /// entry that set it, or of a snapshot that includes that entry.
-    base: (Index, Configuration),
+    base: Indexed,
     /// The configurations set by log entries that are still in memory, each with its entry's index.
-    later: Vec<(Index, Configuration)>,
+    later: Vec<Indexed>,
 }
 
 impl Configurations {
     /// Starts with an unknown configuration.
     pub fn new() -> Configurations {
-        Configurations { base: (Index::ZERO, Configuration::UNKNOWN), later: Vec::new() }
+        let base = Indexed { index: Index::ZERO, configuration: Configuration::UNKNOWN };
+        Configurations { base, later: Vec::new() }
     }
 
     /// The configuration in effect at `index`.
-    pub fn at(&self, index: Index) -> &(Index, Configuration) {
-        self.later.iter().rev().find(|(at, _)| *at <= index).unwrap_or(&self.base)
+    pub fn at(&self, index: Index) -> &Indexed {
+        self.later.iter().rev().find(|it| it.index <= index).unwrap_or(&self.base)
     }
 
-    pub fn newest(&self) -> &(Index, Configuration) {
+    pub fn newest(&self) -> &Indexed {
         self.later.last().unwrap_or(&self.base)
     }
 
     pub fn before_newest(&self) -> &Configuration {
         let before = self.later.len().checked_sub(2).map(|at| &self.later[at]);
-        &before.unwrap_or(&self.base).1
+        &before.unwrap_or(&self.base).configuration
     }
 
     pub fn push(&mut self, index: Index, configuration: Configuration) {
-        assert!(index > self.newest().0, "configurations follow each other");
-        self.later.push((index, configuration));
+        assert!(index > self.newest().index, "configurations follow each other");
+        self.later.push(Indexed { index, configuration });
     }
 
     /// Removes the configurations at or after `from`.
     pub fn truncate(&mut self, from: Index) {
-        self.later.retain(|(at, _)| *at < from);
+        self.later.retain(|it| it.index < from);
     }
 
     /// Makes the last configuration at or before `upto` the new `base`, and discards earlier ones.
     /// Called when the log entries up to `upto` are dropped from memory.
     pub fn drop_to(&mut self, upto: Index) {
-        let gone = self.later.partition_point(|(at, _)| *at <= upto);
+        let gone = self.later.partition_point(|it| it.index <= upto);
         if let Some(last) = self.later.drain(..gone).next_back() {
             self.base = last;
         }
@@ -278,13 +291,13 @@ impl Configurations {
     /// Replaces all configurations with the one in effect at `index`, the log's new base.
     pub fn reset(&mut self, index: Index, configuration: Configuration) {
         self.later.clear();
-        self.base = (index, configuration);
+        self.base = Indexed { index, configuration };
     }
 
     /// Sets the base configuration if it is unknown.
     pub fn init_base(&mut self, index: Index, configuration: Configuration) {
-        if self.base.1 == Configuration::UNKNOWN {
-            self.base = (index, configuration);
+        if self.base.configuration == Configuration::UNKNOWN {
+            self.base = Indexed { index, configuration };
         }
         // If the base is already known, it equals `configuration`, so there is nothing to update.
     }

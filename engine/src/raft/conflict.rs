@@ -92,10 +92,11 @@ impl Raft {
             let index = theirs.header.index;
             let term = theirs.header.term;
             let same_term = self.log.entry(index).filter(|own| own.header.term == term);
-            if self.contradicts(index, term) || same_term.is_some_and(|it| it.bytes != theirs.bytes)
-            {
+            let differs = same_term.is_some_and(|it| it.bytes != theirs.bytes);
+            if self.contradicts(index, term) || differs {
                 return true;
             }
+
             run = &run[theirs.bytes.len()..];
         }
         false
@@ -105,16 +106,20 @@ impl Raft {
         // While another leader is active, the sender is more likely a copy of a member, and the
         // group is intact.
         if self.is_sticky() && self.leader().is_some_and(|active| active != leader) {
-            return self.report_second_leader(leader, out);
+            self.report_second_leader(leader, out);
+            return;
         }
-        if self.conflict.replace(leader) != Some(leader) {
+
+        let previous = self.conflict.replace(leader);
+        if previous != Some(leader) {
             out.events.push(Event::Conflict { leader: Some(leader) });
         }
     }
 
     #[cold]
     pub(super) fn end_conflict(&mut self, out: &mut Output) {
-        if self.conflict.take().is_some() {
+        if self.conflict.is_some() {
+            self.conflict = None;
             out.events.push(Event::Conflict { leader: None });
         }
     }
@@ -122,7 +127,8 @@ impl Raft {
     /// Reports a node that claims to lead beside this replica's leader, once in each term.
     #[cold]
     pub(super) fn report_second_leader(&mut self, node: NodeId, out: &mut Output) {
-        if core::mem::replace(&mut self.second_leader_term, self.term) != self.term {
+        if self.second_leader_term != self.term {
+            self.second_leader_term = self.term;
             out.events.push(Event::SecondLeader { node, term: self.term });
         }
     }

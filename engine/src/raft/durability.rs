@@ -84,6 +84,7 @@ impl Durability {
         self.emitted = self.emitted.min(last);
         self.durable = self.durable.min(last);
         self.waiting = self.waiting.map(|w| w.min(last));
+
         // Lower the index of each pending sync, so that its completion does not mark the
         // replacement entries as durable.
         for (_, index) in &mut self.marks {
@@ -106,6 +107,7 @@ impl Durability {
     /// Reports that all records emitted so far are in WAL batches up to `position`.
     pub fn on_appended(&mut self, position: Position) {
         assert!(position > self.synced, "a synced batch takes no more records");
+
         if let Some(last) = self.waiting.take() {
             match self.marks.back_mut() {
                 Some((at, index)) if *at == position => *index = (*index).max(last),
@@ -115,6 +117,7 @@ impl Durability {
                 }
             }
         }
+
         if self.vote == VoteState::Emitted {
             self.vote = VoteState::Appended(position);
         }
@@ -122,6 +125,7 @@ impl Durability {
 
     pub fn on_synced(&mut self, position: Position) {
         self.synced = self.synced.max(position);
+
         while let Some((at, index)) = self.marks.front().copied() {
             if at > position {
                 break;
@@ -129,6 +133,7 @@ impl Durability {
             self.durable = self.durable.max(index);
             self.marks.pop_front();
         }
+
         if let VoteState::Appended(at) = self.vote
             && at <= position
         {

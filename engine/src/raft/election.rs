@@ -23,8 +23,11 @@ impl Raft {
         assert!(self.installing.is_none(), "no campaign during a snapshot install");
         assert!(self.may_campaign() || self.is_learner(), "only an electable replica campaigns");
         assert!(!self.is_leader(), "a leader does not campaign");
+
+        // The group may have been unable to serve since the election timer was last restarted.
         let silence = self.now.since(self.campaign_at) + self.campaign_delay();
         self.suspect_pause(self.now.saturating_sub(silence));
+
         self.draw_timeout();
         if self.preference == Preference::Preferred && self.never_led() {
             // The preferred leader of a new group retries after one heartbeat interval, so that it
@@ -32,6 +35,7 @@ impl Raft {
             // dropped, because at bootstrap one end of a connection comes up before the other.
             self.campaign_at = self.now + self.heartbeat;
         }
+
         self.role = Role::PreCandidate(Tally { granted: self.own_vote() });
         if self.is_sole_voter() {
             self.campaign(Asked::No, out);
@@ -49,6 +53,7 @@ impl Raft {
     fn campaign(&mut self, asked: Asked, out: &mut Output) {
         self.draw_timeout();
         self.set_vote(self.term.next(), Some(self.node), out);
+
         // Start with no votes. The candidate's own vote, like any other, counts only once it is
         // durable.
         self.role = Role::Candidate(Candidate { tally: Tally::default() });
@@ -66,6 +71,7 @@ impl Raft {
             pre,
             transfer: u8::from(asked == Asked::ByLeader),
         };
+
         for to in self.configuration().voters().filter(|m| m.node != self.node) {
             out.send(to.node, hold, Body::Vote(vote));
         }
@@ -86,34 +92,30 @@ impl Raft {
         let known = self.configuration().member(from);
         let other_incarnation =
             known.is_some_and(|member| member.incarnation != Incarnation(m.incarnation));
-        let term = Term(m.term);
+
         // Send a refusal instead of ignoring the request, because the refusal carries the current
         // term. A candidate that is one term behind would otherwise never learn it, and would
         // repeat the same pre-vote for ever.
-        if term < self.term || other_incarnation && term == self.term && self.vote.is_some() {
+        let term = Term(m.term);
+        let has_voted_in_term = term == self.term && self.vote.is_some();
+        if term < self.term || (other_incarnation && has_voted_in_term) {
             self.refuse_vote(from, m.pre, out);
             return;
         }
+
         // Ignore the request if a leader was active recently, because its read lease relies on this
         // node not voting. A request caused by a leadership transfer is exempt: that leader has
         // given up its lease for the rest of its term.
         if m.transfer == 0 && self.is_sticky() {
             return;
         }
-        let up_to_date = self.is_up_to_date(m);
+
         if m.pre == 1 {
-            let free = term > self.term || self.may_vote_for(from);
-            if up_to_date && free {
-                let body = self.vote_reply(term, 1, 1);
-                out.send(from, Hold::Now, Body::VoteReply(body));
-            } else {
-                self.refuse_vote(from, 1, out);
-            }
-            if !up_to_date && self.must_campaign_as_learner(m) {
-                self.start_pre_vote(out);
-            }
+            self.on_pre_vote(from, m, out);
             return;
         }
+
+        let up_to_date = self.is_up_to_date(m);
         if term > self.term {
             let vote = up_to_date.then_some(from);
             self.become_follower(term, None);
@@ -124,14 +126,34 @@ impl Raft {
         } else if self.vote.is_none() {
             self.set_vote(term, Some(from), out);
         }
+
         if !self.has_vote(from) {
             self.refuse_vote(from, 0, out);
             return;
         }
+
         // Restart the election timer, to give the candidate time to win.
         self.campaign_at = self.now + self.timeout;
         let body = self.vote_reply(term, 0, 1);
         out.send(from, Hold::AfterSync, Body::VoteReply(body));
+    }
+
+    /// Answers whether the candidate would get this replica's vote. The term and the vote stay as
+    /// they are.
+    fn on_pre_vote(&mut self, from: NodeId, m: &peer::Vote, out: &mut Output) {
+        let term = Term(m.term);
+        let up_to_date = self.is_up_to_date(m);
+        let is_vote_free = term > self.term || self.may_vote_for(from);
+        if up_to_date && is_vote_free {
+            let body = self.vote_reply(term, 1, 1);
+            out.send(from, Hold::Now, Body::VoteReply(body));
+        } else {
+            self.refuse_vote(from, 1, out);
+        }
+
+        if !up_to_date && self.must_campaign_as_learner(m) {
+            self.start_pre_vote(out);
+        }
     }
 
     /// True if the candidate's log is at least as new as this replica's, which is required for a
@@ -224,13 +246,16 @@ impl Raft {
         // incarnation.
         let incarnation = Incarnation(m.incarnation);
         let Some(slot) = self.configuration().slot_of(from, incarnation) else { return };
-        let (term, majority) = (Term(m.term), self.configuration().majority());
+
+        let term = Term(m.term);
         if m.granted == 0 {
             if term > self.term {
                 self.adopt_term(term, out);
             }
             return;
         }
+
+        let majority = self.configuration().majority();
         match &mut self.role {
             Role::PreCandidate(tally) if m.pre == 1 && term == self.term.next() => {
                 tally.granted.insert(slot);
@@ -262,6 +287,7 @@ impl Raft {
         let Role::Candidate(candidate) = &self.role else { return };
         let votes = candidate.tally.granted.count();
         assert!(votes <= self.configuration().voters().count(), "only voters are counted");
+
         // Even with a majority of other votes, wait until the candidate's own term and vote are
         // durable. Otherwise it could lead, forget the term in a crash, and be elected in the same
         // term again.
@@ -296,20 +322,23 @@ impl Raft {
             }
             self.draw_timeout();
         }
+
         self.role = Role::Follower(Follower::new(leader, self.commit));
     }
 
     pub(super) fn set_vote(&mut self, term: Term, vote: Option<NodeId>, out: &mut Output) {
         assert!(term >= self.term, "terms never fall");
         assert!(term > self.term || self.vote.is_none(), "one vote a term");
-        (self.term, self.vote) = (term, vote);
+
+        self.term = term;
+        self.vote = vote;
         self.durability.on_vote_emitted();
         out.persist.push(Persist::Vote { term, vote });
     }
 
     fn draw_timeout(&mut self) {
-        let (min, max) = (self.election_timeout_min, self.election_timeout_max);
-        self.timeout = draw_timeout(&mut self.random, min, max);
+        self.timeout =
+            draw_timeout(&mut self.random, self.election_timeout_min, self.election_timeout_max);
         self.campaign_at = self.now + self.timeout;
     }
 
@@ -333,9 +362,9 @@ impl Raft {
     /// A learner never campaigns because of its election timeout: see
     /// [`Raft::must_campaign_as_learner`].
     pub(super) fn may_campaign(&self) -> bool {
-        let open = self.log.configuration_index() > self.commit;
-        let (node, incarnation) = (self.node, self.incarnation);
-        let was_voter = open && self.log.configuration_before().is_voter(node, incarnation);
+        let is_changing = self.log.configuration_index() > self.commit;
+        let was_voter =
+            is_changing && self.log.configuration_before().is_voter(self.node, self.incarnation);
         (self.is_voter() || was_voter) && !self.is_barred
     }
 }

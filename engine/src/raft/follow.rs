@@ -17,14 +17,22 @@ impl Raft {
         if !self.validate(m) {
             return;
         }
+
+        // Only an append that does not simply continue this log can contradict its entries.
         let prev = Index(m.prev_index);
         let continues = prev == self.log.last_index() && Term(m.prev_term) == self.log.last_term();
-        if (!continues || self.conflict.is_some()) && self.ignores_append(from, m, out) {
+        if !continues || self.conflict.is_some() {
+            let is_ignored = self.ignores_append(from, m, out);
+            if is_ignored {
+                return;
+            }
+        }
+
+        let is_following = self.follow_leader(from, Term(m.term), m.sent_at, out);
+        if !is_following {
             return;
         }
-        if !self.follow_leader(from, Term(m.term), m.sent_at, out) {
-            return;
-        }
+
         if self.installing.is_some() {
             // A snapshot is about to replace the log, so treat the message as a heartbeat.
             self.follower().due.acknowledge = true;
@@ -34,15 +42,18 @@ impl Raft {
             self.follower().due.reject = Some(hint);
             return;
         }
+
         let appended = self.take_entries(m.entries, out);
         let agreed = Index(m.prev_index + u64::from(m.count));
         let follower = self.follower();
         follower.agreed = follower.agreed.max(agreed);
+
         // Heartbeats and duplicates are acknowledged immediately, and new entries once they are
         // durable.
         follower.due.acknowledge |= !appended;
-        let agreed = follower.agreed;
+
         // Commit only entries known to match the leader's log. Later ones may still be truncated.
+        let agreed = follower.agreed;
         self.commit = self.commit.max(Index(m.commit).min(agreed));
         assert!(self.commit <= self.log.last_index(), "committed entries are in the log");
     }
@@ -51,21 +62,28 @@ impl Raft {
     /// and must not raise the feature level above what this build supports.
     fn validate(&self, m: &peer::Append<'_>) -> bool {
         let Some(last) = m.prev_index.checked_add(u64::from(m.count)) else { return false };
-        let (mut bytes, mut index, mut term) = (m.entries, m.prev_index, Term(m.prev_term));
+
+        let mut bytes = m.entries;
+        let mut index = m.prev_index;
+        let mut term = Term(m.prev_term);
         while !bytes.is_empty() {
             let Ok(e) = entry::read(bytes) else { return false };
             index += 1;
+
             let in_order = e.header.index == Index(index) && e.header.term >= term;
-            let names = e.header.kind == kind::MEMBERS;
-            let readable = !names || Configuration::decode(e.payload).is_some();
-            let raises = e.header.kind == kind::LEVEL;
-            let known = !raises || Level::decode(e.payload).is_some_and(|it| it <= self.level_max);
-            if e.header.group != self.group || !in_order || index > last || !readable || !known {
+            let is_supported = match e.header.kind {
+                kind::MEMBERS => Configuration::decode(e.payload).is_some(),
+                kind::LEVEL => Level::decode(e.payload).is_some_and(|it| it <= self.level_max),
+                _ => true,
+            };
+            if e.header.group != self.group || !in_order || index > last || !is_supported {
                 return false;
             }
+
             term = e.header.term;
             bytes = &bytes[e.bytes.len()..];
         }
+
         index == last && term <= Term(m.term)
     }
 
@@ -84,6 +102,7 @@ impl Raft {
             self.become_follower(term, Some(from));
             self.set_vote(term, None, out);
         }
+
         match &mut self.role {
             Role::PreCandidate(_) | Role::Candidate(_) => self.become_follower(term, Some(from)),
             Role::Follower(f) if f.leader.is_none_or(|l| l == from) => f.leader = Some(from),
@@ -92,6 +111,7 @@ impl Raft {
                 return false;
             }
         }
+
         self.renew_stickiness();
         self.review_pause();
         let follower = self.follower();
@@ -113,6 +133,7 @@ impl Raft {
         if self.matches_at(prev, prev_term) {
             return None;
         }
+
         let probe = self.log.last_with_term_at_most(prev, prev_term);
         let probe = probe.unwrap_or(self.commit).max(self.commit);
         assert!(probe <= prev, "a refusal does not go forward");
@@ -132,9 +153,11 @@ impl Raft {
     /// The log is truncated only at a conflicting entry. For example, a delayed message with
     /// entries 5 and 6 must not remove entry 7, which a later message has already delivered.
     fn take_entries(&mut self, mut run: &[u8], out: &mut Output) -> bool {
+        // Skip the entries that the log already has.
         while !run.is_empty() {
             let e = entry::read_unchecked(run).expect("the run was verified");
-            let (index, length) = (e.header.index, e.bytes.len());
+            let index = e.header.index;
+            let length = e.bytes.len();
             if index > self.commit && self.log.term_at(index) != Some(e.header.term) {
                 if index <= self.log.last_index() {
                     self.truncate(index, out);
@@ -146,6 +169,7 @@ impl Raft {
         if run.is_empty() {
             return false;
         }
+
         self.log.extend(run);
         self.emit_entries(out);
         self.renew_stickiness();
@@ -162,6 +186,7 @@ impl Raft {
     pub(super) fn truncate(&mut self, from: Index, out: &mut Output) {
         assert!(from > self.commit, "what is committed is never cut");
         assert!(from > self.applied, "what is applied is never cut");
+
         self.log.truncate(from);
         self.durability.on_truncated(from);
         assert_eq!(self.log.last_index(), from.prev(), "the log ends before the cut");
@@ -171,6 +196,7 @@ impl Raft {
     /// Emits the new entries to the WAL, with one record for each contiguous run.
     pub(super) fn emit_entries(&mut self, out: &mut Output) {
         self.log.seal();
+
         let last = self.log.last_index();
         while self.durability.emitted() < last {
             let first = self.durability.emitted().next();
@@ -183,13 +209,12 @@ impl Raft {
 
     pub(super) fn flush_follower(&mut self, out: &mut Output) {
         let durable = self.durability.durable();
-        // Hold replies back until the current term is durable, so that they never reveal a term
-        // that this node could lose in a crash.
-        let hold = if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync };
+        let hold = self.reply_hold();
         let Role::Follower(follower) = &mut self.role else { return };
         let Some(leader) = follower.leader else { return };
         let due = core::mem::take(&mut follower.due);
-        let mut reply = peer::AppendReply {
+
+        let reply = peer::AppendReply {
             term: self.term.0,
             index: 0,
             index_term: 0,
@@ -198,16 +223,19 @@ impl Raft {
             reject: 0,
         };
         if let Some((index, term)) = due.reject {
-            (reply.index, reply.index_term, reply.reject) = (index.0, term.0, 1);
-            out.send(leader, hold, Body::AppendReply(reply));
+            let rejection =
+                peer::AppendReply { index: index.0, index_term: term.0, reject: 1, ..reply };
+            out.send(leader, hold, Body::AppendReply(rejection));
         }
+
         if due.acknowledge {
             let index = durable.min(follower.agreed);
             follower.acknowledged = follower.acknowledged.max(index);
             assert!(index <= self.log.last_index(), "acknowledged entries are in the log");
-            (reply.index, reply.index_term, reply.reject) = (index.0, 0, 0);
-            out.send(leader, hold, Body::AppendReply(reply));
+            let acknowledgement = peer::AppendReply { index: index.0, ..reply };
+            out.send(leader, hold, Body::AppendReply(acknowledgement));
         }
+
         if let Some((index, received)) = due.received {
             let reply = peer::SnapshotReply {
                 term: self.term.0,
@@ -221,7 +249,6 @@ impl Raft {
 
     /// Tells a deposed leader that there is a higher term.
     pub(super) fn send_term(&self, to: NodeId, out: &mut Output) {
-        let hold = if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync };
         let reply = peer::AppendReply {
             term: self.term.0,
             index: self.commit.0,
@@ -230,7 +257,13 @@ impl Raft {
             incarnation: self.incarnation.0,
             reject: 1,
         };
-        out.send(to, hold, Body::AppendReply(reply));
+        out.send(to, self.reply_hold(), Body::AppendReply(reply));
+    }
+
+    /// Holds replies back until the current term is durable, so that they never reveal a term that
+    /// this node could lose in a crash.
+    fn reply_hold(&self) -> Hold {
+        if self.durability.vote_is_durable() { Hold::Now } else { Hold::AfterSync }
     }
 
     pub(super) fn follower(&mut self) -> &mut Follower {

@@ -71,9 +71,11 @@ impl Raft {
         if !self.may_adopt() || self.leader().is_some() || Index(index) <= self.log.last_index() {
             return None;
         }
+
         self.reach_term(Term(term), out);
         let piece = Snapshot { term, index, index_term: term, sent_at: 0, offset, total, bytes };
         let install = self.follower().take_piece(now, &piece)?;
+
         if offset + bytes.len() as u64 == total {
             self.installing = Some((install.index, install.term));
         }
@@ -87,6 +89,7 @@ impl Raft {
         if !self.may_adopt() {
             return;
         }
+
         let before = self.log.last_index();
         while let Ok(entry) = entry::read_unchecked(run) {
             run = &run[entry.bytes.len()..];
@@ -94,6 +97,7 @@ impl Raft {
                 self.log.append(&EntryHeader { group: self.group, ..entry.header }, entry.payload);
             }
         }
+
         if self.log.last_index() > before {
             self.follow_newest_time();
             self.commit_adopted(out);
@@ -106,9 +110,17 @@ impl Raft {
         self.advance(now);
         assert!(self.may_adopt(), "a child that waits for its members follows");
         assert!(Configuration::decode(members).is_some(), "a leader encoded the members");
-        let (group, term, index) = (self.group, self.log.last_term(), self.log.last_index().next());
-        let header = EntryHeader { group, kind: kind::MEMBERS, term, index, time, principal: 0 };
+
+        let header = EntryHeader {
+            group: self.group,
+            kind: kind::MEMBERS,
+            term: self.log.last_term(),
+            index: self.log.last_index().next(),
+            time,
+            principal: 0,
+        };
         self.log.append(&header, members);
+
         self.campaign_at = now + self.campaign_delay();
         self.commit_adopted(out);
     }
@@ -126,12 +138,14 @@ impl Raft {
     pub fn renew_term(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
         assert!(self.is_leader(), "only a leader can give its lease up");
+
         let ended = self.term;
         self.become_follower(self.term, None);
         if self.may_campaign() {
             self.campaign_as_transferee(out);
         }
         assert!(!self.is_leader() || self.term > ended, "it leads again only in a later term");
+
         self.report_leader(out);
         self.check();
     }
@@ -149,9 +163,11 @@ impl Raft {
     fn commit_adopted(&mut self, out: &mut Output) {
         assert!(matches!(self.role, Role::Follower(_)), "only a follower adopts entries");
         assert!(self.commit <= self.log.last_index(), "the commit index never falls");
+
         self.reach_term(self.log.last_term(), out);
         self.emit_entries(out);
         self.commit = self.log.last_index();
+
         // Mark the entries copied from the parent as matching the leader's log, because every
         // leader of the child shard has them. The follower then acknowledges them, which tells the
         // leader that no snapshot is needed.

@@ -61,9 +61,11 @@ impl Raft {
     ) -> Result<usize, Refused> {
         self.check_room(ENTRY_HEADER_BYTES + bytes, self.limits.uncommitted)?;
         self.log.append_open(&self.next_header(kind, 0, time), &[], bytes);
-        let free =
-            self.limits.uncommitted.saturating_sub(self.log.bytes_after(self.commit) as usize);
-        Ok(self.log.open_room(bytes_max.min(self.limits.append)).min(free).max(bytes))
+
+        let uncommitted = self.log.bytes_after(self.commit) as usize;
+        let free = self.limits.uncommitted.saturating_sub(uncommitted);
+        let room = self.log.open_room(bytes_max.min(self.limits.append));
+        Ok(room.min(free).max(bytes))
     }
 
     /// True if the last entry is open, and proposals are still accepted.
@@ -144,6 +146,7 @@ impl Raft {
     pub(super) fn become_leader(&mut self) {
         assert_eq!(self.vote, Some(self.node), "a leader voted for itself");
         assert!(self.durability.vote_is_durable(), "a leader's vote is durable");
+
         let next = self.log.last_index().next();
         let others = self.configuration().members().iter().filter(|m| m.node != self.node);
         let followers = others.map(|member| Progress::new(member, next)).collect();
@@ -163,6 +166,7 @@ impl Raft {
             asked_at: None,
             making: None,
         });
+
         self.open_term();
     }
 
@@ -179,6 +183,7 @@ impl Raft {
         } else {
             self.append_noop(0, paused);
         }
+
         self.may_have_lost = false;
     }
 
@@ -187,7 +192,9 @@ impl Raft {
     }
 
     pub(super) fn tick_leader(&mut self, out: &mut Output) {
-        let (now, next_beat) = (self.now, self.next_beat());
+        let now = self.now;
+        let next_beat = self.next_beat();
+
         let Role::Leader(leader) = &self.role else { return };
         if !self.is_sole_voter() && now >= self.quorum_lost_at(leader) {
             // The quorum is lost, and a new leader may be elected. Step down so that clients look
@@ -197,18 +204,20 @@ impl Raft {
             self.report_leader(out);
             return;
         }
-        let timeout = self.election_timeout_max;
+
         let Role::Leader(leader) = &mut self.role else { return };
         if now >= leader.beat_at {
             leader.beat_at = next_beat;
             leader.beat = true;
         }
+
         if leader.transfer.is_some_and(|t| now >= t.until) {
             leader.transfer = None;
         }
+
         let total = leader.offer.map_or(0, |o| o.total);
         for follower in &mut leader.followers {
-            follower.retry_snapshot(now, timeout, total);
+            follower.retry_snapshot(now, self.election_timeout_max, total);
         }
     }
 
@@ -231,47 +240,47 @@ impl Raft {
             // so if the configuration lists another incarnation on that node, the listed replica no
             // longer exists. Treat this reply as a "no such replica" reply about the listed one.
             self.on_absent(from, Time(m.sent_at));
-            return self.dismiss(from, Incarnation(m.incarnation), out);
+            self.dismiss(from, Incarnation(m.incarnation), out);
+            return;
         }
+
         if Term(m.term) > self.term {
             self.adopt_term(Term(m.term), out);
             return;
         }
-        let (now, last) = (self.now, self.log.last_index());
         let Role::Leader(leader) = &mut self.role else { return };
-        if Term(m.term) < self.term || Index(m.index) > last {
+        let index = Index(m.index);
+        if Term(m.term) < self.term || index > self.log.last_index() {
             return;
         }
+
         let stamp = leader.stamp;
         let follower = leader.followers.iter_mut().find(|f| f.node == from);
         let follower = follower.expect("every other member is followed");
-        follower.on_echo(now, m.sent_at, stamp);
+        follower.on_echo(self.now, m.sent_at, stamp);
+
         if m.reject == 0 {
-            let first = self.log.first_index();
-            follower.on_agreed(Index(m.index), Time(m.sent_at), first);
+            follower.on_agreed(index, Time(m.sent_at), self.log.first_index());
             self.confirm();
             self.advance_commit(out);
             return;
         }
-        let stale = Time(m.sent_at) < follower.floor;
-        if !stale && !matches!(follower.state, ProgressState::Snapshot(_)) {
-            let (index, term) = (Index(m.index), Term(m.index_term));
-            follower.floor = stamp + Duration::from_nanos(1);
-            let agreed = self.log.last_with_term_at_most(index, term);
-            if index < follower.promised {
-                self.on_reverted(from, agreed.unwrap_or(index), out);
-                return self.confirm();
-            }
-            follower.promised = follower.matched;
-            match agreed {
-                Some(agreed) if agreed >= follower.matched => {
-                    follower.probe(agreed.next(), Due::NowWithEntry);
-                }
-                _ if follower.matched >= self.log.first_index().prev() => {
-                    follower.probe(follower.matched.next(), Due::Now);
-                }
-                _ => follower.state = ProgressState::Snapshot(Sending::Wanted),
-            }
+
+        // Even a rejection that changes nothing else confirms the leadership.
+        let is_stale = Time(m.sent_at) < follower.floor;
+        if is_stale || matches!(follower.state, ProgressState::Snapshot(_)) {
+            self.confirm();
+            return;
+        }
+
+        // The messages in flight will be rejected too, and must not restart the probing.
+        follower.floor = stamp + Duration::from_nanos(1);
+
+        let agreed = self.log.last_with_term_at_most(index, Term(m.index_term));
+        if index < follower.promised {
+            self.on_reverted(from, agreed.unwrap_or(index), out);
+        } else {
+            follower.on_rejected(agreed, self.log.first_index());
         }
         self.confirm();
     }
@@ -284,6 +293,7 @@ impl Raft {
         if index > self.commit && self.is_of_own_term(leader, index) {
             assert!(index <= self.log.last_index(), "the quorum's index is in the log");
             self.commit = index;
+
             if self.conflict.is_some() {
                 self.end_conflict(out);
             }
@@ -294,6 +304,7 @@ impl Raft {
     /// Returns the highest log index that is durable on a majority of voters.
     fn majority_matched(&self, leader: &Leader) -> Index {
         let others = leader.followers.iter().filter(|f| f.counts());
+
         // As with followers, only the leader's durable entries count towards the majority. A leader
         // that is not a voter, for example after removing itself, is left out.
         let own = self.is_voter().then(|| self.durability.durable());
@@ -326,23 +337,30 @@ impl Raft {
             return;
         }
         self.applied = index;
-        let held = self.log.bytes_after(self.log.first_index().prev());
+
         // Trimming causes CPU cache misses, so wait until it frees a worthwhile amount.
+        let held = self.log.bytes_after(self.log.first_index().prev());
         if held <= (self.limits.log_kept + self.limits.log_kept / LOG_SLACK_DIVISOR) as u64 {
             return;
         }
+
         let emitted = self.durability.emitted();
         let mut upto = self.log.kept_from(self.limits.log_kept).min(index).min(emitted);
+
+        // A long log keeps a tail, unless the tail has only small requests.
         let before_tail = Index(index.0.saturating_sub(TAIL_ENTRIES_MAX));
         if let Some(tail) = self.limits.log_tail.filter(|_| self.log.has_large_after(before_tail)) {
             upto = upto.min(self.log.kept_from(tail).max(before_tail));
         }
+
+        // Lagging followers and a shard split each pin the log, up to a limit of their own.
         if held <= self.limits.log_pinned as u64 {
             upto = upto.min(self.pinned_from());
         }
         if let Some(pinned) = self.pinned.filter(|_| held <= LOG_FORKED_BYTES_MAX as u64) {
             upto = upto.min(pinned);
         }
+
         self.log.drop_to(upto);
     }
 
@@ -363,20 +381,18 @@ impl Raft {
         let needs = |f: &Progress| match f.state {
             // A new leader does not know yet how far back a follower is.
             ProgressState::Probe(_) if is_kept(&f.next.prev()) => Some(f.matched),
-            ProgressState::Replicate | ProgressState::Probe(_) => Some(f.matched)
-                .filter(|it| is_kept(it) || f.is_heard(self.now, self.election_timeout_max)),
+            ProgressState::Replicate | ProgressState::Probe(_) => {
+                let counts = is_kept(&f.matched) || f.is_heard(self.now, self.election_timeout_max);
+                counts.then_some(f.matched)
+            }
             ProgressState::Snapshot(Sending::Pieces { index, .. }) if is_kept(&index) => {
                 Some(index)
             }
             ProgressState::Snapshot(_) => leader.making,
         };
-        leader
-            .followers
-            .iter()
-            .filter(|f| is_chosen(f))
-            .filter_map(needs)
-            .min()
-            .unwrap_or(self.applied)
+
+        let chosen = leader.followers.iter().filter(|f| is_chosen(f));
+        chosen.filter_map(needs).min().unwrap_or(self.applied)
     }
 
     /// The bytes of applied entries that are kept for followers that run and make progress, among
@@ -395,6 +411,7 @@ impl Raft {
     /// passed.
     pub fn transfer(&mut self, now: Time, to: NodeId, out: &mut Output) {
         self.advance(now);
+
         let until = now + self.election_timeout_max;
         let known = self.configuration().voters().any(|m| m.node == to) && to != self.node;
         if let Role::Leader(leader) = &mut self.role
@@ -402,6 +419,7 @@ impl Raft {
         {
             leader.transfer = Some(Transfer { to, until, asked: false });
         }
+
         self.report_leader(out);
     }
 
@@ -437,6 +455,7 @@ impl Raft {
     pub(super) fn hand_over(&mut self, out: &mut Output) {
         let voters = self.progress().iter().filter(|f| f.counts());
         let successor = voters.max_by_key(|f| f.matched).map(|f| f.node);
+
         self.become_follower(self.term, None);
         if let Some(to) = successor {
             let body = Body::TimeoutNow(peer::TimeoutNow { term: self.term.0 });
@@ -482,6 +501,17 @@ impl Progress {
                 self.probe(self.matched.next(), Due::Now);
             }
             _ => {}
+        }
+    }
+
+    /// Chooses what to send after a rejection. `agreed` is the last index at which the logs can
+    /// still match, and `first` is the leader's first index in memory.
+    fn on_rejected(&mut self, agreed: Option<Index>, first: Index) {
+        self.promised = self.matched;
+        match agreed {
+            Some(agreed) if agreed >= self.matched => self.probe(agreed.next(), Due::NowWithEntry),
+            _ if self.matched >= first.prev() => self.probe(self.matched.next(), Due::Now),
+            _ => self.state = ProgressState::Snapshot(Sending::Wanted),
         }
     }
 

@@ -136,19 +136,19 @@ impl Log {
 
     /// The newest configuration, committed or not.
     pub fn configuration(&self) -> &Configuration {
-        &self.configurations.newest().1
+        &self.configurations.newest().configuration
     }
 
     /// The index of the entry that set [`Log::configuration`], or of a snapshot that includes that
     /// entry.
     pub fn configuration_index(&self) -> Index {
-        self.configurations.newest().0
+        self.configurations.newest().index
     }
 
     /// Returns the configuration in effect at `index`. The entry at `index` must be in memory, or
     /// directly precede the first entry in memory.
     pub fn configuration_at(&self, index: Index) -> &Configuration {
-        &self.configurations.at(index).1
+        &self.configurations.at(index).configuration
     }
 
     /// The configuration that preceded [`Log::configuration`].
@@ -186,12 +186,16 @@ impl Log {
     /// or chunks (see [`Log::run_end`]). Every range in an [`Output`](super::Output) meets that
     /// condition.
     pub fn bytes(&self, first: Index, last: Index) -> &[u8] {
-        let (Some(a), Some(b)) = (self.place(first), self.place(last)) else {
-            panic!("entries {first} to {last} are not in memory");
+        let place_of = |index| match self.place(index) {
+            Some(place) => place,
+            None => panic!("entries {first} to {last} are not in memory"),
         };
+        let a = place_of(first);
+        let b = place_of(last);
         assert!(first <= last, "a range has an entry");
         assert!(last < self.last.index || self.open_at.is_none(), "the entries are sealed");
         assert_eq!(a.chunk, b.chunk, "a range lies in one chunk");
+
         let length = usize::try_from(self.end(last) - a.begin).expect("a range fits a chunk");
         let start = a.offset as usize;
         &self.chunk(a.chunk).bytes[start..start + length]
@@ -203,6 +207,7 @@ impl Log {
     pub fn run_end(&self, first: Index, last: Index, bytes_max: usize) -> Index {
         let start = self.place(first).expect("a range begins in memory");
         assert!(first <= last && last <= self.last.index, "a range ends in memory");
+
         let fits = |index: Index| {
             self.place(index).is_some_and(|p| p.chunk == start.chunk)
                 && self.end(index) - start.begin <= bytes_max as u64
@@ -210,9 +215,11 @@ impl Log {
         if fits(last) {
             return last;
         }
+
         // Binary search: the range that ends at `low` fits, and the range that ends at `high` does
         // not.
-        let (mut low, mut high) = (first.0, last.0);
+        let mut low = first.0;
+        let mut high = last.0;
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             if fits(Index(middle)) { low = middle } else { high = middle }
@@ -268,9 +275,11 @@ impl Log {
         if index < self.base.index || self.base.term > term {
             return None;
         }
+
         // Terms never decrease. The term at `low` is at most `term`; `high` has a higher term or is
         // past `index`.
-        let (mut low, mut high) = (self.base.index.0, index.0 + 1);
+        let mut low = self.base.index.0;
+        let mut high = index.0 + 1;
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             let at = self.term_at(Index(middle)).expect("the range is in memory");
@@ -291,13 +300,16 @@ impl Log {
         self.seal();
         assert_eq!(header.index, self.last.index.next(), "the log has no gap");
         assert!(header.term >= self.last.term, "terms never fall");
+
         let length = ENTRY_HEADER_BYTES + payload.len();
         self.make_room(length + spare);
+
         let number = self.chunk_last();
         let chunk = self.chunks.back_mut().expect("room was made");
         let offset = chunk.bytes.len();
         entry::write_unsealed(header, payload, &mut chunk.bytes);
         assert_eq!(chunk.bytes.len(), offset + length, "an entry is its header and payload");
+
         self.index_entry(number, offset, header, payload, length);
         self.open_at = Some(offset);
     }
@@ -312,7 +324,8 @@ impl Log {
     /// open.
     #[inline]
     pub(super) fn open_room(&self, bytes_max: usize) -> usize {
-        let (Some(at), Some(chunk)) = (self.open_at, self.chunks.back()) else { return 0 };
+        let Some(at) = self.open_at else { return 0 };
+        let Some(chunk) = self.chunks.back() else { return 0 };
         chunk.limit.min(at + bytes_max).saturating_sub(chunk.bytes.len())
     }
 
@@ -323,6 +336,7 @@ impl Log {
         let before = chunk.bytes.len();
         write(&mut chunk.bytes);
         assert!(chunk.bytes.len() <= chunk.limit, "the caller has checked for room");
+
         entry::set_length(&mut chunk.bytes[at..]);
         let added = chunk.bytes.len() - before;
         self.last_end += added as u64;
@@ -341,19 +355,24 @@ impl Log {
     /// last entry.
     pub(super) fn extend(&mut self, mut entries: &[u8]) {
         assert!(self.open_at.is_none(), "only a leader has an open entry");
+
+        // Each round copies as many entries as fit into the last chunk, as one slice.
         while !entries.is_empty() {
             let mut next = entry::read_unchecked(entries).expect("the entries were verified");
             self.make_room(next.bytes.len());
             let number = self.chunk_last();
             let chunk = self.chunks.back().expect("room was made");
-            let (start, room) = (chunk.bytes.len(), chunk.limit - chunk.bytes.len());
+            let start = chunk.bytes.len();
+            let room = chunk.limit - start;
+
             let mut taken = 0;
             loop {
                 assert_eq!(next.header.index, self.last.index.next(), "the log has no gap");
                 assert!(next.header.term >= self.last.term, "terms never fall");
-                let (header, length) = (next.header, next.bytes.len());
-                self.index_entry(number, start + taken, &header, next.payload, length);
-                taken += next.bytes.len();
+                let length = next.bytes.len();
+                self.index_entry(number, start + taken, &next.header, next.payload, length);
+                taken += length;
+
                 if taken == entries.len() {
                     break;
                 }
@@ -362,6 +381,7 @@ impl Log {
                     break;
                 }
             }
+
             let chunk = self.chunks.back_mut().expect("room was made");
             chunk.bytes.extend_from_slice(&entries[..taken]);
             entries = &entries[taken..];
@@ -372,10 +392,13 @@ impl Log {
     pub(super) fn truncate(&mut self, from: Index) {
         assert!(from > self.base.index, "only entries in memory are truncated");
         let Some(place) = self.place(from) else { return };
+
         self.last = self.mark(from.prev());
-        (self.last_end, self.open_at) = (place.begin, None);
+        self.last_end = place.begin;
+        self.open_at = None;
         self.configurations.truncate(from);
         self.places.truncate(self.slot(from));
+
         while self.chunk_last() != place.chunk {
             let chunk = self.chunks.pop_back().expect("the entry's chunk is there");
             self.recycle(chunk);
@@ -390,11 +413,14 @@ impl Log {
         if upto <= self.base.index {
             return;
         }
+
         let mark = self.mark(upto);
         self.base_end = self.end(upto);
         self.places.drain(..=self.slot(upto));
         self.base = mark;
         self.configurations.drop_to(upto);
+
+        // Recycle the chunks before the one with the first remaining entry.
         let live = self.places.front().map(|p| p.chunk);
         while !self.chunks.is_empty() && live != Some(self.chunk_first) {
             if live.is_none() && self.chunks.len() == 1 {
@@ -415,6 +441,7 @@ impl Log {
         while let Some(chunk) = self.chunks.pop_back() {
             self.recycle(chunk);
         }
+
         self.base = Mark { index, term, time };
         self.last = self.base;
         self.base_end = self.last_end;
@@ -446,9 +473,11 @@ impl Log {
         {
             self.last_large = header.index;
         }
+
         let offset = u32::try_from(offset).expect("a chunk is far below 4 GiB");
         self.places.push_back(Location { begin: self.last_end, chunk, offset });
         self.last_end += length as u64;
+
         let time = header.time.max(self.last.time);
         self.last = Mark { index: header.index, term: header.term, time };
     }

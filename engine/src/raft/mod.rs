@@ -290,6 +290,13 @@ fn restored_log(restored: PersistentState, initial_members: Configuration) -> Lo
     log
 }
 
+/// Returns the replica's random number generator. Replicas that get the same seed still draw
+/// different timeouts.
+fn replica_random(config: &RaftConfig) -> Random {
+    let place = (u64::from(config.group.0) << 32) | u64::from(config.node.0);
+    Random::new(config.seed ^ place.wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
 /// Returns true if a restarted node may vote immediately: its term is zero and its log is empty, so
 /// it has never followed a leader. Any other node must wait, because a leader's lease may still
 /// rely on it not voting.
@@ -362,29 +369,32 @@ impl Raft {
             "a lost heartbeat is survived"
         );
         restored.check().expect("the caller checked what it restored");
-        let (restored_term, restored_vote) = (restored.term, restored.vote);
-        let (commit, applied, snapshot) = (restored.commit, restored.applied, restored.snapshot);
-        let log = restored_log(restored, config.initial_members);
-        let configuration = log.configuration();
-        let unknown = *configuration == Configuration::UNKNOWN;
-        assert!(!unknown || snapshot == Index::ZERO, "a snapshot names the members");
-        let is_sole_voter = configuration.voters().all(|m| m.node == config.node) && !unknown;
-        let place = (u64::from(config.group.0) << 32) | u64::from(config.node.0);
-        let mut random = Random::new(config.seed ^ place.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+
+        let mut random = replica_random(&config);
         let timeout = election::draw_timeout(
             &mut random,
             config.election_timeout_min,
             config.election_timeout_max,
         );
-        let last = log.last_index();
-        let clock = Clock::new(log.last_time(), now);
-        let term = restored_term.max(log.last_term());
+
+        let restored_term = restored.term;
+        let PersistentState { vote, commit, applied, snapshot, .. } = restored;
+        let log = restored_log(restored, config.initial_members);
+        let configuration = log.configuration();
+        let unknown = *configuration == Configuration::UNKNOWN;
+        assert!(!unknown || snapshot == Index::ZERO, "a snapshot names the members");
+        let is_sole_voter = configuration.voters().all(|m| m.node == config.node) && !unknown;
+
         // If a log entry has a later term than the stored one, the stored vote does not apply to
         // that term.
-        let vote = restored_vote.filter(|_| term == restored_term);
+        let term = restored_term.max(log.last_term());
+        let vote = vote.filter(|_| term == restored_term);
+
+        let last = log.last_index();
         let stickiness = stickiness(config.election_timeout_min, configuration);
         let silence = if may_vote_at_once(term, last) { Duration::ZERO } else { stickiness };
         let campaign_delay = timeout + (stickiness - config.election_timeout_min);
+
         Raft {
             group: config.group,
             node: config.node,
@@ -396,7 +406,7 @@ impl Raft {
             reads: config.reads,
             preference: config.preference,
             random,
-            clock,
+            clock: Clock::new(log.last_time(), now),
             term,
             vote,
             log,
@@ -458,6 +468,7 @@ impl Raft {
     /// [`Raft::flush`] to send the resulting messages.
     pub fn on_tick(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
+
         match &self.role {
             Role::Leader(_) => self.tick_leader(out),
             _ if now < self.campaigns_at() => {}
@@ -474,6 +485,7 @@ impl Raft {
             _ if self.installing.is_some() => self.campaign_at = now + self.timeout,
             _ => self.start_pre_vote(out),
         }
+
         self.report_leader(out);
         self.check();
     }
@@ -491,6 +503,7 @@ impl Raft {
     pub fn on_message(&mut self, now: Time, from: NodeId, message: Message<'_>, out: &mut Output) {
         self.advance(now);
         assert!(from != self.node, "nobody sends to itself");
+
         match message {
             Message::Vote(m) => self.on_vote(from, &m, out),
             Message::VoteReply(m) => self.on_vote_reply(from, &m, out),
@@ -500,6 +513,7 @@ impl Raft {
             Message::SnapshotReply(m) => self.on_snapshot_reply(from, &m, out),
             Message::TimeoutNow(m) => self.on_timeout_now(from, &m, out),
         }
+
         self.report_leader(out);
         self.check();
     }
@@ -510,15 +524,13 @@ impl Raft {
         self.links.retain(|node| *node != peer);
         self.links.push(peer);
         self.reprobe(peer);
-        let linked = |m: &&Member| m.node == self.node || self.links.contains(&m.node);
-        if self.preference == Preference::Preferred
-            && self.never_led()
-            && self.may_campaign()
-            && self.configuration().voters().filter(linked).count()
-                >= self.configuration().majority()
-        {
+
+        // The preferred leader of a new group campaigns as soon as a majority is connected.
+        let is_preferred = self.preference == Preference::Preferred;
+        if is_preferred && self.never_led() && self.may_campaign() && self.is_majority_linked() {
             self.start_pre_vote(out);
         }
+
         self.report_leader(out);
         self.check();
     }
@@ -551,6 +563,7 @@ impl Raft {
     /// accept them. A follower emits its pending replies.
     pub fn flush(&mut self, now: Time, out: &mut Output) {
         self.advance(now);
+
         match self.role {
             Role::Leader(_) => {
                 self.expire_offer();
@@ -562,6 +575,7 @@ impl Raft {
             }
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
+
         self.report_leader(out);
         self.check();
     }
@@ -577,6 +591,7 @@ impl Raft {
     pub fn on_synced(&mut self, now: Time, position: Position, out: &mut Output) {
         self.advance(now);
         self.durability.on_synced(position);
+
         match &mut self.role {
             Role::Leader(_) => self.advance_commit(out),
             Role::Candidate(_) => self.count_own_vote(out),
@@ -586,6 +601,7 @@ impl Raft {
             }
             Role::PreCandidate(_) => {}
         }
+
         self.report_leader(out);
         self.check();
     }
@@ -733,6 +749,7 @@ impl Raft {
         assert!(self.log.last_term() <= self.term, "no entry is of a term to come");
         assert!(self.durability.durable() <= self.durability.emitted(), "durable implies emitted");
         assert!(self.durability.emitted() <= last, "emitted entries are in the log");
+
         match &self.role {
             Role::Follower(follower) => follower.check(last),
             Role::PreCandidate(_) => assert!(self.installing.is_none(), "no install in progress"),
@@ -755,6 +772,12 @@ impl Raft {
         self.configuration().majority() == 1 && self.is_voter()
     }
 
+    /// Whether this replica and its connected peers include a majority of the voters.
+    fn is_majority_linked(&self) -> bool {
+        let is_linked = |m: &&Member| m.node == self.node || self.links.contains(&m.node);
+        self.configuration().voters().filter(is_linked).count() >= self.configuration().majority()
+    }
+
     fn never_led(&self) -> bool {
         let waits = match &self.role {
             Role::Follower(f) => f.leader.is_none(),
@@ -765,10 +788,11 @@ impl Raft {
     }
 
     fn report_leader(&mut self, out: &mut Output) {
-        let known = (self.term, self.leader());
-        if known != self.reported {
-            self.reported = known;
-            out.events.push(Event::Leader { term: known.0, leader: known.1 });
+        let term = self.term;
+        let leader = self.leader();
+        if (term, leader) != self.reported {
+            self.reported = (term, leader);
+            out.events.push(Event::Leader { term, leader });
         }
     }
 }

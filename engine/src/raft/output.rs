@@ -199,6 +199,7 @@ impl AppendRange {
         let count = self.last.0 - self.prev_index.0;
         let entries =
             if count == 0 { &[][..] } else { log.bytes(self.prev_index.next(), self.last) };
+
         peer::Append {
             term: self.term.0,
             prev_index: self.prev_index.0,

@@ -37,6 +37,7 @@ impl Raft {
         if !self.is_leader() {
             return;
         }
+
         let paused = self.take_pause();
         if !paused.is_zero() && has_room && self.check_internal_room().is_ok() {
             self.append_noop(0, paused);
@@ -68,7 +69,13 @@ impl Raft {
     pub(super) fn append_noop(&mut self, lost_terms: u64, paused: Duration) {
         let nanos = u64::try_from(paused.as_nanos()).unwrap_or(u64::MAX);
         let fields = [u64_bytes(lost_terms), u64_bytes(nanos)];
-        let count = if nanos > 0 { 2 } else { usize::from(lost_terms > 0) };
+
+        // Trailing fields that are zero are left out.
+        let count = match (lost_terms, nanos) {
+            (0, 0) => 0,
+            (_, 0) => 1,
+            _ => 2,
+        };
         self.append_internal(kind::NOOP, fields[..count].as_flattened());
     }
 }

@@ -93,24 +93,28 @@ impl PersistentState {
     /// - [`RestoreError::TermFell`] if the term is lower than the previous entry's.
     /// - [`RestoreError::Members`] if the entry contains a membership that cannot be decoded.
     pub fn on_entry(&mut self, entry: Entry<'_>) -> Result<(), RestoreError> {
-        let (index, last) = (entry.header.index, self.log.last_index());
+        let index = entry.header.index;
+        let last = self.log.last_index();
         if index < self.log.first_index() {
             return Ok(());
         }
         if index > last.next() {
             return Err(RestoreError::Gap { index, last });
         }
+
         if let Some(there) = self.log.entry(index) {
             let same = there.bytes == entry.bytes;
             return if same { Ok(()) } else { Err(RestoreError::Conflict { index }) };
         }
+
         if entry.header.term < self.log.last_term() {
             return Err(RestoreError::TermFell { index });
         }
-        let names = entry.header.kind == kind::MEMBERS;
-        if names && Configuration::decode(entry.payload).is_none() {
+        let is_configuration = entry.header.kind == kind::MEMBERS;
+        if is_configuration && Configuration::decode(entry.payload).is_none() {
             return Err(RestoreError::Members { index });
         }
+
         self.log.extend(entry.bytes);
         Ok(())
     }
@@ -124,7 +128,9 @@ impl PersistentState {
         if term < self.term || changed {
             return Err(RestoreError::Vote { term });
         }
-        (self.term, self.vote) = (term, vote);
+
+        self.term = term;
+        self.vote = vote;
         Ok(())
     }
 
@@ -133,9 +139,11 @@ impl PersistentState {
         if index <= self.snapshot {
             return;
         }
+
         self.snapshot = index;
         self.applied = self.applied.max(index);
         self.commit = self.commit.max(index);
+
         if self.log.term_at(index) == Some(term) {
             self.log.drop_to(index);
         } else if index >= self.log.first_index() {
@@ -166,6 +174,7 @@ impl PersistentState {
     pub fn on_applied(&mut self, index: Index) {
         assert!(index == self.applied.next(), "entries are applied in order");
         assert!(index <= self.commit, "only what is committed is applied");
+
         self.applied = index;
         if self.log.bytes_after(Index::ZERO) > 2 * LOG_KEPT_BYTES_MAX as u64 {
             self.log.drop_to(self.log.kept_from(LOG_KEPT_BYTES_MAX).min(index));

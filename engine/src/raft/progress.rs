@@ -157,6 +157,11 @@ impl Progress {
         }
     }
 
+    /// True if this is the progress of the same incarnation of the same node as `member`.
+    pub(super) fn is_of(&self, member: &Member) -> bool {
+        self.node == member.node && self.incarnation == member.incarnation
+    }
+
     /// True for a voter, false for a learner.
     pub(super) fn counts(&self) -> bool {
         self.suffrage == Suffrage::Voter
@@ -190,6 +195,7 @@ impl Progress {
     /// `stamp_last`, the latest timestamp that the leader has issued.
     pub(super) fn on_echo(&mut self, now: Time, echo: u64, stamp_last: Time) {
         self.absences = 0;
+
         // Store the request's send time in `echoed`, and not `now`. The reply proves only that the
         // follower still followed this leader when the request was sent. It may have moved on to
         // another leader while the reply was in transit.
@@ -197,6 +203,7 @@ impl Progress {
         if echo > Time::ZERO && echo <= stamp_last {
             self.echoed = self.echoed.max(Some(echo));
         }
+
         self.heard_at = Some(now);
         self.advanced_at.get_or_insert(now);
     }

@@ -16,7 +16,7 @@
 
 use super::Raft;
 use super::progress::ProgressState;
-use super::role::Role;
+use super::role::{Follower, Leader, Role};
 use crate::ids::{GroupId, Incarnation, Index, NodeId, Term};
 use crate::limits::VOTERS_MAX;
 use crate::time::{Duration, Time};
@@ -97,16 +97,18 @@ impl QuietFollower {
     /// handle.
     pub fn on_append(&mut self, now: Time, from: NodeId, m: &Append<'_>) -> Option<AppendReply> {
         let End { term, index, index_term, .. } = self.log;
-        let same = Term(m.term) == term
+        let is_unchanged = Term(m.term) == term
             && Index(m.prev_index) == index
             && Term(m.prev_term) == index_term
             && Index(m.commit) <= index;
-        if from != self.leader || !same || m.count > 0 || !m.entries.is_empty() {
+        if from != self.leader || !is_unchanged || m.count > 0 || !m.entries.is_empty() {
             return None;
         }
+
         self.echo = self.echo.max(m.sent_at);
         self.heard_at = Some(now);
         self.campaign_at = now + self.timeout;
+
         Some(AppendReply {
             term: term.0,
             index: index.0,
@@ -138,6 +140,7 @@ impl QuietLeader {
     pub fn beat(&mut self, now: Time) -> (Append<'static>, impl Iterator<Item = NodeId>) {
         self.stamp = now.max(self.stamp + Duration::from_nanos(1));
         self.beat_at = super::lead::next_beat(now, self.heartbeat);
+
         let End { term, index, index_term, .. } = self.log;
         let heartbeat = Append {
             term: term.0,
@@ -154,27 +157,31 @@ impl QuietLeader {
     /// Counts a heartbeat reply. Returns false for any other reply, which the replica itself must
     /// handle.
     pub fn on_reply(&mut self, now: Time, from: NodeId, m: &AppendReply) -> bool {
-        let same = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
         let Some(follower) = self.followers.iter_mut().find(|it| it.node == from) else {
             return false;
         };
-        let known = follower.incarnation == Incarnation(m.incarnation);
-        if !same || !known || m.reject != 0 || Time(m.sent_at) > self.stamp {
+        let is_unchanged = Term(m.term) == self.log.term && Index(m.index) == self.log.index;
+        let is_member = follower.incarnation == Incarnation(m.incarnation);
+        if !is_unchanged || !is_member || m.reject != 0 || Time(m.sent_at) > self.stamp {
             return false;
         }
+
         follower.echoed = follower.echoed.max(m.sent_at);
         follower.heard_at = Some(now);
         if !follower.counts {
             return true;
         }
+
+        // Find the newest timestamp that a majority has echoed.
         let mut echoes = [0; VOTERS_MAX];
-        for (echo, follower) in echoes.iter_mut().zip(self.followers.iter().filter(|it| it.counts))
-        {
+        let voters = self.followers.iter().filter(|it| it.counts);
+        for (echo, follower) in echoes.iter_mut().zip(voters) {
             *echo = follower.echoed;
         }
         echoes.sort_unstable_by_key(|echo| Reverse(*echo));
         assert!(self.needed > 0, "a sole voter gets no voter's reply");
         assert!(self.needed <= self.followers.len(), "there are enough followers");
+
         self.confirmed = Time(echoes[self.needed - 1]);
         self.lost_at = self.lost_at.max(quorum_lost_at(self.confirmed, self.quorum_timeout));
         true
@@ -192,66 +199,76 @@ impl Raft {
     /// work in progress.
     pub fn quiet(&self) -> Option<Quiet> {
         let index = self.log.last_index();
-        let log =
-            End { group: self.group, term: self.term, index, index_term: self.log.last_term() };
         let at_rest = [self.commit, self.applied, self.durability.durable()] == [index; 3];
         let is_busy = self.durability.awaits_sync() || self.installing.is_some();
         if !at_rest || is_busy || self.conflict.is_some() || self.pause.is_some() {
             return None;
         }
+
+        let log =
+            End { group: self.group, term: self.term, index, index_term: self.log.last_term() };
         match &self.role {
-            Role::Follower(it) => {
-                let leader = it.leader?;
-                let is_acknowledged =
-                    it.agreed == index && it.acknowledged == index && it.due.is_nothing();
-                (is_acknowledged && it.receiving.is_none()).then_some(Quiet::Follows(
-                    QuietFollower {
-                        leader,
-                        log,
-                        incarnation: self.incarnation,
-                        echo: it.echo,
-                        heard_at: None,
-                        timeout: self.campaign_delay(),
-                        campaign_at: self.campaign_at,
-                    },
-                ))
-            }
-            Role::Leader(it) => {
-                let is_idle = self.is_voter()
-                    && it.opened <= index
-                    && !it.beat
-                    && it.transfer.is_none()
-                    && it.offer.is_none()
-                    && it.asked_at.is_none();
-                let all_caught_up = it.followers.iter().all(|follower| {
-                    follower.state == ProgressState::Replicate
-                        && follower.matched == index
-                        && follower.next == index.next()
-                });
-                let followers = it.followers.iter().map(|follower| Echo {
-                    node: follower.node,
-                    incarnation: follower.incarnation,
-                    counts: follower.counts(),
-                    echoed: follower.echoed.map_or(0, |at| at.0),
-                    heard_at: None,
-                });
-                let needed = self.configuration().majority() - 1;
-                (is_idle && all_caught_up).then(|| {
-                    Quiet::Leads(QuietLeader {
-                        log,
-                        stamp: it.stamp,
-                        beat_at: it.beat_at,
-                        heartbeat: self.heartbeat,
-                        followers: followers.collect(),
-                        needed,
-                        confirmed: Time::ZERO,
-                        quorum_timeout: self.election_timeout_max,
-                        lost_at: if needed == 0 { Time::MAX } else { self.quorum_lost_at(it) },
-                    })
-                })
-            }
+            Role::Follower(follower) => self.quiet_follower(follower, log).map(Quiet::Follows),
+            Role::Leader(leader) => self.quiet_leader(leader, log).map(Quiet::Leads),
             Role::PreCandidate(_) | Role::Candidate(_) => None,
         }
+    }
+
+    fn quiet_follower(&self, follower: &Follower, log: End) -> Option<QuietFollower> {
+        let leader = follower.leader?;
+        let is_acknowledged = follower.agreed == log.index
+            && follower.acknowledged == log.index
+            && follower.due.is_nothing();
+        if !is_acknowledged || follower.receiving.is_some() {
+            return None;
+        }
+
+        Some(QuietFollower {
+            leader,
+            log,
+            incarnation: self.incarnation,
+            echo: follower.echo,
+            heard_at: None,
+            timeout: self.campaign_delay(),
+            campaign_at: self.campaign_at,
+        })
+    }
+
+    fn quiet_leader(&self, leader: &Leader, log: End) -> Option<QuietLeader> {
+        let is_idle = self.is_voter()
+            && leader.opened <= log.index
+            && !leader.beat
+            && leader.transfer.is_none()
+            && leader.offer.is_none()
+            && leader.asked_at.is_none();
+        let all_caught_up = leader.followers.iter().all(|follower| {
+            follower.state == ProgressState::Replicate
+                && follower.matched == log.index
+                && follower.next == log.index.next()
+        });
+        if !is_idle || !all_caught_up {
+            return None;
+        }
+
+        let followers = leader.followers.iter().map(|follower| Echo {
+            node: follower.node,
+            incarnation: follower.incarnation,
+            counts: follower.counts(),
+            echoed: follower.echoed.map_or(0, |at| at.0),
+            heard_at: None,
+        });
+        let needed = self.configuration().majority() - 1;
+        Some(QuietLeader {
+            log,
+            stamp: leader.stamp,
+            beat_at: leader.beat_at,
+            heartbeat: self.heartbeat,
+            followers: followers.collect(),
+            needed,
+            confirmed: Time::ZERO,
+            quorum_timeout: self.election_timeout_max,
+            lost_at: if needed == 0 { Time::MAX } else { self.quorum_lost_at(leader) },
+        })
     }
 
     /// Like [`Raft::lease_until`], but for a leader that is suspended because its group is idle.
@@ -264,16 +281,18 @@ impl Raft {
     /// suspension.
     pub fn wake(&mut self, quiet: Quiet) {
         match (quiet, &mut self.role) {
-            (Quiet::Follows(quiet), Role::Follower(it)) => {
-                it.echo = quiet.echo;
+            (Quiet::Follows(quiet), Role::Follower(follower)) => {
+                follower.echo = quiet.echo;
                 if let Some(at) = quiet.heard_at {
                     self.sticky_until = at + self.stickiness();
                     self.campaign_at = at + self.campaign_delay();
                 }
             }
-            (Quiet::Leads(quiet), Role::Leader(it)) => {
-                (it.stamp, it.beat_at) = (quiet.stamp, quiet.beat_at);
-                for (follower, echo) in it.followers.iter_mut().zip(&quiet.followers) {
+            (Quiet::Leads(quiet), Role::Leader(leader)) => {
+                leader.stamp = quiet.stamp;
+                leader.beat_at = quiet.beat_at;
+
+                for (follower, echo) in leader.followers.iter_mut().zip(&quiet.followers) {
                     assert_eq!(follower.node, echo.node, "the members did not change meanwhile");
                     if let Some(at) = echo.heard_at {
                         follower.on_echo(at, echo.echoed, quiet.stamp);

@@ -124,9 +124,11 @@ impl Raft {
         if valid || self.reads_without_quorum() {
             return Read::Ready;
         }
+
         let is_sole_voter = self.is_sole_voter();
         let Role::Leader(leader) = &mut self.role else { return Read::NotLeader };
         leader.beat |= !is_sole_voter;
+
         // A sole voter needs no confirmation. Other leaders need replies to a message sent after
         // the read arrived.
         Read::After(if is_sole_voter { now } else { leader.next_stamp(now) })
@@ -158,12 +160,17 @@ impl Raft {
             // voter is added.
             return;
         }
+
+        // A leader that is a voter confirms every timestamp itself.
         let own = self.is_voter().then_some(Some(Time::MAX));
         let Role::Leader(leader) = &mut self.role else { return };
+
         let voters = leader.followers.iter().filter(|f| f.counts());
         let echoes = voters.map(|f| f.echoed).chain(own);
         let confirmed = self.log.configuration().majority_reaches(echoes);
         leader.confirmed = leader.confirmed.max(confirmed);
+
+        // Only a follower that has the stickiness entry counts towards the lease.
         let voters = leader.followers.iter().filter(|f| f.counts());
         let agreed = leader.agreed;
         let echoes = voters.map(|f| f.echoed.filter(|_| f.matched >= agreed)).chain(own);

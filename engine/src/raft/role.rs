@@ -158,6 +158,7 @@ impl Leader {
         assert!(self.opened <= last, "a term begins with an entry");
         assert!(self.agreed <= last, "the stickiness entry is in the log");
         assert!(self.confirmed <= Some(self.stamp), "no echo is newer than what was sent");
+
         for follower in &self.followers {
             assert!(follower.matched < follower.next, "what is matched is not sent again");
             assert!(follower.matched <= last, "a match index is within the log");

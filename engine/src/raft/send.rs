@@ -26,7 +26,9 @@ struct Round<'a> {
 impl Raft {
     pub(super) fn flush_leader(&mut self, out: &mut Output) {
         self.emit_entries(out);
-        let (now, timeout) = (self.now, self.election_timeout_max);
+
+        let now = self.now;
+        let timeout = self.election_timeout_max;
         let Role::Leader(leader) = &mut self.role else { return };
         let round = Round {
             log: &self.log,
@@ -37,25 +39,34 @@ impl Raft {
             offer: leader.offer,
             limits: self.limits,
         };
+
         let mut wanted = None;
         for follower in &mut leader.followers {
             round.send(follower, out);
+
             // A snapshot costs CPU and memory, so none is created for an unresponsive follower.
             if matches!(follower.state, ProgressState::Snapshot(_))
                 && follower.is_heard(now, timeout)
             {
                 let offered = round.offer.is_some_and(|o| round.continues(o.index));
-                wanted = wanted.or((!offered).then_some(follower.node));
-                if round.pieces(follower, now, out) == Begun::Now {
+                if !offered {
+                    wanted = wanted.or(Some(follower.node));
+                }
+
+                let begun = round.pieces(follower, now, out);
+                if begun == Begun::Now {
                     out.events.push(Event::SnapshotSent { to: follower.node });
                 }
             }
         }
+
+        // A request for a snapshot is repeated only after a timeout.
         let asked = leader.asked_at.is_some_and(|at| now.since(at) < timeout);
         if wanted.is_some() && !asked {
             leader.asked_at = Some(now);
             out.snapshot_wanted = wanted;
         }
+
         self.send_timeout_now(out);
     }
 
@@ -65,9 +76,11 @@ impl Raft {
         let last = self.log.last_index();
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(transfer) = &mut leader.transfer else { return };
+
         let ready = leader.followers.iter().any(|f| f.node == transfer.to && f.matched == last);
         if ready && !transfer.asked {
             transfer.asked = true;
+
             // Give up the read lease for the rest of the term: `TimeoutNow` may elect the target at
             // any later time.
             leader.lease_given_up = true;
@@ -92,6 +105,7 @@ impl Round<'_> {
             self.heartbeat(follower, out);
             return;
         }
+
         match follower.state {
             ProgressState::Probe(Due::NowWithEntry) if follower.next > self.log.first_index() => {
                 follower.state = ProgressState::Probe(Due::Later);
@@ -128,6 +142,7 @@ impl Round<'_> {
             if flying >= self.limits.in_flight as u64 {
                 return;
             }
+
             let end = self.log.run_end(follower.next, last, self.limits.append);
             self.append(follower, end, out);
             follower.next = end.next();
@@ -176,16 +191,19 @@ impl Round<'_> {
     /// Sends the next pieces of the snapshot, up to the limit on bytes in flight.
     fn pieces(&self, follower: &mut Progress, now: Time, out: &mut Output) -> Begun {
         let Some(offer) = self.offer else { return Begun::Before };
+
         let mut begun = Begun::Before;
         if follower.state == ProgressState::Snapshot(Sending::Wanted) {
             if !self.continues(offer.index) {
                 return begun;
             }
+
             begun = Begun::Now;
             let begin = Sending::Pieces { index: offer.index, received: 0, sent: 0, moved_at: now };
             follower.state = ProgressState::Snapshot(begin);
             follower.floor = self.stamp;
         }
+
         let ProgressState::Snapshot(Sending::Pieces { received, sent, .. }) = &mut follower.state
         else {
             return begun;
@@ -204,6 +222,7 @@ impl Round<'_> {
                 total: offer.total,
             };
             out.send(follower.node, Hold::Now, Body::Snapshot(piece));
+
             *sent += length;
             assert!(*sent <= offer.total, "a snapshot's last piece ends it");
         }

@@ -29,13 +29,16 @@ impl Raft {
         self.advance(now);
         assert!(index <= self.applied, "a snapshot holds what was applied");
         assert!(total > 0, "a snapshot has bytes");
+
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.offer.is_some_and(|o| o.index > index) {
             return;
         }
+
         leader.offer = Some(Offer { index, term, total, needed_at: now });
         leader.asked_at = None;
         leader.making = None;
+
         for follower in &mut leader.followers {
             // Restart transfers of the previous snapshot, whose bytes the caller no longer has.
             if matches!(follower.state, ProgressState::Snapshot(Sending::Pieces { .. })) {
@@ -64,10 +67,11 @@ impl Raft {
     /// Drops the snapshot that this leader offers to followers, once no responsive follower has
     /// needed it for `IDLE_MAX`. The leader requests a new snapshot if a follower needs one later.
     pub(super) fn expire_offer(&mut self) {
-        let (now, timeout) = (self.now, self.election_timeout_max);
+        let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(offer) = &mut leader.offer else { return };
-        if is_offer_needed(&leader.followers, now, timeout) {
+
+        if is_offer_needed(&leader.followers, now, self.election_timeout_max) {
             offer.needed_at = now;
         } else if now.since(offer.needed_at) > IDLE_MAX {
             self.withdraw_offer();
@@ -106,13 +110,14 @@ impl Raft {
             self.adopt_term(Term(m.term), out);
             return;
         }
-        let now = self.now;
         let Role::Leader(leader) = &mut self.role else { return };
         if Term(m.term) < self.term {
             return;
         }
+
         let stamp = leader.stamp;
         let Some(follower) = leader.followers.iter_mut().find(|f| f.node == from) else { return };
+
         // Unlike an append reply, this reply does not confirm leadership. It does not name the
         // sender's incarnation, so it could come from a replica that is not a member. Heartbeats
         // continue during the snapshot transfer, and their replies provide the confirmation.
@@ -126,7 +131,7 @@ impl Raft {
             if m.received > *received {
                 *received = m.received;
                 *sent = (*sent).max(m.received);
-                *moved_at = now;
+                *moved_at = self.now;
             } else if m.received < *sent && Time(m.sent_at) >= floor {
                 // A piece was lost, or the follower discarded its pieces, so resume from the offset
                 // that it reports. Replies to pieces still in flight will report the same offset.
@@ -144,12 +149,19 @@ impl Raft {
             self.send_term(from, out);
             return;
         }
-        if self.ignores_snapshot(from, m, out)
-            || !self.follow_leader(from, Term(m.term), m.sent_at, out)
-        {
+
+        let is_ignored = self.ignores_snapshot(from, m, out);
+        if is_ignored {
             return;
         }
-        let (index, term) = (Index(m.index), Term(m.index_term));
+        let is_following = self.follow_leader(from, Term(m.term), m.sent_at, out);
+        if !is_following {
+            return;
+        }
+
+        // No piece is accepted while a snapshot is being installed.
+        let index = Index(m.index);
+        let term = Term(m.index_term);
         if let Some(installing) = self.installing {
             let follower = self.follower();
             if installing == (index, term) {
@@ -159,6 +171,7 @@ impl Raft {
             }
             return;
         }
+
         if index <= self.commit || self.log.term_at(index) == Some(term) {
             // This replica already has every entry that the snapshot includes, so it keeps its log.
             self.commit = self.commit.max(index);
@@ -169,6 +182,7 @@ impl Raft {
             follower.due.acknowledge = true;
             return;
         }
+
         let now = self.now;
         let Some(install) = self.follower().take_piece(now, m) else { return };
         if install.offset + m.bytes.len() as u64 == install.total {
@@ -200,23 +214,30 @@ impl Raft {
     ) {
         self.advance(now);
         assert!(configuration != Configuration::UNKNOWN, "a snapshot names the members");
-        assert_eq!(self.installing.take(), Some((index, term)), "what came in is installed");
+        let installed = self.installing.take();
+        assert_eq!(installed, Some((index, term)), "what came in is installed");
         assert!(index > self.commit, "nothing was committed meanwhile");
         assert!(!self.is_leader(), "a leader installs no snapshot");
+
         if index < self.log.last_index() {
             // Remove the entries after `index` too. A snapshot is installed only if the log does
             // not match it at `index`, so those entries come after a conflicting entry and cannot
             // be in the leader's log.
             self.truncate(index.next(), out);
         }
+
         self.durability.on_snapshot(index, self.commit);
         self.log.reset(index, term, configuration);
         out.persist.push(Persist::Snapshot { index, term });
-        (self.commit, self.applied, self.snapshot) = (index, index, index);
+
+        self.commit = index;
+        self.applied = index;
+        self.snapshot = index;
         if let Role::Follower(follower) = &mut self.role {
             follower.agreed = follower.agreed.max(index);
             follower.receiving = None;
         }
+
         self.report_leader(out);
     }
 }
@@ -231,11 +252,13 @@ fn is_offer_needed(followers: &[Progress], now: Time, timeout: Duration) -> bool
 impl Follower {
     /// Accepts a snapshot piece if it is the next in order, and schedules the reply.
     pub(super) fn take_piece(&mut self, now: Time, m: &peer::Snapshot<'_>) -> Option<Install> {
-        let (index, term) = (Index(m.index), Term(m.index_term));
+        let index = Index(m.index);
+        let term = Term(m.index_term);
         let length = m.bytes.len() as u64;
         if m.total == 0 || m.offset.checked_add(length).is_none_or(|end| end > m.total) {
             return None;
         }
+
         let mut receiving = match self.receiving {
             // Ignore a delayed piece of an older snapshot.
             Some(r) if r.index > index => return None,
@@ -243,14 +266,16 @@ impl Follower {
             _ => Receiving { index, term, total: m.total, received: 0, at: now },
         };
         receiving.at = now;
-        let next = m.offset == receiving.received && length > 0;
-        if next {
+
+        let is_next = m.offset == receiving.received && length > 0;
+        if is_next {
             receiving.received += length;
         }
         assert!(receiving.received <= receiving.total, "pieces stay within the snapshot");
+
         self.receiving = Some(receiving);
         self.due.received = Some((index, receiving.received));
-        next.then_some(Install { index, term, offset: m.offset, total: m.total })
+        is_next.then_some(Install { index, term, offset: m.offset, total: m.total })
     }
 }
 
@@ -262,6 +287,7 @@ impl Raft {
         let stamp = leader.stamp;
         if let Some(follower) = leader.followers.iter_mut().find(|f| f.node == node) {
             follower.floor = stamp + core::time::Duration::from_nanos(1);
+
             // Entries may have been lost with the link. A follower that has acknowledged none gets
             // one to compare.
             let due = if follower.matched == Index::ZERO { Due::NowWithEntry } else { Due::Now };
