@@ -35,7 +35,8 @@ pub fn admits(kind: Kind) -> bool {
 /// one is not.
 #[inline]
 pub fn calls(payload: &[u8]) -> impl Iterator<Item = Request<'_>> {
-    let (mut previous, mut from) = (Call::NONE, Reader::new(payload));
+    let mut previous = Call::NONE;
+    let mut from = Reader::new(payload);
     core::iter::from_fn(move || Request::unpack(&mut previous, &mut from)).take(RUN_CALLS_MAX)
 }
 

@@ -11,20 +11,27 @@ use crate::ids::{GroupId, Index, Position};
 
 pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
     let (header, body) = lay_out(record);
-    let at = wal.groups.find(header.group).unwrap_or_else(|| admit(wal, &header));
+    let at = match wal.groups.find(header.group) {
+        Some(at) => at,
+        None => admit(wal, &header),
+    };
+
     let row = wal.groups.rows[at];
     if header.kind == RecordKind::Snapshot && Index(header.first) <= row.snapshot_index {
         return wal.appended();
     }
+
     let most = match header.kind {
         RecordKind::Carry => wal.room.carry,
         _ => wal.room.all,
     };
     let batch_bytes = wal.pending.len() + RECORD_HEADER_BYTES + body.len();
     assert!(batch_bytes <= most, "the caller has checked for room");
+
     if let Err(what) = wal.groups.apply(at, &header, PENDING) {
         panic!("a record of group {} contradicts the WAL: {what}", header.group);
     }
+
     match header.kind {
         RecordKind::Entries | RecordKind::Carry => {
             assert!(opens_with(body, header.group, Index(header.first)), "entries are verbatim");
@@ -32,12 +39,17 @@ pub(super) fn append(wal: &mut Wal, record: Record<'_>) -> Position {
                 wal.touched.push(at);
             }
             if header.kind == RecordKind::Carry {
-                (wal.freeing, wal.reclaims) = (true, true);
+                wal.freeing = true;
+                wal.reclaims = true;
             }
         }
-        RecordKind::Snapshot | RecordKind::Replica => (wal.freeing, wal.reclaims) = (true, true),
+        RecordKind::Snapshot | RecordKind::Replica => {
+            wal.freeing = true;
+            wal.reclaims = true;
+        }
         _ => wal.freeing = true,
     }
+
     push(wal, &header, body);
     wal.next
 }
@@ -64,8 +76,13 @@ fn admit(wal: &mut Wal, record: &RecordHeader) -> usize {
     assert!(record.kind == RecordKind::Replica, "a group's first record creates its replica");
     let at = wal.groups.admit(record.group);
     wal.base.insert(at, GroupRow::NEW);
-    wal.touched.iter_mut().filter(|place| **place >= at).for_each(|place| *place += 1);
+
+    // The insertion has moved each later group up by one.
+    for place in wal.touched.iter_mut().filter(|place| **place >= at) {
+        *place += 1;
+    }
     assert!(!wal.touched.contains(&at), "a new group has no pending entries");
+
     wal.room = Room::new(wal.segments.bytes(), wal.groups.ids.len());
     at
 }
@@ -112,21 +129,29 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     if wal.in_flight.is_some() || (wal.records == 0 && !wal.mark) {
         return None;
     }
+
+    // `free` and `open` may add records, so note first whether the batch has any of its own.
     let marked = wal.records == 0;
     free(wal);
     if wal.segments.is_in_last_reserve() && !wal.reclaims {
         return None;
     }
+
     let stays = wal.segments.fits(wal.pending.len()) && !wal.segments.should_leave();
-    if !stays && !open(wal) {
-        return None;
+    if !stays {
+        let is_open = open(wal);
+        if !is_open {
+            return None;
+        }
     }
+
     let current = *wal.segments.live.back().expect("a segment is open");
     let length = wal.pending.len();
     let padded = pages(length) * PAGE_BYTES;
     let offset = wal.segments.end;
     assert!(offset + padded as u64 <= current.bytes, "a batch never leaves its segment");
     wal.pending.resize(padded, 0);
+
     let header = BatchHeader {
         length: u32::try_from(length).expect("a batch is far below 4 GiB"),
         wal: wal.id,
@@ -140,6 +165,7 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     assert!(wal.synced == wal.sealed, "one batch is in flight at a time");
     batch::seal_verified(&mut wal.pending, &header);
     wal.segments.end = offset + padded as u64;
+
     let position = wal.next;
     assert!(position > wal.synced, "positions only grow");
     start_flight(wal, current.number);
@@ -147,13 +173,17 @@ pub(super) fn seal(wal: &mut Wal) -> Option<Write> {
     if !marked || offset == 0 {
         wal.needed = position;
     }
+
     // Opening a segment raises the high-water mark, so that recovery detects the loss of that
     // segment.
-    let raises = core::mem::take(&mut wal.raises_high_water) || offset == 0;
-    let high_water_mark = raises.then(|| {
+    let is_requested = core::mem::take(&mut wal.raises_high_water);
+    let high_water_mark = if is_requested || offset == 0 {
         wal.high_water = wal.needed;
-        HighWaterMark { position: wal.needed, ..wal.high_water_mark() }
-    });
+        Some(HighWaterMark { position: wal.needed, ..wal.high_water_mark() })
+    } else {
+        None
+    };
+
     Some(Write { slot: current.slot, offset, length: padded, position, high_water_mark })
 }
 
@@ -162,9 +192,11 @@ fn start_flight(wal: &mut Wal, segment: u64) {
     for at in wal.touched.drain(..) {
         wal.groups.spans[at].rename(PENDING, segment);
     }
+
     assert!(wal.in_flight.is_none(), "one batch is in flight at a time");
     wal.in_flight = Some(Flight { position: wal.next, first_live: wal.first_live });
     core::mem::swap(&mut wal.pending, &mut wal.flight);
+
     begin(wal);
     wal.mark = false;
     wal.reclaims = false;
@@ -179,25 +211,29 @@ fn start_flight(wal: &mut Wal, segment: u64) {
 pub(super) fn begin(wal: &mut Wal) {
     wal.pending.clear();
     wal.pending.resize(BATCH_HEADER_BYTES, 0);
-    wal.base.clear();
+
     // Cap each saved commit index at the group's last index, because the commit index may be ahead
     // of the entries appended so far.
     let rows = wal.groups.rows.iter();
+    wal.base.clear();
     wal.base.extend(rows.map(|row| GroupRow { commit: row.commit.min(row.last), ..*row }));
     wal.base_first_live = wal.first_live;
 }
 
 /// Adds a record that frees the oldest segments, if they contain no live entries.
 fn free(wal: &mut Wal) {
-    if !core::mem::take(&mut wal.freeing) {
+    if !wal.freeing {
         return;
     }
+    wal.freeing = false;
+
     let current = wal.segments.live.back().map_or(0, |s| s.number);
     let before = wal.first_live;
     while wal.first_live < current && !is_needed(wal, wal.first_live) {
         wal.first_live += 1;
     }
     assert!(wal.first_live <= current.max(before), "the last segment is not freed");
+
     if wal.first_live > before {
         wal.reclaims = true;
         let header = RecordHeader::new(RecordKind::Free, GroupId(0));
@@ -214,20 +250,26 @@ fn is_needed(wal: &Wal, segment: u64) -> bool {
 /// Opens the next segment, and inserts a checkpoint at the front of the pending batch. Returns
 /// false if no segment can be opened.
 fn open(wal: &mut Wal) -> bool {
+    // Draw from a copy, so that a failed attempt uses up no random number.
     let mut rng = wal.rng.clone();
-    if !wal.segments.open(rng.draw()) {
+    let is_open = wal.segments.open(rng.draw());
+    if !is_open {
         return false;
     }
     wal.rng = rng;
+
     // Make the next `seal` look for segments to free. The new checkpoint repeats every group's term
     // and vote, so an older segment without live entries is no longer needed.
     wal.freeing = true;
+
+    // Shift the pending records, to make room for the checkpoint before them.
     let groups = wal.base.len();
     let bytes = record::checkpoint_bytes(groups);
     let length = wal.pending.len();
     wal.pending.resize(length + bytes, 0);
     let behind = BATCH_HEADER_BYTES + bytes;
     wal.pending.copy_within(BATCH_HEADER_BYTES..length, behind);
+
     let header = RecordHeader {
         length: u32::try_from(bytes - RECORD_HEADER_BYTES).expect("an engine keeps few groups"),
         first: wal.base_first_live,
@@ -235,6 +277,7 @@ fn open(wal: &mut Wal) -> bool {
     };
     let (head, rows) = wal.pending[BATCH_HEADER_BYTES..behind].split_at_mut(RECORD_HEADER_BYTES);
     head.copy_from_slice(&header.to_bytes());
+
     for (at, to) in rows.chunks_exact_mut(record::ROW_BYTES).enumerate() {
         let row = wal.base[at];
         to.copy_from_slice(&record::row_to_bytes(wal.groups.ids[at], &row));

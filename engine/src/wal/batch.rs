@@ -138,17 +138,24 @@ pub fn seal(batch: &mut [u8], header: &BatchHeader) {
 /// payloads nor the padding.
 pub(super) fn seal_verified(batch: &mut [u8], header: &BatchHeader) {
     put_header(batch, header);
-    let (mut summed, mut at, mut sum) = (AT_MAGIC, BATCH_HEADER_BYTES, 0);
     let (content, padding) = batch.split_at(header.length as usize);
+
+    // `sum` covers the bytes before `summed`. Entries are added by way of their own checksums.
+    let mut sum = 0;
+    let mut summed = AT_MAGIC;
+    let mut at = BATCH_HEADER_BYTES;
     while let Some((record, body, _)) = record::split(&content[at..]) {
         let body_at = at + record::RECORD_HEADER_BYTES;
         at = body_at + body.len();
         if record.kind == record::RecordKind::Entries {
-            sum = crate::entry::append_sum(wire::crc::append(sum, &content[summed..body_at]), body);
+            sum = wire::crc::append(sum, &content[summed..body_at]);
+            sum = crate::entry::append_sum(sum, body);
             summed = at;
         }
     }
-    let sum = wire::crc::append_zeros(wire::crc::append(sum, &content[summed..]), padding);
+
+    sum = wire::crc::append(sum, &content[summed..]);
+    sum = wire::crc::append_zeros(sum, padding);
     put_u32_at(batch, AT_CHECKSUM, sum);
 }
 
@@ -157,6 +164,7 @@ fn put_header(batch: &mut [u8], header: &BatchHeader) {
     assert!(header.length as usize >= BATCH_HEADER_BYTES, "a batch has a header");
     assert!(header.durable_below <= header.number, "what is being written is not synced");
     assert!(header.number.0 <= COUNTED_MAX, "the batch number is in range");
+
     put_u32_at(batch, AT_MAGIC, MAGIC);
     put_u32_at(batch, AT_VERSION, VERSION);
     put_u32_at(batch, AT_LENGTH, header.length);
@@ -191,16 +199,20 @@ pub fn claim(segment: &[u8], offset: usize) -> Option<BatchHeader> {
 /// not match its location.
 pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     assert!(offset.is_multiple_of(PAGE_BYTES), "batches begin on pages");
+
     let header = claim(segment, offset).ok_or(BatchError::Absent)?;
     let length = header.length as usize;
     if length < BATCH_HEADER_BYTES {
         return Err(BatchError::Torn);
     }
+
     let end = offset + pages(length) * PAGE_BYTES;
     let bytes = segment.get(offset..end).ok_or(BatchError::Torn)?;
     if wire::crc::sum(&bytes[AT_MAGIC..]) != u32_at(bytes, AT_CHECKSUM) {
         return Err(BatchError::Torn);
     }
+
+    // The version and the other fields can be trusted only after the checksum has matched.
     let version = u32_at(bytes, AT_VERSION);
     if version != VERSION {
         return Err(BatchError::Newer { got: version });
@@ -209,6 +221,7 @@ pub fn read(segment: &[u8], offset: usize) -> Result<Batch<'_>, BatchError> {
     if header.page as usize != offset / PAGE_BYTES || counted.iter().any(|it| *it > COUNTED_MAX) {
         return Err(BatchError::Misplaced);
     }
+
     Ok(Batch { header, offset, body: &bytes[BATCH_HEADER_BYTES..length] })
 }
 

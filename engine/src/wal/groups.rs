@@ -74,15 +74,19 @@ impl<T: Copy + PartialEq> Groups<T> {
     /// Like [`Groups::find`], but inserts the group if it is unknown. An insertion increases the
     /// index of each later group by one.
     pub fn admit(&mut self, group: GroupId) -> usize {
-        self.ids.binary_search(&group).unwrap_or_else(|at| {
-            self.ids.insert(at, group);
-            assert!(self.ids.windows(2).all(|w| w[0] < w[1]), "the groups stay in order");
-            self.rows.insert(at, GroupRow::NEW);
-            self.spans.insert(at, Spans::new());
-            assert!(self.rows.len() == self.ids.len(), "each group has a row");
-            assert!(self.spans.len() == self.ids.len(), "each group has its spans");
-            at
-        })
+        let at = match self.ids.binary_search(&group) {
+            Ok(at) => return at,
+            Err(at) => at,
+        };
+
+        self.ids.insert(at, group);
+        self.rows.insert(at, GroupRow::NEW);
+        self.spans.insert(at, Spans::new());
+
+        assert!(self.ids.windows(2).all(|w| w[0] < w[1]), "the groups stay in order");
+        assert!(self.rows.len() == self.ids.len(), "each group has a row");
+        assert!(self.spans.len() == self.ids.len(), "each group has its spans");
+        at
     }
 
     /// Applies a record to the group at position `at`. `place` is the location of the record's
@@ -96,12 +100,16 @@ impl<T: Copy + PartialEq> Groups<T> {
         record: &RecordHeader,
         place: T,
     ) -> Result<(), &'static str> {
-        let (row, spans) = (&mut self.rows[at], &mut self.spans[at]);
-        let (first, last) = (Index(record.first), Index(record.last));
+        let row = &mut self.rows[at];
+        let spans = &mut self.spans[at];
+        let first = Index(record.first);
+        let last = Index(record.last);
+
         match record.kind {
             RecordKind::Entries => {
                 check(first == row.last.next(), "entries do not follow the log's last one")?;
                 check(first <= last, "a record of entries holds none")?;
+
                 spans.push(first, last, place);
                 row.last = last;
                 row.commit = row.commit.max(record.commit());
@@ -110,11 +118,13 @@ impl<T: Copy + PartialEq> Groups<T> {
                 check(first <= last, "a carry record holds no entries")?;
                 check(first >= row.first(), "an entry below the snapshot is carried")?;
                 check(last <= row.last, "an entry that was cut is carried")?;
+
                 spans.assign(first, last, place);
             }
             RecordKind::Truncate => {
                 check(first > row.snapshot_index, "the snapshot is cut")?;
                 check(first > row.commit, "a committed entry is cut")?;
+
                 if first <= row.last {
                     spans.truncate(first);
                     row.last = first.prev();
@@ -122,15 +132,17 @@ impl<T: Copy + PartialEq> Groups<T> {
             }
             RecordKind::Vote => {
                 check(record.term >= row.term, "the term goes back")?;
-                let again = record.term == row.term && row.vote.is_some();
-                check(!again || record.vote() == row.vote, "a vote changes within its term")?;
+                let has_voted = record.term == row.term && row.vote.is_some();
+                check(!has_voted || record.vote() == row.vote, "a vote changes within its term")?;
                 check(last <= row.last, "an entry beyond the log is committed")?;
+
                 row.commit = row.commit.max(last);
                 row.term = record.term;
                 row.vote = record.vote();
             }
             RecordKind::Snapshot => {
                 check(first > row.snapshot_index, "the snapshot goes back")?;
+
                 spans.release(first);
                 row.snapshot_index = first;
                 row.snapshot_term = record.term;
@@ -145,6 +157,7 @@ impl<T: Copy + PartialEq> Groups<T> {
                 return Err("the record is of no group");
             }
         }
+
         assert!(row.snapshot_index <= row.last, "a log does not end below its snapshot");
         if let Some((first, last)) = spans.range() {
             assert!(first == row.first(), "the spans begin where the log does");

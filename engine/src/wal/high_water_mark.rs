@@ -56,6 +56,7 @@ impl HighWaterMark {
         put_u32_at(&mut bytes, AT_CLOSED, self.is_closed.into());
         put_u64_at(&mut bytes, AT_WAL, self.wal);
         put_u64_at(&mut bytes, AT_POSITION, self.position.0);
+
         let sum = wire::crc::sum(&bytes[AT_MAGIC..]);
         put_u32_at(&mut bytes, AT_CHECKSUM, sum);
         bytes
@@ -69,10 +70,12 @@ impl HighWaterMark {
         if !whole {
             return Ok(None);
         }
+
         let got = u32_at(bytes, AT_VERSION);
         if got != VERSION {
             return Err(WalError::NewerFormat { got, known: VERSION });
         }
+
         let position = Position(u64_at(bytes, AT_POSITION));
         let is_closed = u32_at(bytes, AT_CLOSED) == 1;
         Ok(Some(HighWaterMark { wal: u64_at(bytes, AT_WAL), position, is_closed }))
@@ -89,6 +92,7 @@ impl HighWaterMark {
 pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
     // At the same position, a copy that says "closed" may be left over from before the last start.
     let rank = |mark: HighWaterMark| (mark.position, !mark.is_closed);
+
     let mut newest: Option<HighWaterMark> = None;
     for bytes in copies.iter().flatten() {
         if let Some(high_water_mark) = HighWaterMark::from_bytes(bytes)?
@@ -97,6 +101,7 @@ pub fn read(copies: Copies<'_>) -> Result<Option<HighWaterMark>, WalError> {
             newest = Some(high_water_mark);
         }
     }
+
     match newest {
         None if copies.iter().any(Option::is_some) => Err(WalError::HighWaterMarkDamaged),
         newest => Ok(newest),

@@ -556,12 +556,14 @@ impl Wal {
         visit: &mut dyn FnMut(Replay<'_>),
     ) -> Wal {
         salvage::salvage(segments, beside, &mut |replay| {
-            if matches!(replay, Replay::Replica { .. }) && !config.groups.contains(&replay.group())
+            if let Replay::Replica { group, .. } = replay
+                && !config.groups.contains(&group)
             {
-                config.groups.push(replay.group());
+                config.groups.push(group);
             }
             visit(replay);
         });
+
         Wal::recover(config, 0, &[], None, &mut |_| {}).expect("an empty WAL has no damage")
     }
 
@@ -583,6 +585,7 @@ impl Wal {
     /// If a batch is in flight.
     pub fn close(&mut self) -> Closing {
         assert!(self.in_flight.is_none(), "each write is synced before the next step");
+
         self.mark();
         match self.seal() {
             Some(write) => Closing::Write(write),
@@ -645,10 +648,13 @@ impl Wal {
     /// The unwritten bytes of the segments that client entries may use. `None` if the pending batch
     /// needs a reserved segment.
     pub fn room_left(&self) -> Option<u64> {
-        let (segments, usable) = (&self.segments, self.segments_max - SEGMENTS_RESERVED);
-        (segments.live_with(self.pending.len()) <= usable).then(|| {
-            u64::from(usable - count(segments.live.len())) * segments.bytes() + segments.rest()
-        })
+        let usable = self.segments_max - SEGMENTS_RESERVED;
+        if self.segments.live_with(self.pending.len()) > usable {
+            return None;
+        }
+
+        let unopened = usable - count(self.segments.live.len());
+        Some(u64::from(unopened) * self.segments.bytes() + self.segments.rest())
     }
 
     /// The number of the oldest segment that is still needed.
@@ -732,6 +738,7 @@ impl Wal {
         let flight = self.in_flight.take().expect("only a batch in flight is synced");
         assert!(flight.position == position, "the batch in flight is the one that is synced");
         assert!(position > self.synced, "positions only grow");
+
         self.synced = position;
         self.segments.release(flight.first_live);
         assert!(self.synced <= self.sealed, "only what was sealed is synced");
@@ -793,11 +800,13 @@ impl Wal {
         let Some(current) = self.segments.live.back() else {
             return;
         };
+
         let full = current.number - self.first_live;
         let is_retired = full > 0 && self.first_live <= self.retired;
         if full < u64::from(self.reclaim_above) && !is_retired {
             return;
         }
+
         for (group, spans) in self.groups.ids.iter().zip(&self.groups.spans) {
             for span in spans.iter().filter(|s| s.place == self.first_live) {
                 each(Pin { group: *group, first: span.first, last: span.last });

@@ -209,11 +209,12 @@ pub fn split(bytes: &[u8]) -> Option<(RecordHeader, &[u8], &[u8])> {
         term: Term(u64_at(head, AT_TERM)),
     };
     let (body, rest) = rest.split_at_checked(header.length as usize)?;
+
     // In a replica record, `first` and `last` are the halves of a random incarnation, so any value
     // is valid.
-    let counts = header.kind != RecordKind::Replica;
-    let counted = header.first.max(header.last) <= COUNTED_MAX;
-    (counted || !counts).then_some((header, body, rest))
+    let is_valid =
+        header.kind == RecordKind::Replica || header.first.max(header.last) <= COUNTED_MAX;
+    is_valid.then_some((header, body, rest))
 }
 
 /// The size of a checkpoint with `groups` rows, in bytes.

@@ -46,28 +46,34 @@ pub(super) fn recover(
 ) -> Result<Wal, WalError> {
     assert!(config.segments_max >= SEGMENTS_MIN, "a WAL needs a few segments");
     let mut rng = Random::new(seed);
+
     let live = find_live(segments)?;
     let mut replayed = Replayed::new(&config.groups);
     for (at, head) in live.iter().enumerate() {
         replayed.replay(at, head)?;
     }
+
     let id = match live.last() {
         Some(head) => head.batch.header.wal,
         None => rng.draw(),
     };
     let torn = find_torn(segments, &live, id, &replayed)?;
     check_high_water_mark(high_water_mark, &live, replayed.last)?;
+
     replayed.visit(&live, visit)?;
     let slots = place_slots(&config, segments, &live, &replayed);
     let groups = replayed.groups_by_segment(&live);
     let room = Room::new(config.segment_bytes, groups.ids.len());
     let first_live = live.first().map_or(1, Head::number);
+
     // A build without a high-water mark leaves "closed" in place, and writes on.
     let was_closed =
         high_water_mark.is_some_and(|it| it.is_closed && replayed.last_of_groups <= it.position);
+
     let commits = groups.rows.iter().map(|row| row.commit);
     let stored_commits = groups.ids.iter().copied().zip(commits).collect();
     let gap = 2 + rng.draw() % GAP_MAX;
+
     let mut wal = Wal {
         segments_max: slots.max,
         reclaim_above: super::size::reclaim_above(config.segments_max),
@@ -114,6 +120,7 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
             Err(_) => {}
         }
     }
+
     heads.sort_by_key(Head::number);
     let Some(newest) = heads.last().copied() else {
         return Ok(heads);
@@ -121,6 +128,7 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
     if let Some(head) = heads.iter().find(|h| h.batch.header.wal != newest.batch.header.wal) {
         return Err(head.damaged(0, "the segment belongs to another WAL"));
     }
+
     // The last checkpoint or free record in the newest segment determines which segments are free.
     let mut first_live = 0;
     for batch in chain(&newest) {
@@ -132,6 +140,8 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
     }
     let free = heads.partition_point(|h| h.number() < first_live);
     heads.drain(..free);
+
+    // The remaining segments must be numbered consecutively from `first_live`.
     for (head, number) in heads.iter().zip(first_live..) {
         if head.number() > number {
             return Err(head.damaged(0, "the previous segment is missing"));
@@ -150,11 +160,10 @@ fn find_live<'a>(segments: &[(u32, &'a [u8])]) -> Result<Vec<Head<'a>>, WalError
 pub(super) fn chain<'a>(
     head: &Head<'a>,
 ) -> impl Iterator<Item = Result<Batch<'a>, WalError>> + use<'a> {
-    let (first, bytes) = (head.batch, head.bytes);
-    let mut next = Some(first);
+    let bytes = head.bytes;
+    let mut next = Some(head.batch);
     core::iter::from_fn(move || {
-        let batch = next?;
-        next = None;
+        let batch = next.take()?;
         match follows(bytes, &batch) {
             Ok(following) => next = following,
             Err(error) => return Some(Err(error)),
@@ -169,11 +178,13 @@ fn follows<'a>(bytes: &'a [u8], batch: &Batch<'a>) -> Result<Option<Batch<'a>>, 
     if here >= bytes.len() {
         return Ok(None);
     }
+
     let same_use = |claim: &batch::BatchHeader| {
         claim.seed == batch.header.seed
             && claim.wal == batch.header.wal
             && claim.segment == batch.header.segment
     };
+
     match batch::read(bytes, here) {
         Ok(next) if same_use(&next.header) && next.header.number > batch.header.number => {
             Ok(Some(next))
@@ -206,12 +217,14 @@ fn find_torn(
 ) -> Result<Vec<Torn>, WalError> {
     assert!(replayed.ends.len() == live.len(), "each segment in use ends somewhere");
     let newest = live.last().map_or(0, Head::number);
+
     let mut torn = Vec::new();
     for (slot, bytes) in segments.iter().copied() {
         let end = live.iter().position(|h| h.slot == slot).map_or(0, |at| replayed.ends[at]);
         for page in (end..bytes.len()).step_by(PAGE_BYTES) {
             let Some(claim) = batch::claim(bytes, page) else { continue };
             let ours = live.is_empty() || claim.wal == id;
+
             // Only batches past the end of the replayed WAL can be torn. Compare the segment number
             // as well as the batch number, because older builds did not zero torn batches. Such a
             // build may have left a torn batch in the next segment, and then written
@@ -220,20 +233,22 @@ fn find_torn(
             if !ours || !is_later {
                 continue;
             }
+
             let offset = page as u64;
             if !batch::is_whole(bytes, page) {
                 torn.push(Torn { slot, offset });
-            } else if replayed.misses(&claim) {
-                let (offset, what) = if end == 0 && replayed.lacks(&claim) {
-                    (0, "the segment's first batch is unreadable, but later batches were synced")
-                } else {
-                    (
-                        offset,
-                        "this batch is newer than the WAL's last batch, but is not adjacent to it",
-                    )
-                };
-                return Err(WalError::Damaged { slot, offset, what });
+                continue;
             }
+            if !replayed.misses(&claim) {
+                continue;
+            }
+
+            if end == 0 && replayed.lacks(&claim) {
+                let what = "the segment's first batch is unreadable, but later batches were synced";
+                return Err(WalError::Damaged { slot, offset: 0, what });
+            }
+            let what = "this batch is newer than the WAL's last batch, but is not adjacent to it";
+            return Err(WalError::Damaged { slot, offset, what });
         }
     }
     Ok(torn)
@@ -251,6 +266,7 @@ fn check_high_water_mark(
     let Some(high_water_mark) = high_water_mark.filter(|it| it.position > Position::ZERO) else {
         return Ok(());
     };
+
     if let Some(newest) = live.last().filter(|h| h.batch.header.wal != high_water_mark.wal) {
         return Err(newest.damaged(0, "the segment belongs to another WAL"));
     }
@@ -281,7 +297,9 @@ fn place_slots(
     }
     slots.end = replayed.ends.last().map_or(0, |end| *end as u64);
     assert!(slots.live.back().is_none_or(|last| slots.end <= last.bytes), "the end is in range");
-    for (slot, bytes) in segments.iter().filter(|s| !live.iter().any(|h| h.slot == s.0)) {
+
+    let is_live = |slot: u32| live.iter().any(|head| head.slot == slot);
+    for (slot, bytes) in segments.iter().filter(|(slot, _)| !is_live(*slot)) {
         if bytes.len() as u64 == config.segment_bytes {
             slots.ready.push_back(*slot);
         } else {

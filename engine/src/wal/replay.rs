@@ -56,9 +56,11 @@ impl Replayed {
 
     pub fn replay(&mut self, segment: usize, head: &Head<'_>) -> Result<(), WalError> {
         assert!(self.ends.len() == segment, "segments are replayed in their order");
+
         let mut end = 0;
         for batch in chain(head) {
             let batch = batch?;
+
             // Skip the gap check for the oldest segment's first batch, because its predecessors
             // were freed.
             let oldest = segment == 0 && batch.offset == 0;
@@ -70,11 +72,13 @@ impl Replayed {
                     head.damaged(batch.offset, "the segment is older than the one before it")
                 );
             }
+
             self.replay_batch(segment, head, &batch)?;
             self.last = batch.header.number;
             end = batch.end();
             assert!(end <= head.bytes.len(), "a batch lies in its segment");
         }
+
         self.ends.push(end);
         self.check_rest(head, end)
     }
@@ -88,9 +92,11 @@ impl Replayed {
             if claim.seed != head.batch.header.seed || claim.wal != head.batch.header.wal {
                 continue;
             }
+
             if self.lacks(&claim) && batch::is_whole(head.bytes, page) {
                 return Err(head.damaged(end, "a synced batch is unreadable"));
             }
+
             // A torn header may contain garbage, so accept only a plausible batch number.
             if claim.number.0 < self.last.0.saturating_add(2 * GAP_MAX) {
                 self.torn = self.torn.max(claim.number);
@@ -118,7 +124,6 @@ impl Replayed {
         head: &Head<'_>,
         batch: &Batch<'_>,
     ) -> Result<(), WalError> {
-        let malformed = || head.damaged(batch.offset, "a batch holds no well-formed records");
         let mut at = batch.offset + BATCH_HEADER_BYTES;
         let mut taken = 0;
         for (header, body) in batch.records() {
@@ -126,6 +131,7 @@ impl Replayed {
             if opens != (header.kind == RecordKind::Checkpoint) {
                 return Err(head.damaged(batch.offset, "a checkpoint is out of its place"));
             }
+
             let offset = at + record::RECORD_HEADER_BYTES;
             let place = Extent::At { segment, offset, length: body.len() };
             let applied = match header.kind {
@@ -137,15 +143,17 @@ impl Replayed {
                 }
             };
             applied.map_err(|what| head.damaged(at, what))?;
+
             at = offset + body.len();
             taken += 1;
         }
-        let whole = at == batch.offset + batch.header.length as usize;
-        if whole && taken == batch.header.records && (batch.offset > 0 || taken > 0) {
-            Ok(())
-        } else {
-            Err(malformed())
+
+        let is_whole = at == batch.offset + batch.header.length as usize;
+        let lacks_checkpoint = batch.offset == 0 && taken == 0;
+        if !is_whole || taken != batch.header.records || lacks_checkpoint {
+            return Err(head.damaged(batch.offset, "a batch holds no well-formed records"));
         }
+        Ok(())
     }
 
     fn of_group(&mut self, header: &RecordHeader, place: Extent) -> Result<(), &'static str> {
@@ -169,6 +177,7 @@ impl Replayed {
         if !body.len().is_multiple_of(ROW_BYTES) {
             return Err("a checkpoint is no table of rows");
         }
+
         let mut before = None;
         for (group, row) in record::rows(body) {
             let at = self.admit(group).ok_or("a checkpoint is of an unknown group")?;
@@ -176,9 +185,11 @@ impl Replayed {
                 return Err("a checkpoint names its groups out of order");
             }
             before = Some(group);
+
             if row.last < row.snapshot_index || row.commit > row.last || row.last.0 > COUNTED_MAX {
                 return Err("a checkpoint contradicts itself");
             }
+
             let known = &mut self.groups.rows[at];
             if oldest {
                 *known = row;
@@ -186,6 +197,8 @@ impl Replayed {
                     self.groups.spans[at].push(row.first(), row.last, Extent::Freed);
                 }
             }
+
+            // Only the commit index may differ, because it can rise without a record.
             if (GroupRow { commit: row.commit, ..*known }) != row {
                 return Err("a checkpoint contradicts what was replayed");
             }
@@ -209,17 +222,22 @@ impl Replayed {
                 visit(Replay::Vote { group, term: row.term, vote: row.vote });
             }
             if row.snapshot_index > Index::ZERO {
-                let (index, term) = (row.snapshot_index, row.snapshot_term);
-                visit(Replay::Snapshot { group, index, term });
+                visit(Replay::Snapshot {
+                    group,
+                    index: row.snapshot_index,
+                    term: row.snapshot_term,
+                });
             }
             if row.commit > Index::ZERO {
                 visit(Replay::Commit { group, commit: row.commit });
             }
+
             for span in self.groups.spans[at].iter() {
                 let Extent::At { segment, offset, length } = span.place else {
                     return Err(live[0].damaged(0, "entries from before this segment are nowhere"));
                 };
-                let (head, end) = (&live[segment], offset + length);
+                let head = &live[segment];
+                let end = offset + length;
                 visit_entries(head, offset, end, group, span.first, span.last, visit)?;
             }
         }
@@ -237,6 +255,7 @@ impl Replayed {
             }
             out
         };
+
         Groups {
             ids: self.groups.ids.clone(),
             rows: self.groups.rows.clone(),
@@ -264,12 +283,15 @@ fn visit_entries(
         if entry.header.group != group || !in_order {
             return Err(head.damaged(at, "an entry is out of its place"));
         }
+
+        // The record may begin with entries that are no longer live.
         if index >= first {
             visit(Replay::Entry(entry));
         }
         if index >= last {
             return Ok(());
         }
+
         before = Some(index);
         at += entry.bytes.len();
     }

@@ -89,15 +89,18 @@ impl Room {
         assert!(segment_bytes >= SEGMENT_BYTES_MIN, "a segment holds a few batches");
         assert!(segment_bytes <= SEGMENT_BYTES_MAX, "a segment is at most 4 GiB");
         let segment = usize::try_from(segment_bytes).expect("a segment can be mapped");
+
         // Sealing a batch may add a checkpoint at its start, and a record that frees segments at
         // its end.
         let overhead = checkpoint_bytes(groups) + RECORD_HEADER_BYTES;
         assert!(Room::fits(segment_bytes, groups), "a segment is much larger than its checkpoint");
+
         let batch = WAL_BATCH_BYTES_MAX.min(segment);
         let all = batch - overhead;
         let urgent = URGENT_BYTES_MAX.min(all / 8);
         let own = all - urgent;
         let carry = own - INTERNAL_BYTES_MAX.min(all / 16);
+
         let room = Room { entries: batch / 2, carry, own, all };
         assert!(BATCH_HEADER_BYTES < room.entries, "a batch holds more than its header");
         assert!(room.entries < room.carry, "what frees a segment goes before what fills it");

@@ -46,8 +46,11 @@ pub(super) fn salvage(
     let mut groups = BTreeMap::from_iter(snapshots.keys().map(|it| (*it, Remains::default())));
     let mut last = Position::ZERO;
     for batch in intact_batches(segments) {
-        if batch.header.durable_below.0 > last.0 + 1 {
-            groups.values_mut().for_each(Remains::on_hole);
+        let follows_hole = batch.header.durable_below.0 > last.0 + 1;
+        if follows_hole {
+            for remains in groups.values_mut() {
+                remains.on_hole();
+            }
         }
         last = batch.header.number;
 
@@ -68,6 +71,7 @@ pub(super) fn salvage(
         let remains = groups.entry(entry.header.group).or_default();
         remains.entries.entry(entry.header.index).or_insert(entry);
     }
+
     for (group, remains) in groups {
         remains.visit(group, snapshots.get(&group).copied(), visit);
     }
@@ -147,7 +151,8 @@ impl<'a> Remains<'a> {
         // Two entries of one term are from one leader's log, so they fit together.
         let term_at = |index: Index| self.entries.get(&index).map(|it| it.header.term);
         let changes_term = term_at(first.prev()).is_some_and(|it| Some(it) != term_at(first));
-        if core::mem::take(&mut self.is_last_in_doubt) && changes_term {
+        let was_in_doubt = core::mem::take(&mut self.is_last_in_doubt);
+        if was_in_doubt && changes_term {
             self.breaks.push(first);
         }
     }
@@ -168,13 +173,16 @@ impl<'a> Remains<'a> {
             return log;
         }
 
-        let mut last = (snapshot, snapshot_term);
-        while let Some(entry) = self.entries.get(&last.0.next()) {
+        let mut last_index = snapshot;
+        let mut last_term = snapshot_term;
+        while let Some(entry) = self.entries.get(&last_index.next()) {
             let is_break = !log.is_empty() && self.breaks.contains(&entry.header.index);
-            if is_break || entry.header.term < last.1 {
+            if is_break || entry.header.term < last_term {
                 break;
             }
-            last = (entry.header.index, entry.header.term);
+
+            last_index = entry.header.index;
+            last_term = entry.header.term;
             log.push(*entry);
         }
         log
@@ -196,6 +204,8 @@ impl<'a> Remains<'a> {
             visit(Replay::Snapshot { group, index, term });
         }
         visit(Replay::Commit { group, commit: self.commit.min(last) });
-        log.into_iter().for_each(|entry| visit(Replay::Entry(entry)));
+        for entry in log {
+            visit(Replay::Entry(entry));
+        }
     }
 }

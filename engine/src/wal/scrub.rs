@@ -44,7 +44,10 @@ impl SegmentVerifier {
     /// Takes the next bytes of the segment. Only whole pages count.
     pub fn feed(&mut self, pages: &[u8]) {
         for page in pages.chunks_exact(PAGE_BYTES) {
-            self.is_damaged = self.is_damaged || !self.accepts(page);
+            if !self.is_damaged {
+                let is_accepted = self.accepts(page);
+                self.is_damaged = !is_accepted;
+            }
             self.offset += PAGE_BYTES as u64;
         }
     }
@@ -60,6 +63,7 @@ impl SegmentVerifier {
             None if self.starts_batch(page) => batch::Checksum::expected_by(page),
             None => return false,
         };
+
         let verdict = checksum.add(page);
         if verdict.is_none() {
             self.batch = Some(checksum);
@@ -81,13 +85,14 @@ impl Wal {
     pub fn synced_segments(&self) -> Vec<SyncedSegment> {
         let newest = self.segments.live.back().map_or(0, |it| it.number);
         let newest_end = self.segments.end - self.in_flight().len() as u64;
+
         let in_use = self.segments.live.iter().filter(|it| self.is_in_use(it.number));
-        let synced = in_use.map(|it| SyncedSegment {
-            slot: it.slot,
-            number: it.number,
-            end: if it.number == newest { newest_end } else { it.end },
-            bytes: it.bytes,
-            seed: it.seed,
+        let synced = in_use.map(|live| SyncedSegment {
+            slot: live.slot,
+            number: live.number,
+            end: if live.number == newest { newest_end } else { live.end },
+            bytes: live.bytes,
+            seed: live.seed,
         });
         synced.collect()
     }

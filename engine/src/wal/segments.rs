@@ -130,7 +130,7 @@ impl Segments {
     /// reserved segments.
     pub fn should_leave(&self) -> bool {
         let has_better = |last: &Live| {
-            last.is_sparse && !self.ready.is_empty() || last.is_damaged && self.free() > 0
+            (last.is_sparse && !self.ready.is_empty()) || (last.is_damaged && self.free() > 0)
         };
         self.live.back().is_some_and(has_better)
             && count(self.live.len()) < self.max - SEGMENTS_RESERVED
@@ -144,11 +144,13 @@ impl Segments {
         let Some(slot) = self.ready.pop_front().or_else(|| self.sparse.pop_front()) else {
             return false;
         };
-        let number = self.live.back().map_or(1, |last| last.number + 1);
         assert!(self.live.iter().all(|live| live.slot != slot), "a slot has one use at a time");
+
+        let number = self.live.back().map_or(1, |last| last.number + 1);
         if let Some(last) = self.live.back_mut() {
             last.end = self.end;
         }
+
         let bytes = self.bytes;
         self.live.push_back(Live {
             number,
@@ -170,6 +172,7 @@ impl Segments {
         while let Some(segment) = self.live.front().copied().filter(|s| s.number < first_live) {
             assert!(self.live.len() > 1, "the last segment stays in use");
             self.live.pop_front();
+
             if segment.bytes != self.bytes || segment.is_damaged {
                 self.idle.push(segment.slot);
             } else if segment.is_sparse {
@@ -183,6 +186,7 @@ impl Segments {
     pub fn on_sparse(&mut self, slot: u32) {
         assert!(self.preparing.is_empty(), "sparse slots are reported before any is requested");
         assert!(self.sparse.back() < Some(&slot), "sparse slots are reported in ascending order");
+
         if let Some(live) = self.live.iter_mut().find(|live| live.slot == slot) {
             live.is_sparse = true;
         } else if let Some(at) = self.ready.iter().position(|ready| *ready == slot) {
@@ -205,6 +209,7 @@ impl Segments {
             };
             assert!(!self.preparing.contains(&slot), "a slot is requested once at a time");
             assert!(self.live.iter().all(|live| live.slot != slot), "a live slot is never zeroed");
+
             self.preparing.push(slot);
             each(slot);
         }
@@ -231,16 +236,18 @@ impl Segments {
     /// of slots.
     fn new_slot(&self) -> Option<u32> {
         let total = self.live.len() + self.free() + self.preparing.len() + self.idle.len();
-        (count(total) < self.max).then(|| {
-            let exists = |slot: &u32| {
-                self.live.iter().any(|s| s.slot == *slot)
-                    || self.ready.contains(slot)
-                    || self.sparse.contains(slot)
-                    || self.preparing.contains(slot)
-                    || self.idle.contains(slot)
-            };
-            (0..self.max).find(|slot| !exists(slot)).expect("fewer slots exist than may")
-        })
+        if count(total) >= self.max {
+            return None;
+        }
+
+        let exists = |slot: &u32| {
+            self.live.iter().any(|s| s.slot == *slot)
+                || self.ready.contains(slot)
+                || self.sparse.contains(slot)
+                || self.preparing.contains(slot)
+                || self.idle.contains(slot)
+        };
+        Some((0..self.max).find(|slot| !exists(slot)).expect("fewer slots exist than may"))
     }
 }
 

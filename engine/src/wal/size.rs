@@ -63,29 +63,44 @@ impl Wal {
         let kept = (2 * (self.reclaim_above + SEGMENTS_RESERVED))
             .max(self.segments_min())
             .min(self.segments_max);
+
         let highest = (0..self.segments.ready.len()).max_by_key(|at| self.segments.ready[*at])?;
         let is_surplus = self.segments.allocated() > kept && self.segments.ready.len() > 1;
-        self.segments.ready.remove(is_surplus.then_some(highest)?)
+        if !is_surplus {
+            return None;
+        }
+        self.segments.ready.remove(highest)
     }
 
     /// Sets the limit on segments, and the length at which snapshots start. Returns true if the
     /// limit has changed.
     pub fn fit(&mut self, Sizing { usual, ceiling, state_bytes, spare_bytes }: Sizing) -> bool {
-        let (size, least) = (self.segments.bytes(), self.segments_min());
+        let size = self.segments.bytes();
         let number = |segments: u64| count(segments.min(u16::MAX.into()) as usize);
         // Add the current segment, which a snapshot does not free.
         let covering = |bytes: u64| number(bytes.div_ceil(size) + 1);
-        let (log, wanted) = ceiling.map_or((u32::MAX, usual), |ceiling| {
-            let log = covering(LOG_PER_STATE * state_bytes)
-                .min(reclaim_above(usual))
-                .max(covering(state_bytes));
-            (log, ((4 * log).div_ceil(3) + SEGMENTS_RESERVED).min(ceiling).max(usual))
-        });
+
+        // `log` is the number of full segments at which snapshots should start.
+        let mut log = u32::MAX;
+        let mut wanted = usual;
+        if let Some(ceiling) = ceiling {
+            let within_usual = covering(LOG_PER_STATE * state_bytes).min(reclaim_above(usual));
+            log = within_usual.max(covering(state_bytes));
+
+            // This is the inverse of `reclaim_above`.
+            let needed = (4 * log).div_ceil(3) + SEGMENTS_RESERVED;
+            wanted = needed.min(ceiling).max(usual);
+        }
+
+        let least = self.segments_min();
         let affordable =
             spare_bytes.map_or(least, |spare| number((self.bytes_min() + spare) / size));
         let max = wanted.clamp(least, affordable);
+
+        let has_changed = self.segments_max != max;
         self.reclaim_above = log.min(reclaim_above(max));
         self.segments.max = max;
-        core::mem::replace(&mut self.segments_max, max) != max
+        self.segments_max = max;
+        has_changed
     }
 }

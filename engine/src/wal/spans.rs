@@ -41,6 +41,7 @@ impl<T: Copy + PartialEq> Spans<T> {
     /// recorded index.
     pub fn push(&mut self, first: Index, last: Index, place: T) {
         assert!(first <= last, "a span is not empty");
+
         if let Some(end) = self.spans.last_mut() {
             assert!(end.last.next() == first, "spans leave no gap");
             if end.place == place {
@@ -48,6 +49,7 @@ impl<T: Copy + PartialEq> Spans<T> {
                 return;
             }
         }
+
         self.spans.push(Span { first, last, place });
     }
 
@@ -82,8 +84,11 @@ impl<T: Copy + PartialEq> Spans<T> {
         let from = self.spans.partition_point(|s| s.last < first);
         let to = self.spans.partition_point(|s| s.first <= last);
         assert!(from < to, "the range exists");
-        let (head, tail) = (self.spans[from], self.spans[to - 1]);
+        let head = self.spans[from];
+        let tail = self.spans[to - 1];
         assert!(head.first <= first && last <= tail.last, "the range exists");
+
+        // The parts of the outer spans that lie outside the range keep their location.
         let before = (head.first < first).then(|| Span { last: first.prev(), ..head });
         let after = (last < tail.last).then(|| Span { first: last.next(), ..tail });
         let moved = Span { first, last, place };
@@ -93,7 +98,9 @@ impl<T: Copy + PartialEq> Spans<T> {
 
     /// Moves all spans at location `from` to location `to`.
     pub fn rename(&mut self, from: T, to: T) {
-        self.spans.iter_mut().filter(|s| s.place == from).for_each(|s| s.place = to);
+        for span in self.spans.iter_mut().filter(|span| span.place == from) {
+            span.place = to;
+        }
         self.merge();
     }
 
