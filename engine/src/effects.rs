@@ -506,13 +506,17 @@ impl PeerOutbox {
                 at
             }
         };
+
         self.outbox.to(self.places[at])
     }
 
     /// Copies the last `bytes` bytes of node `from`'s buffer to the end of node `to`'s buffer.
     pub fn repeat(&mut self, from: u32, to: u32, bytes: usize) {
         assert!(from != to, "a frame is copied to another peer");
+
+        // The target may have no buffer yet, and must be listed as having output.
         self.to(to);
+
         let places = [from, to].map(|node| {
             self.places[self.peers.binary_search(&node).expect("it has a buffer")] as usize
         });
@@ -544,6 +548,7 @@ impl Outbox {
         if at >= self.buffers.len() {
             self.buffers.resize_with(at + 1, Vec::new);
         }
+
         let buffer = &mut self.buffers[at];
         // Add `to` to `dirty` if its buffer is still empty. Every caller appends at least one byte
         // to the returned buffer, so a later call finds it non-empty and does not add `to` again.

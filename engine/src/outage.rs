@@ -90,7 +90,11 @@ impl Stamp {
         out.put(&self.boot);
         out.put_u64(self.at.0);
         out.put_u64(self.unix_ms);
-        self.rows.iter().for_each(|&(group, term, time)| put_row(&mut out, group, term, time));
+
+        for &(group, term, time) in &self.rows {
+            put_row(&mut out, group, term, time);
+        }
+
         out.put_u32(wire::crc::sum(&out));
         out
     }
@@ -99,12 +103,21 @@ impl Stamp {
     /// another cluster.
     fn decode(bytes: &[u8], cluster: ClusterId) -> Option<Stamp> {
         let (body, sum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
-        let mut from = Reader::new(body);
-        let head = (from.u32().ok()?, from.u32().ok()?, from.array().ok()?);
-        if wire::crc::sum(body) != u32_at(sum, 0) || head != (MAGIC, VERSION, cluster.0) {
+        if wire::crc::sum(body) != u32_at(sum, 0) {
             return None;
         }
-        let (boot, at, unix_ms) = (from.array().ok()?, Time(from.u64().ok()?), from.u64().ok()?);
+
+        let mut from = Reader::new(body);
+        let magic = from.u32().ok()?;
+        let version = from.u32().ok()?;
+        let stamped_cluster = ClusterId(from.array().ok()?);
+        if magic != MAGIC || version != VERSION || stamped_cluster != cluster {
+            return None;
+        }
+
+        let boot = from.array().ok()?;
+        let at = Time(from.u64().ok()?);
+        let unix_ms = from.u64().ok()?;
         Some(Stamp { boot, at, unix_ms, rows: read_rows(from.rest()).collect() })
     }
 
@@ -125,11 +138,16 @@ impl Stamp {
         let is_near = |old: Elapsed, new: Elapsed| {
             Duration::from_nanos((old + passed).0.abs_diff(new.0)) <= STAMP_ERROR_MAX
         };
+
         let wall = |stamp: &Stamp| Elapsed(stamp.unix_ms.saturating_mul(NANOS_PER_MILLI));
+        if !is_near(wall(self), wall(newer)) || self.rows.len() != newer.rows.len() {
+            return false;
+        }
+
         let mut rows = self.rows.iter().zip(&newer.rows);
-        is_near(wall(self), wall(newer))
-            && self.rows.len() == newer.rows.len()
-            && rows.all(|(old, new)| (old.0, old.1) == (new.0, new.1) && is_near(old.2, new.2))
+        rows.all(|(&(group, term, time), &(new_group, new_term, new_time))| {
+            group == new_group && term == new_term && is_near(time, new_time)
+        })
     }
 }
 
@@ -145,12 +163,14 @@ pub fn regroup_stamps(
 ) -> Vec<Vec<u8>> {
     let empty = Stamp { boot: boot.unwrap_or_default(), at: now, unix_ms, rows: Vec::new() };
     let mut new = alloc::vec![empty; engines as usize];
+
     for stamp in stamps.iter().filter_map(|stamp| Stamp::decode(stamp, cluster)) {
         let age = stamp.age(boot, now, unix_ms);
         for (group, term, time) in stamp.rows {
             new[engine_of_group(group.0, engines) as usize].rows.push((group, term, time + age));
         }
     }
+
     new.iter().map(|stamp| stamp.encode(cluster)).collect()
 }
 
@@ -197,6 +217,7 @@ impl Readings {
     ) {
         assert!(self.by_group.is_empty(), "a stamp is read before any leader reports");
         self.boot = boot;
+
         let Some(stamp) = Stamp::decode(stamp, cluster) else { return };
         let age = stamp.age(boot, now, unix_ms);
         for (group, term, time) in stamp.rows {
@@ -231,13 +252,17 @@ impl Readings {
         if self.by_group.is_empty() {
             return None;
         }
+
         let rows = self.by_group.iter().map(|(group, it)| (*group, it.term, it.time_at(now)));
         let boot = self.boot.unwrap_or_default();
         let stamp = Stamp { boot, at: now, unix_ms, rows: rows.collect() };
         if self.written.as_ref().is_some_and(|written| written.agrees_with(&stamp)) {
             return None;
         }
-        Some(self.written.insert(stamp).encode(cluster))
+
+        let bytes = stamp.encode(cluster);
+        self.written = Some(stamp);
+        Some(bytes)
     }
 }
 

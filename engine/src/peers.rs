@@ -87,8 +87,10 @@ struct Peer {
     round_trip: Option<Duration>,
     /// The time until which the peer counts as having no room for more clients.
     full_until: Option<Time>,
-    /// The number of consecutive slow round trips, and the durations of the most recent ones.
-    slow_round_trips: (usize, [Duration; SLOW_ROUND_TRIPS_MIN]),
+    /// The number of consecutive slow round trips.
+    slow_count: usize,
+    /// The durations of the most recent slow round trips.
+    slow_round_trips: [Duration; SLOW_ROUND_TRIPS_MIN],
     suspicion: Suspicion,
     drift: Drift,
 }
@@ -98,16 +100,20 @@ impl Peer {
     /// the last `SLOW_ROUND_TRIPS_MIN` round trips were all slow, returns their median, which
     /// single outliers do not affect. Otherwise returns `None`.
     fn slow_round_trip(&mut self, timeout_min: Duration) -> Option<Duration> {
-        let (count, took) = &mut self.slow_round_trips;
-        let Some(long) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
-            *count = 0;
+        let Some(slow) = self.round_trip.filter(|it| *it * ROUND_TRIPS_MIN > timeout_min) else {
+            self.slow_count = 0;
             return None;
         };
-        took[*count % SLOW_ROUND_TRIPS_MIN] = long;
-        *count += 1;
-        let mut sorted = *took;
-        (*count >= SLOW_ROUND_TRIPS_MIN)
-            .then(|| *sorted.select_nth_unstable(SLOW_ROUND_TRIPS_MIN / 2).1)
+
+        self.slow_round_trips[self.slow_count % SLOW_ROUND_TRIPS_MIN] = slow;
+        self.slow_count += 1;
+        if self.slow_count < SLOW_ROUND_TRIPS_MIN {
+            return None;
+        }
+
+        let mut round_trips = self.slow_round_trips;
+        let (_, median, _) = round_trips.select_nth_unstable(SLOW_ROUND_TRIPS_MIN / 2);
+        Some(*median)
     }
 }
 
@@ -127,8 +133,13 @@ impl Peers {
     pub fn unlink(&mut self, node: NodeId, is_node: bool) {
         self.linked.remove(&node);
         match self.by_node.get_mut(&node) {
-            Some(peer) if is_node => (peer.level, peer.heard) = (None, None),
-            _ => _ = self.by_node.remove(&node),
+            Some(peer) if is_node => {
+                peer.level = None;
+                peer.heard = None;
+            }
+            _ => {
+                self.by_node.remove(&node);
+            }
         }
     }
 
@@ -175,6 +186,7 @@ impl Peers {
         let Some(peer) = self.by_node.get_mut(&node).filter(|_| self.linked.contains(&node)) else {
             return;
         };
+
         // All engines of a peer send their pulses at the same moments. Measure an interval only for
         // the first pulse of each period. Otherwise the short gaps between simultaneous pulses
         // would lower the failure detector's mean interval.
@@ -184,17 +196,22 @@ impl Peers {
             peer.suspicion.heard(now);
         }
         peer.heard = peer.heard.max(Some((pulse.sent_at, now)));
+
+        // Only an echo of one of this node's timestamps measures a round trip.
         if pulse.echo == 0 || pulse.echo > now.0 {
             return;
         }
         let round_trip = (now.0 - pulse.echo).saturating_sub(pulse.held);
         peer.round_trip = Some(Duration::from_nanos(round_trip));
-        if let Some(round_trip) = peer.slow_round_trip(timeout_min)
+
+        let slow_median = peer.slow_round_trip(timeout_min);
+        if let Some(round_trip) = slow_median
             && self.slow_link_muted_until.is_none_or(|until| until <= now)
         {
             self.slow_link_muted_until = Some(now + SLOW_LINK_REPORT_EVERY);
             effects.notes.push(Note::SlowLink { node, round_trip, timeout_min });
         }
+
         peer.drift.sample(now, pulse.sent_at, round_trip, pulse.held);
         let Some(rate) = peer.drift.exceeds(DRIFT_PPM_MAX) else { return };
         if self.distrust_until.is_none_or(|until| until < now) {
@@ -209,10 +226,12 @@ impl Peers {
             return;
         }
         self.is_exhausted &= self.is_full;
+
         // Schedule the next pulse at a multiple of the pulse interval. Raft heartbeats are aligned
         // in the same way, so one loop iteration sends both.
         let next = Time((period_of(now.0) + 1) * PULSE_EVERY_NS);
-        self.pulse_at = Some(next).filter(|_| !self.by_node.is_empty());
+        self.pulse_at = if self.by_node.is_empty() { None } else { Some(next) };
+
         for node in &self.linked {
             let (echo, heard_at) =
                 self.by_node.get(node).and_then(|peer| peer.heard).unwrap_or((0, now));
@@ -220,12 +239,14 @@ impl Peers {
             let pulse = Pulse { sent_at: now.0, echo, held };
             let header = Header::new(Pulse::KIND, 0);
             wire::frame(effects.peers.to(node.0), &header, |b| pulse.encode(b));
+
             if self.is_full {
-                let (header, report) =
-                    (Header::new(ClientsFull::KIND, 0), ClientsFull { valid_ms: FULL_VALID_MS });
+                let header = Header::new(ClientsFull::KIND, 0);
+                let report = ClientsFull { valid_ms: FULL_VALID_MS };
                 wire::frame(effects.peers.to(node.0), &header, |b| report.encode(b));
             }
         }
+
         let dead = self.by_node.iter().filter(|(_, peer)| peer.suspicion.phi(now) >= SUSPECTED);
         self.suspected = dead.map(|(node, _)| *node).collect();
     }

@@ -126,6 +126,7 @@ impl Timing {
             ended: since,
             begins: [Time::MAX; TimePart::ALL.len()],
         };
+
         timing.enter(since, TimePart::Edge);
         timing.enter(whole, if facts.reads { TimePart::Read } else { TimePart::Propose });
         timing
@@ -135,7 +136,8 @@ impl Timing {
     /// time.
     pub fn enter(&mut self, now: Time, part: TimePart) {
         let begin = &mut self.begins[part as usize];
-        (*begin, self.ended) = (now.min(*begin), now);
+        *begin = now.min(*begin);
+        self.ended = now;
     }
 
     /// The time at which the request's first byte arrived.

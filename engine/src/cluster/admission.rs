@@ -104,8 +104,10 @@ impl Identity {
     ) {
         let mut header = Header::new(PeerHello::KIND, 0);
         if peer_engines != self.engines {
-            (header.shard, header.epoch) = (peer_engine, peer_engines.into());
+            header.shard = peer_engine;
+            header.epoch = peer_engines.into();
         }
+
         let hello = PeerHello {
             cluster: self.cluster.0,
             incarnation: self.incarnation.0,
@@ -123,10 +125,12 @@ impl Identity {
     /// wrong engine count for this node. The peer learns the right count from this node's answering
     /// hello.
     pub fn dialled_engine(&self, header: &Header, hello: &PeerHello) -> Option<u32> {
+        // `write_hello_to` leaves the header's fields at zero if it assumes equal engine counts.
         let (engine, engines) = match header.epoch {
             0 => (hello.engine, hello.engines.into()),
             engines => (header.shard, engines),
         };
+
         let pairing = Pairing::new(hello.engine, hello.engines, self.engines);
         (engines == u64::from(self.engines) && pairing.position(engine).is_some()).then_some(engine)
     }
@@ -150,9 +154,11 @@ impl Identity {
             let text = format!("node {node} speaks peer protocol {}, not {VERSION}", hello.version);
             return Admission::Refused(Code::WrongVersion, text);
         }
+
         if node == self.node && hello.cluster == self.cluster.0 {
             return Admission::Twin;
         }
+
         let known = self.nodes.node(node).filter(|_| node != self.node);
         let Some(incarnation) = known.map(|known| known.incarnation) else {
             let text = format!(
@@ -170,11 +176,13 @@ impl Identity {
                 ),
             );
         }
+
         if hello.cluster != self.cluster.0 && hello.cluster != ClusterId::NONE.0 {
             let other = ClusterId(hello.cluster);
             let text = format!("node {node} belongs to cluster {other}, not {}", self.cluster);
             return Admission::Refused(Code::WrongCluster, text);
         }
+
         if hello.engine >= hello.engines || hello.engines > ENGINES_MAX {
             let text = format!(
                 "node {node} greets as engine {} of {}, but engines are numbered from 0, and a node has at most {ENGINES_MAX}",
@@ -182,6 +190,7 @@ impl Identity {
             );
             return Admission::Refused(Code::BadMessage, text);
         }
+
         if hello.cluster == ClusterId::NONE.0 {
             return Admission::Uninformed(node);
         }

@@ -216,6 +216,7 @@ impl Bootstrap {
             actions: VecDeque::new(),
             is_finished: false,
         };
+
         if let Some(halt) = halt {
             // An earlier run halted this node. It stays halted unless it belongs to no cluster and
             // `--peers` now names another node. In that case it is safe to start, because a node
@@ -226,6 +227,7 @@ impl Bootstrap {
             }
             bootstrap.act(BootstrapAction::SaveHalt(None));
         }
+
         match bootstrap.record.has_cluster() {
             true => bootstrap.check_move(),
             false => bootstrap.start_discovery(now),
@@ -254,14 +256,18 @@ impl Bootstrap {
         if self.is_finished {
             return;
         }
+
         let slot = self.answers.get_mut(&node).expect("only peers that were asked answer");
-        assert!(slot.replace((answer, reply)).is_none(), "a question is answered once");
+        assert!(slot.is_none(), "a question is answered once");
+        *slot = Some((answer, reply));
         if self.answers.values().any(Option::is_none) {
             return;
         }
+
+        // Every peer has answered, which ends the round.
         let answers = core::mem::take(&mut self.answers).into_iter();
         let answers =
-            answers.filter_map(|(node, it)| it.map(|(answer, reply)| (node, answer, reply)));
+            answers.filter_map(|(node, slot)| slot.map(|(answer, reply)| (node, answer, reply)));
         match self.record.has_cluster() {
             true => self.end_restart(answers.collect()),
             false => self.end_round(now, answers.map(|(node, answer, _)| (node, answer)).collect()),
@@ -279,6 +285,7 @@ impl Bootstrap {
                 false => self.on_called(now, ClusterId(call.cluster)),
             }
         }
+
         roll_call::reply(&self.record, self.origin, false)
     }
 
@@ -315,13 +322,16 @@ impl Bootstrap {
     /// of the initial members.
     fn succeed(&mut self) {
         assert!(self.record.has_cluster(), "engines need a cluster");
+
         let members = self.record.members();
         let unknown = self.config.peers.keys().filter(|node| members.node(**node).is_none());
         for node in Vec::from_iter(unknown.copied()) {
             if self.record.nodes.is_empty() {
                 let cluster = self.record.cluster;
-                return self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
+                self.finish(Err(BootstrapError::UnknownPeer { node, cluster }));
+                return;
             }
+
             // `--peers` names a node that is not in the saved member list. Only warn: that node may
             // have been removed, may be about to be added, or may have been added while this node
             // was down.
@@ -329,6 +339,7 @@ impl Bootstrap {
                 "--peers names node {node}, which is none of the cluster's nodes as far as this one knows. To add it, `tercet cluster add-node`; if it was removed, leave it out"
             )));
         }
+
         let mut record = self.record.clone();
         for initial_member in &mut record.initial_members {
             if let Some(address) = self.configured_address(initial_member.node) {

@@ -72,20 +72,18 @@ impl NodeRecord {
 
     /// The cluster's members, as far as the node knows them.
     pub fn members(&self) -> Meta {
-        Meta::restore(&self.nodes).unwrap_or_else(|_| {
-            let member = |initial_member: &InitialMember| Node {
-                node: initial_member.node,
-                incarnation: initial_member.incarnation,
-                engines: self.engines,
-                standing: Standing::In,
-                address: initial_member.address.clone(),
-            };
-            Meta::with_initial_members(
-                self.cluster,
-                self.shards,
-                self.initial_members.iter().map(member),
-            )
-        })
+        if let Ok(members) = Meta::restore(&self.nodes) {
+            return members;
+        }
+
+        let nodes = self.initial_members.iter().map(|member| Node {
+            node: member.node,
+            incarnation: member.incarnation,
+            engines: self.engines,
+            standing: Standing::In,
+            address: member.address.clone(),
+        });
+        Meta::with_initial_members(self.cluster, self.shards, nodes)
     }
 
     /// Builds the hello message that this node sends to a peer.

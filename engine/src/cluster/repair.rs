@@ -93,8 +93,10 @@ pub fn plan(
     if Peers::of(record) != Peers::Majority {
         return Err(RepairRefusal::TooFewPeers);
     }
+
     let number = (1..=DAMAGED_MAX).find(|number| !set_aside.contains(number));
     let number = number.ok_or(RepairRefusal::TooOften)?;
+
     let mut steps = Vec::new();
     if let Err(at) = record.renewed.binary_search(&engine) {
         let mut record = record.clone();

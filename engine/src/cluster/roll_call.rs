@@ -53,8 +53,15 @@ pub struct Attendance {
 impl Attendance {
     /// Creates the roll call state of a node that is not yet connected to any peer.
     pub fn new(record: NodeRecord, origin: Origin, configured: PeerAddresses) -> Attendance {
-        let (members, linked) = (record.members(), BTreeSet::new());
-        Attendance { record, origin, configured, members, linked, was_linked: false }
+        let members = record.members();
+        Attendance {
+            record,
+            origin,
+            configured,
+            members,
+            linked: BTreeSet::new(),
+            was_linked: false,
+        }
     }
 
     /// Replaces the member list with a newer one.
@@ -77,6 +84,7 @@ impl Attendance {
         if self.members.node(own).is_none_or(|it| it.incarnation != incarnation) {
             return calls;
         }
+
         for peer in self.members.nodes().filter(|it| self.is_absent(it.node)) {
             let configured = self.configured.get(&peer.node).filter(|it| **it != peer.address);
             for address in configured.into_iter().chain([&peer.address]) {

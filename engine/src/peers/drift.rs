@@ -62,15 +62,20 @@ impl Drift {
         if self.best.is_none_or(|best| error < best.error) {
             self.best = Some(sample);
         }
+
         let began = *self.began.get_or_insert(now);
         if now.since(began) < WINDOW {
             return;
         }
-        self.rate = match (self.base, self.best) {
-            (Some(base), Some(best)) => Rate::between(base, best).or(self.rate),
-            _ => self.rate,
-        };
-        (self.base, self.best, self.began) = (self.best, None, Some(now));
+
+        // The window is over. Its best sample gives the rate, and is the base of the next window.
+        if let Some(base) = self.base
+            && let Some(best) = self.best
+        {
+            self.rate = Rate::between(base, best).or(self.rate);
+        }
+        self.base = self.best.take();
+        self.began = Some(now);
     }
 
     /// Returns the peer's clock drift if its magnitude exceeds `most` by more than the measurement

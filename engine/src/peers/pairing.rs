@@ -42,10 +42,16 @@ impl Pairing {
     pub fn new(engine: u32, engines: u32, peer_engines: u32) -> Pairing {
         assert!(engine < engines, "the engine exists");
         assert!(peer_engines > 0, "a node has at least one engine");
-        let (mut step, mut rest) = (engines, peer_engines);
+
+        // Euclid's algorithm leaves the greatest common divisor in `step`.
+        let mut step = engines;
+        let mut rest = peer_engines;
         while rest > 0 {
-            (step, rest) = (rest, step % rest);
+            let remainder = step % rest;
+            step = rest;
+            rest = remainder;
         }
+
         Pairing { first: engine % step, step, peer_engines }
     }
 
@@ -82,10 +88,13 @@ impl Pairing {
     pub fn route<'a>(self, mut frames: &'a [u8], mut each: impl FnMut(u32, &'a [u8])) {
         while let Some(head) = frames.first_chunk() {
             let (header, length) = Header::parse(head).expect("an engine sends frames");
-            let frame;
-            (frame, frames) = frames.split_at(HEADER_BYTES + length);
+            let (frame, rest) = frames.split_at(HEADER_BYTES + length);
+            frames = rest;
+
             if ENGINE_WIDE.contains(&header.kind) {
-                self.linked().for_each(|engine| each(engine, frame));
+                for engine in self.linked() {
+                    each(engine, frame);
+                }
             } else {
                 each(self.recipient(&header), frame);
             }

@@ -50,6 +50,7 @@ impl Suspicion {
     /// Records the arrival of a pulse, the peer's periodic liveness message.
     pub fn heard(&mut self, now: Time) {
         let Some(before) = self.heard_at.replace(now) else { return };
+
         // Cap outliers, so that an outage does not distort the estimate of the usual interval.
         let most = OUTLIER_DEVIATIONS * self.deviation();
         let off = (now.since(before).as_nanos() as f64 - self.mean).min(most);

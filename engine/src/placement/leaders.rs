@@ -9,11 +9,19 @@
 //! A search that fails has visited every engine that it can reach. Later searches skip those
 //! engines, so a balanced cluster costs one visit of each shard, and not one for each engine.
 
-use super::Candidate;
 use super::loads::{Cost, Loads};
+use super::{Candidate, id_of};
 use crate::ids::NodeId;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+
+/// The transfer of one shard's leadership between two engines.
+#[derive(Clone, Copy)]
+struct Transfer {
+    shard: usize,
+    from: usize,
+    to: usize,
+}
 
 /// Chooses a leader for each group, the meta group first. The leader is in the zone `home` if the
 /// group has a voter there. The previous leader, from `before`, is kept unless balancing needs
@@ -24,14 +32,19 @@ pub(super) fn choose(
     before: &[NodeId],
     home: &str,
 ) -> Vec<usize> {
-    let is_home = |node: &usize| !home.is_empty() && nodes[*node].1.zone == home;
+    let is_home = |node: &usize| {
+        let (_, profile) = nodes[*node];
+        !home.is_empty() && profile.zone == home
+    };
     let eligible = |voters: &Vec<usize>| {
         let has_home = voters.iter().any(is_home);
         voters.iter().copied().filter(|node| !has_home || is_home(node)).collect::<Vec<_>>()
     };
     let eligible: Vec<_> = voters.iter().map(eligible).collect();
+
     let kept = |(eligible, before): (&Vec<usize>, &NodeId)| {
-        eligible.iter().copied().find(|node| nodes[*node].0 == *before).unwrap_or(eligible[0])
+        let was_leader = |node: &usize| id_of(&nodes[*node]) == *before;
+        eligible.iter().copied().find(was_leader).unwrap_or(eligible[0])
     };
     let mut leaders: Vec<_> = eligible.iter().zip(before).map(kept).collect();
 
@@ -39,13 +52,18 @@ pub(super) fn choose(
     let mut loads = Loads::new(nodes);
     let mut led = alloc::vec![BTreeSet::new(); loads.engines()];
     for (shard, leader) in leaders[1..].iter().enumerate() {
-        led[loads.engine(*leader, shard)].insert(shard);
-        loads.add(loads.engine(*leader, shard));
+        let engine = loads.engine(*leader, shard);
+        led[engine].insert(shard);
+        loads.add(engine);
     }
+
     let mut floors = alloc::vec![Cost::default(); loads.engines()];
     loads.balance(|loads, engine| relieve(engine, &eligible[1..], &mut led, &mut floors, loads));
+
     for (engine, shards) in led.iter().enumerate() {
-        shards.iter().for_each(|shard| leaders[1 + shard] = loads.node(engine));
+        for shard in shards {
+            leaders[1 + shard] = loads.node(engine);
+        }
     }
     leaders
 }
@@ -61,8 +79,10 @@ fn relieve(
     loads: &mut Loads,
 ) -> bool {
     let Some(chain) = search(start, eligible, led, floors, loads) else { return false };
+
+    // The transfers change the loads, so the bounds of earlier searches no longer apply.
     floors.fill(Cost::default());
-    for (shard, from, to) in chain {
+    for Transfer { shard, from, to } in chain {
         led[from].remove(&shard);
         loads.remove(from);
         led[to].insert(shard);
@@ -72,7 +92,7 @@ fn relieve(
 }
 
 /// Searches breadth-first for a chain of leadership transfers from the engine `start` that improves
-/// the balance. Each transfer is returned as (shard, old engine, new engine).
+/// the balance.
 ///
 /// Only the last engine of a chain gains a leadership. `floors[engine]` is a lower bound on the
 /// `Cost` of that gain, for any chain through `engine`. A failed search raises the bound of each
@@ -83,26 +103,30 @@ fn search(
     led: &[BTreeSet<usize>],
     floors: &mut [Cost],
     loads: &Loads,
-) -> Option<Vec<(usize, usize, usize)>> {
+) -> Option<Vec<Transfer>> {
     let saved = loads.last_cost(start);
-    let (mut reached, mut queue) = (BTreeMap::new(), VecDeque::from([start]));
+    let mut reached = BTreeMap::new();
+    let mut queue = VecDeque::from([start]);
     while let Some(from) = queue.pop_front() {
         for &shard in &led[from] {
             for to in eligible[shard].iter().map(|node| loads.engine(*node, shard)) {
                 if to == start || floors[to] >= saved || reached.contains_key(&to) {
                     continue;
                 }
-                let last = (shard, from, to);
+
+                let last = Transfer { shard, from, to };
                 if loads.next_cost(to) < saved {
-                    let chain =
-                        core::iter::successors(Some(last), |it| reached.get(&it.1).copied());
-                    return Some(chain.collect());
+                    let previous = |transfer: &Transfer| reached.get(&transfer.from).copied();
+                    return Some(core::iter::successors(Some(last), previous).collect());
                 }
                 reached.insert(to, last);
                 queue.push_back(to);
             }
         }
     }
-    reached.keys().for_each(|engine| floors[*engine] = saved);
+
+    for engine in reached.keys() {
+        floors[*engine] = saved;
+    }
     None
 }

@@ -31,13 +31,16 @@ pub(super) struct Loads {
 impl Loads {
     /// Starts with a load of zero on every engine of `nodes`.
     pub fn new(nodes: &[Candidate<'_>]) -> Loads {
-        let (mut engines_of, mut node_of) = (Vec::new(), Vec::new());
+        let mut engines_of = Vec::new();
+        let mut node_of = Vec::new();
         for (node, (_, profile)) in nodes.iter().enumerate() {
             let first = node_of.len();
             node_of.resize(first + profile.engines.max(1) as usize, node);
             engines_of.push(first..node_of.len());
         }
-        let (of_engine, of_node) = (alloc::vec![0; node_of.len()], alloc::vec![0; nodes.len()]);
+
+        let of_engine = alloc::vec![0; node_of.len()];
+        let of_node = alloc::vec![0; nodes.len()];
         Loads { engines_of, node_of, of_engine, of_node }
     }
 
@@ -90,16 +93,24 @@ impl Loads {
     /// whether it did.
     pub fn balance(&mut self, mut relieve: impl FnMut(&mut Loads, usize) -> bool) {
         let mut has_moved = true;
-        while core::mem::take(&mut has_moved) {
+        while has_moved {
+            has_moved = false;
             let loaded = (0..self.engines()).filter(|engine| self.of_engine[*engine] > 0);
             let mut donors: alloc::collections::BinaryHeap<_> =
                 loaded.map(|engine| (self.last_cost(engine), engine)).collect();
+
             while let Some((cost, engine)) = donors.pop() {
                 // A move on another engine of the same node may have changed this engine's cost. If
                 // so, only requeue the engine with its current cost.
                 let is_stale = cost != self.last_cost(engine);
-                if is_stale || relieve(self, engine) {
-                    has_moved |= !is_stale;
+                if is_stale {
+                    donors.push((self.last_cost(engine), engine));
+                    continue;
+                }
+
+                let is_relieved = relieve(self, engine);
+                if is_relieved {
+                    has_moved = true;
                     donors.push((self.last_cost(engine), engine));
                 }
             }

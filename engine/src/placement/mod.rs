@@ -64,7 +64,8 @@ pub fn rebalance(
     let has_voters = nodes.iter().any(|(_, profile)| profile.is_voting);
     let (voting, observing): (Vec<Candidate<'_>>, Vec<_>) =
         nodes.iter().partition(|(_, profile)| profile.is_voting || !has_voters);
-    let (replicas, home) = (settings.replicas as usize, settings.leader_zone.as_str());
+    let replicas = settings.replicas as usize;
+    let home = settings.leader_zone.as_str();
 
     // List each group's preferred leader first, because `spread` drops the first replica in a list
     // last.
@@ -79,12 +80,13 @@ pub fn rebalance(
 
     let preferred: Vec<_> = before.iter().map(|group| group.preferred).collect();
     let leaders = leaders::choose(&voting, &voters, &preferred, home);
-    let replicas = |(voters, leader): (&Vec<usize>, usize)| {
-        let mut nodes: Vec<_> = voters.iter().map(|at| voting[*at].0).collect();
+
+    let replicas_of = |(voters, leader): (&Vec<usize>, usize)| {
+        let mut nodes: Vec<_> = voters.iter().map(|at| id_of(&voting[*at])).collect();
         nodes.sort_unstable();
-        Replicas { nodes, observers: Vec::new(), preferred: voting[leader].0 }
+        Replicas { nodes, observers: Vec::new(), preferred: id_of(&voting[leader]) }
     };
-    let mut after: Vec<_> = voters.iter().zip(leaders).map(replicas).collect();
+    let mut after: Vec<_> = voters.iter().zip(leaders).map(replicas_of).collect();
     place_observers(&before[1..], &observing, &mut after[1..]);
     after
 }
@@ -102,8 +104,9 @@ pub fn inherit(placement: &mut Vec<Replicas>, shards: u32) {
 /// own.
 pub fn zone_count(nodes: &[Candidate<'_>]) -> usize {
     let voting = nodes.iter().filter(|(_, profile)| profile.is_voting);
-    let zone = |&(id, profile): &Candidate<'_>| profile.zone.is_empty().then_some(id);
-    voting.map(|node| (&node.1.zone, zone(node))).collect::<BTreeSet<_>>().len()
+    let domains =
+        voting.map(|(id, profile)| (&profile.zone, profile.zone.is_empty().then_some(*id)));
+    domains.collect::<BTreeSet<_>>().len()
 }
 
 /// True if a shard with `replicas` voters, placed on `nodes`, keeps its majority after the loss of
@@ -125,16 +128,22 @@ fn meta_rules<'a>(voting: &'a [Candidate<'a>], replicas: usize, home: &str) -> R
 fn place_observers(before: &[Replicas], observing: &[Candidate<'_>], after: &mut [Replicas]) {
     let zones: BTreeSet<_> = observing.iter().map(|(_, profile)| &profile.zone).collect();
     for zone in zones.into_iter().take(OBSERVERS_MAX) {
-        let nodes: Vec<_> = observing.iter().filter(|it| it.1.zone == *zone).copied().collect();
+        let in_zone = observing.iter().filter(|(_, profile)| profile.zone == *zone);
+        let nodes: Vec<_> = in_zone.copied().collect();
         let mut shards: Vec<_> = before.iter().map(|it| indexes(&nodes, &it.observers)).collect();
         Rules::new(&nodes, 1, "").spread(&mut shards);
+
         for (shard, chosen) in after.iter_mut().zip(shards) {
-            shard.observers.extend(chosen.into_iter().map(|at| nodes[at].0));
+            shard.observers.extend(chosen.into_iter().map(|at| id_of(&nodes[at])));
         }
     }
 }
 
 /// The index in `nodes` of each of `ids`. Ids that are not in `nodes` are skipped.
 fn indexes<'a>(nodes: &[Candidate<'_>], ids: impl IntoIterator<Item = &'a NodeId>) -> Vec<usize> {
-    ids.into_iter().filter_map(|id| nodes.binary_search_by_key(id, |it| it.0).ok()).collect()
+    ids.into_iter().filter_map(|id| nodes.binary_search_by_key(id, id_of).ok()).collect()
+}
+
+fn id_of((id, _): &Candidate<'_>) -> NodeId {
+    *id
 }

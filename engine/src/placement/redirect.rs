@@ -34,12 +34,14 @@ pub fn redirect(
 ) -> Option<Replicas> {
     let before = placement.get(blocked.group.0 as usize)?;
     let is_up = |node: &NodeId| !blocked.down.contains(node);
+
+    // A down node that has no voting replica yet is a target to replace.
     let (mut chosen, targets): (Vec<NodeId>, Vec<NodeId>) =
         before.nodes.iter().copied().partition(|it| is_up(it) || blocked.voters.contains(it));
     for target in targets {
+        let voters_min = META_VOTERS_MIN.max(settings.replicas as usize);
         let has_enough = blocked.group == GroupId::META
-            && chosen.iter().copied().filter(is_up).count()
-                >= META_VOTERS_MIN.max(settings.replicas as usize);
+            && chosen.iter().copied().filter(is_up).count() >= voters_min;
         match substitute(placement, nodes, &chosen, blocked) {
             Some(node) => chosen.push(node),
             None if has_enough => {}
@@ -49,12 +51,15 @@ pub fn redirect(
     if before.nodes.iter().all(|node| chosen.contains(node)) {
         return None;
     }
+
     // Choose the preferred leader. Keep the old one if it is still in `chosen`. Otherwise prefer a
     // running node, and then one in the leader zone. On a tie, `max_by_key` picks the last node,
     // which favours the replacement nodes pushed above.
     let home = Some(settings.leader_zone.as_str());
-    let rank = |it: &NodeId| (*it == before.preferred, is_up(it), zone_of(nodes, *it) == home);
+    let rank =
+        |node: &NodeId| (*node == before.preferred, is_up(node), zone_of(nodes, *node) == home);
     let preferred = chosen.iter().copied().max_by_key(rank)?;
+
     chosen.sort_unstable();
     Some(Replicas { nodes: chosen, observers: before.observers.clone(), preferred })
 }
@@ -71,15 +76,19 @@ fn substitute(
     for node in placement.iter().skip(1).flat_map(|group| &group.nodes) {
         *loads.entry(*node).or_default() += 1;
     }
-    let zones: Vec<&str> = chosen.iter().filter_map(|node| zone_of(nodes, *node)).collect();
+
     let free = nodes.iter().filter(|(id, profile)| {
         profile.is_voting && !chosen.contains(id) && !blocked.down.contains(id)
     });
+
     // Exclude the group's observers, so that no node is both voter and observer. The `is_voting`
     // filter above is not enough: the placement is not recomputed during a shard split, so a node
     // that became voting meanwhile is still listed as an observer.
     let observers = &placement[blocked.group.0 as usize].observers;
-    let best = free.filter(|(id, _)| !observers.contains(id)).min_by_key(|(id, profile)| {
+    let free = free.filter(|(id, _)| !observers.contains(id));
+
+    let zones: Vec<&str> = chosen.iter().filter_map(|node| zone_of(nodes, *node)).collect();
+    let best = free.min_by_key(|(id, profile)| {
         let in_zone = zones.iter().filter(|zone| **zone == profile.zone.as_str()).count();
         let load = loads.get(id).copied().unwrap_or(0) / profile.engines.max(1);
         (in_zone, !blocked.voters.contains(id), load)

@@ -20,15 +20,31 @@ use wire::bytes::put_u32_at;
 /// The number of points that each node has on the hash ring.
 const VIRTUAL_NODES: u32 = 150;
 
-/// Pairs of a minimum cluster size and the meta group's number of voters at that size.
-const META_VOTERS: [(usize, usize); 2] = [(9, 7), (5, 5)];
-const _: () = assert!(META_VOTERS[0].1 <= VOTERS_MAX && META_VOTERS[1].1 <= META_VOTERS[1].0);
+/// The meta group's number of voters in a cluster of at least `nodes_min` nodes.
+struct MetaVoters {
+    nodes_min: usize,
+    voters: usize,
+}
+
+const META_VOTERS: [MetaVoters; 2] =
+    [MetaVoters { nodes_min: 9, voters: 7 }, MetaVoters { nodes_min: 5, voters: 5 }];
+const _: () = assert!(
+    META_VOTERS[0].voters <= VOTERS_MAX && META_VOTERS[1].voters <= META_VOTERS[1].nodes_min
+);
+
+/// A point on the hash ring.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Point {
+    hash: u64,
+    /// The position of the point's node among the sorted nodes.
+    node: usize,
+}
 
 /// The number of voters of the meta group in a cluster of `nodes` nodes whose data shards have
 /// `replication` voters.
 pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
-    let more = META_VOTERS.iter().find(|(from, _)| level >= Level::META_VOTERS && nodes >= *from);
-    more.map_or(replication, |(_, voters)| replication.max(*voters))
+    let applies = |step: &&MetaVoters| level >= Level::META_VOTERS && nodes >= step.nodes_min;
+    META_VOTERS.iter().find(applies).map_or(replication, |step| replication.max(step.voters))
 }
 
 /// Assigns `groups` Raft groups to `nodes`, starting with the meta group. Each group gets
@@ -36,39 +52,31 @@ pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
 pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) -> Vec<Replicas> {
     assert!(!nodes.is_empty(), "a cluster has at least one node");
     assert!(replication > 0, "a group has at least one replica");
+
     let mut nodes = nodes.to_vec();
     nodes.sort_unstable();
     let ring = ring(&nodes);
     let replication = replication.min(nodes.len());
     let load_max = bound(groups as usize * replication, nodes.len());
+
     let mut load = alloc::vec![0usize; nodes.len()];
     let mut leads = alloc::vec![0usize; nodes.len()];
     let mut placed = Vec::with_capacity(groups as usize);
     for group in 0..groups {
-        let point = hash(b"group", group, 0);
-        let start = ring.partition_point(|(at, _)| *at < point);
-        let mut chosen: Vec<usize> = Vec::with_capacity(replication);
-        // First take only nodes below the load limit. If there are too few of those, ignore the
-        // limit.
-        for bounded in [load_max, usize::MAX] {
-            for step in 0..ring.len() {
-                if chosen.len() == replication {
-                    break;
-                }
-                let (_, node) = ring[(start + step) % ring.len()];
-                if !chosen.contains(&node) && load[node] < bounded {
-                    chosen.push(node);
-                }
-            }
+        let chosen = choose(&ring, group, replication, &load, load_max);
+        for node in &chosen {
+            load[*node] += 1;
         }
-        assert_eq!(chosen.len(), replication, "enough distinct nodes stand on the ring");
-        chosen.iter().for_each(|node| load[*node] += 1);
+
         let preferred = chosen.iter().copied().min_by_key(|node| leads[*node]);
         let preferred = preferred.expect("a group has at least one replica");
+        assert!(chosen.contains(&preferred), "the preferred leader has a replica");
         // The meta group has almost no load, so it does not count when leaders are balanced across
         // nodes.
-        leads[preferred] += usize::from(group != GroupId::META.0);
-        assert!(chosen.contains(&preferred), "the preferred leader has a replica");
+        if group != GroupId::META.0 {
+            leads[preferred] += 1;
+        }
+
         let replicas = chosen.iter().map(|node| nodes[*node]).collect();
         placed.push(Replicas {
             nodes: replicas,
@@ -76,6 +84,7 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
             preferred: nodes[preferred],
         });
     }
+
     let voters = meta_voters(level, nodes.len(), replication).min(nodes.len());
     widen(&mut placed[GroupId::META.0 as usize], voters, &ring, &nodes);
     assert_eq!(placed[GroupId::META.0 as usize].nodes.len(), voters, "the ring has all nodes");
@@ -83,25 +92,59 @@ pub fn place(groups: u32, nodes: &[NodeId], replication: usize, level: Level) ->
     placed
 }
 
+/// Returns the positions of the `replication` nodes that get a replica of `group`.
+fn choose(
+    ring: &[Point],
+    group: u32,
+    replication: usize,
+    load: &[usize],
+    load_max: usize,
+) -> Vec<usize> {
+    let mut chosen = Vec::with_capacity(replication);
+
+    // First take only nodes below the load limit. If there are too few of those, ignore the limit.
+    for limit in [load_max, usize::MAX] {
+        for node in walk(ring, group) {
+            if chosen.len() == replication {
+                return chosen;
+            }
+            if !chosen.contains(&node) && load[node] < limit {
+                chosen.push(node);
+            }
+        }
+    }
+
+    assert_eq!(chosen.len(), replication, "enough distinct nodes stand on the ring");
+    chosen
+}
+
+/// Goes once around the ring from the point of `group`, and yields the node of each point.
+fn walk(ring: &[Point], group: u32) -> impl Iterator<Item = usize> {
+    let start = hash(b"group", group, 0);
+    let (before, after) = ring.split_at(ring.partition_point(|point| point.hash < start));
+    after.iter().chain(before).map(|point| point.node)
+}
+
 /// Adds successive nodes of the hash ring to the meta group until the group has `voters` members.
-fn widen(meta: &mut Replicas, voters: usize, ring: &[(u64, usize)], nodes: &[NodeId]) {
-    let start = ring.partition_point(|(at, _)| *at < hash(b"group", GroupId::META.0, 0));
-    for step in 0..ring.len() {
+fn widen(meta: &mut Replicas, voters: usize, ring: &[Point], nodes: &[NodeId]) {
+    for at in walk(ring, GroupId::META.0) {
         if meta.nodes.len() >= voters {
             return;
         }
-        let node = nodes[ring[(start + step) % ring.len()].1];
+        let node = nodes[at];
         if !meta.nodes.contains(&node) {
             meta.nodes.push(node);
         }
     }
 }
 
-/// The ring's points in order, each with the position of its node in `nodes`.
-fn ring(nodes: &[NodeId]) -> Vec<(u64, usize)> {
+/// The ring's points in order.
+fn ring(nodes: &[NodeId]) -> Vec<Point> {
     let mut ring = Vec::with_capacity(nodes.len() * VIRTUAL_NODES as usize);
     for (at, node) in nodes.iter().enumerate() {
-        ring.extend((0..VIRTUAL_NODES).map(|v| (hash(b"node.", node.0, v), at)));
+        ring.extend(
+            (0..VIRTUAL_NODES).map(|v| Point { hash: hash(b"node.", node.0, v), node: at }),
+        );
     }
     ring.sort_unstable();
     assert_eq!(ring.len(), nodes.len() * VIRTUAL_NODES as usize, "each node has its points");

@@ -29,7 +29,9 @@ impl<'a> Rules<'a> {
     /// fewer nodes.
     pub fn new(nodes: &'a [Candidate<'a>], count: usize, home: &str) -> Rules<'a> {
         assert!(!nodes.is_empty() && count > 0, "a group has a replica");
-        let (mut named, mut sizes) = (BTreeMap::new(), alloc::vec![0; nodes.len()]);
+
+        let mut named = BTreeMap::new();
+        let mut sizes = alloc::vec![0; nodes.len()];
         let mut zones = Vec::new();
         for (node, (_, profile)) in nodes.iter().enumerate() {
             let name = profile.zone.as_str();
@@ -37,6 +39,7 @@ impl<'a> Rules<'a> {
             sizes[zone] += 1;
             zones.push(zone);
         }
+
         let count = count.min(nodes.len());
         let fits = |most: &usize| sizes.iter().map(|size| most.min(size)).sum::<usize>() >= count;
         let per_zone = (1..count).find(fits).unwrap_or(count);
@@ -54,11 +57,16 @@ impl<'a> Rules<'a> {
     pub fn spread(&self, shards: &mut [Vec<usize>]) {
         let mut loads = Loads::new(self.nodes);
         for (shard, nodes) in shards.iter().enumerate() {
-            nodes.iter().for_each(|node| loads.add(loads.engine(*node, shard)));
+            for node in nodes {
+                loads.add(loads.engine(*node, shard));
+            }
         }
+
         for (shard, nodes) in shards.iter_mut().enumerate() {
             self.trim(shard, nodes, &mut loads);
         }
+
+        // Place the missing replicas, and list each engine's shards for the balancing.
         let mut hosted = alloc::vec![VecDeque::new(); loads.engines()];
         for (shard, nodes) in shards.iter_mut().enumerate() {
             while nodes.len() < self.count {
@@ -67,8 +75,11 @@ impl<'a> Rules<'a> {
                 loads.add(loads.engine(node, shard));
                 nodes.push(node);
             }
-            nodes.iter().for_each(|node| hosted[loads.engine(*node, shard)].push_back(shard));
+            for node in nodes.iter() {
+                hosted[loads.engine(*node, shard)].push_back(shard);
+            }
         }
+
         loads.balance(|loads, engine| self.relieve(engine, shards, &mut hosted, loads));
     }
 
@@ -79,6 +90,7 @@ impl<'a> Rules<'a> {
         if let Some(others) = before.get_mut(1..) {
             others.sort_by_key(|node| loads.last_cost(loads.engine(*node, shard)));
         }
+
         for node in before {
             if nodes.len() < self.count && self.admits(nodes, node) {
                 nodes.push(node);
@@ -112,8 +124,10 @@ impl<'a> Rules<'a> {
         wanted: impl Fn(usize) -> bool,
     ) -> Option<usize> {
         let lot = |node: usize| {
-            xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(self.nodes[node].0.0), shard as u64)
+            let (id, _) = self.nodes[node];
+            xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(id.0), shard as u64)
         };
+
         (0..self.nodes.len())
             .filter(|node| wanted(loads.engine(*node, shard)) && self.admits(others, *node))
             .min_by_key(|node| (loads.next_cost(loads.engine(*node, shard)), lot(*node)))
@@ -128,16 +142,20 @@ impl<'a> Rules<'a> {
         hosted: &mut [VecDeque<usize>],
         loads: &mut Loads,
     ) -> bool {
-        let (from, saved) = (loads.node(engine), loads.last_cost(engine));
+        let from = loads.node(engine);
+        let saved = loads.last_cost(engine);
+
         for _ in 0..hosted[engine].len() {
             // A shard that cannot move goes to the back of the queue, so that the next call tries
             // the untried shards first.
             let Some(shard) = hosted[engine].pop_front() else { break };
             shards[shard].retain(|node| *node != from);
             let to = self.cheapest(shard, &shards[shard], loads, |it| loads.next_cost(it) < saved);
+
             let node = to.unwrap_or(from);
             shards[shard].push(node);
             hosted[loads.engine(node, shard)].push_back(shard);
+
             if to.is_some() {
                 loads.remove(engine);
                 loads.add(loads.engine(node, shard));

@@ -24,6 +24,7 @@ use crate::machine::{BodyAt, BodyPage, Corrupt, LostMessages, Machine, MachineCo
 use crate::raft::Configuration;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::queues::Body;
 
 /// A group's state as recovered from one surviving node.
 #[derive(Clone, Copy, Debug)]
@@ -95,65 +96,92 @@ pub fn merge(
     load: &mut LoadPage<'_>,
     each: &mut dyn FnMut(&[u8]),
 ) -> Result<Merged, Corrupt> {
-    // Rank the survivors by the number of splits that they have applied, and only then by their
-    // last entry. The last entry alone would mislead: a parent shard's log keeps growing while the
-    // parent is frozen for a split, so a state from before the split can have a longer log than one
-    // from after it.
-    let halvings = |it: &SurvivorState<'_>| match group {
-        GroupId::META => Ok(0),
-        _ => Machine::of_head(config, state_of(it)?).map(|head| head.halvings()),
-    };
-    let halvings = survivors.iter().map(halvings).collect::<Result<Vec<_>, _>>()?;
-    let newest = (0..survivors.len()).rev().max_by_key(|at| (halvings[*at], survivors[*at].last));
-    let newest = newest.expect("there is a survivor");
+    let newest = newest_of(group, config, survivors)?;
     if group == GroupId::META {
         let level = Meta::restore(state_of(&survivors[newest])?)?.level();
         return Ok(Merged { newest, level, ..Merged::default() });
     }
+
     let machine = Machine::of_survivor(config, state_of(&survivors[newest])?)?;
     let mut merged = Merged { newest, level: machine.level(), ..Merged::default() };
-    let (mut donors, mut missing) = (None, BTreeMap::<u64, Vec<usize>>::new());
+    let mut donors = None;
+    let mut missing = BTreeMap::<u64, Vec<usize>>::new();
     for page in machine.pages() {
         let usage = machine.bodies().usage(page).expect("it is in use");
         let mut read = |from: usize| {
             BodyPage::from_file_of((survivors[from].group, page), &load(from, page)?).ok()
         };
         let own = read(newest).unwrap_or_default();
+
+        // The donors are opened, and their copies read, only for a page that lacks a body.
         let mut copies = Vec::new();
         if usage.places().any(|place| own.body(place).is_none()) {
             if donors.is_none() {
                 donors = Some(open_donors(config, survivors, newest, &machine)?);
             }
-            copies.extend(donors.iter().flatten().map(|donor| (donor, read(donor.position))));
-        }
-        let borrow = |place| {
-            let mut agreeing = copies.iter().filter(|(donor, _)| donor.agrees(page, place));
-            agreeing.find_map(|(donor, copy)| match donor.machine.bodies() {
-                bodies if bodies.open_page() == page => bodies.open_bodies().body(place),
-                _ => copy.as_ref()?.body(place),
-            })
-        };
-        let mut bodies = Vec::new();
-        for place in usage.places() {
-            match own.body(place).or_else(|| borrow(place).inspect(|_| merged.borrowed += 1)) {
-                Some(body) => bodies.push((place, body)),
-                None => missing.entry(page).or_default().push(place),
+            for donor in donors.iter().flatten() {
+                copies.push((donor, read(donor.position)));
             }
         }
+
+        let mut bodies = Vec::new();
+        for place in usage.places() {
+            if let Some(body) = own.body(place) {
+                bodies.push((place, body));
+            } else if let Some(body) = borrow_body(&copies, page, place) {
+                merged.borrowed += 1;
+                bodies.push((place, body));
+            } else {
+                missing.entry(page).or_default().push(place);
+            }
+        }
+
         if !bodies.is_empty() {
-            each(&BodyPage::write_file(
-                Vec::new(),
-                (group, page),
-                merged.level,
-                bodies.into_iter(),
-            ));
+            let file =
+                BodyPage::write_file(Vec::new(), (group, page), merged.level, bodies.into_iter());
+            each(&file);
         }
     }
+
     merged.lost = machine.bodiless(|at| {
         missing.get(&at.page()).is_none_or(|places| places.binary_search(&at.place()).is_err())
     });
     merged.incomplete = missing.into_keys().collect();
     Ok(merged)
+}
+
+/// Returns the index of the survivor with the newest state, or of the first one on a tie.
+fn newest_of(
+    group: GroupId,
+    config: MachineConfig,
+    survivors: &[SurvivorState<'_>],
+) -> Result<usize, Corrupt> {
+    // Rank the survivors by the number of splits that they have applied, and only then by their
+    // last entry. The last entry alone would mislead: a parent shard's log keeps growing while the
+    // parent is frozen for a split, so a state from before the split can have a longer log than one
+    // from after it.
+    let halvings = |survivor: &SurvivorState<'_>| match group {
+        GroupId::META => Ok(0),
+        _ => Machine::of_head(config, state_of(survivor)?).map(|head| head.halvings()),
+    };
+    let halvings = survivors.iter().map(halvings).collect::<Result<Vec<_>, _>>()?;
+
+    let newest = (0..survivors.len()).rev().max_by_key(|at| (halvings[*at], survivors[*at].last));
+    Ok(newest.expect("there is a survivor"))
+}
+
+/// Returns the body at `place` from the first donor that has it, and is certain to agree
+/// with the newest survivor. `copies` has each donor's file of `page`, if that is readable.
+fn borrow_body<'a>(
+    copies: &'a [(&Donor, Option<BodyPage>)],
+    page: u64,
+    place: usize,
+) -> Option<Body<'a>> {
+    let mut agreeing = copies.iter().filter(|(donor, _)| donor.agrees(page, place));
+    agreeing.find_map(|(donor, copy)| match donor.machine.bodies() {
+        bodies if bodies.open_page() == page => bodies.open_bodies().body(place),
+        _ => copy.as_ref()?.body(place),
+    })
 }
 
 /// Loads the states of all survivors except the newest. Called only once a message body is found to
@@ -164,16 +192,20 @@ fn open_donors(
     newest: usize,
     chosen: &Machine,
 ) -> Result<Vec<Donor>, Corrupt> {
-    let others = survivors.iter().enumerate().filter(|(at, _)| *at != newest);
-    let open = |(position, it): (usize, &SurvivorState<'_>)| {
-        let machine = Machine::of_survivor(config, state_of(it)?)?;
-        let is_prefix =
-            (it.group, it.last.0) == (survivors[newest].group, survivors[newest].last.0);
+    let newest_group = survivors[newest].group;
+    let (newest_term, _) = survivors[newest].last;
+    let open = |(position, survivor): (usize, &SurvivorState<'_>)| {
+        let machine = Machine::of_survivor(config, state_of(survivor)?)?;
+        let (term, _) = survivor.last;
+        let is_prefix = survivor.group == newest_group && term == newest_term;
         Ok(Donor { position, is_prefix, shared: chosen.last_shared_body(&machine), machine })
     };
+
+    let others = survivors.iter().enumerate().filter(|(at, _)| *at != newest);
     others.map(open).collect()
 }
 
 fn state_of<'a>(survivor: &SurvivorState<'a>) -> Result<&'a [u8], Corrupt> {
-    Ok(Configuration::split(survivor.snapshot).ok_or(Corrupt::NoSnapshot)?.1)
+    let (_, state) = Configuration::split(survivor.snapshot).ok_or(Corrupt::NoSnapshot)?;
+    Ok(state)
 }

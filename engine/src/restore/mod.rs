@@ -63,16 +63,19 @@ impl Source {
     pub fn of(head: &Head, meta: &[u8]) -> Result<Source, Corrupt> {
         let meta = Meta::restore(Restoration::state(meta).ok_or(Corrupt::NoSnapshot)?)?;
         known(meta.level())?;
+
         let bootstrap_shards = match meta.cluster() {
             ClusterId::NONE => head.shards,
             cluster if cluster.0 == head.cluster => meta.bootstrap_shards(),
             _ => return Err(Corrupt::Malformed),
         };
         let layout = Layout::with_count(bootstrap_shards, head.shards).ok_or(Corrupt::Malformed)?;
+
         let cache_total_bytes = match meta.settings().cache_total_bytes {
             0 => head.cache_bytes_max.saturating_mul(bootstrap_shards.into()),
             total => total,
         };
+
         Ok(Source {
             bootstrap_shards,
             bootstrap_cache_bytes: head.cache_bytes_max,
@@ -158,23 +161,31 @@ impl Restoration {
         if members == Configuration::UNKNOWN {
             return Err(Corrupt::Malformed);
         }
+
         let mut snapshot = Vec::new();
         let voter = (self.node.node, self.node.incarnation);
         Configuration::of_voters([voter].into_iter()).encode(&mut snapshot);
+
+        // The meta group has no shard number.
         let Some(shard) = group.shard() else {
             let meta = Meta::restore(state)?;
             meta.for_restore(self.to, self.shards, self.node.clone()).snapshot(&mut snapshot);
             return Ok(RestoredGroup { snapshot, ..RestoredGroup::default() });
         };
+
         let Source { bootstrap_shards, bootstrap_cache_bytes, .. } = self.source;
         let origin = machine_config(self.from, bootstrap_cache_bytes, self.secret);
         let mut machine = Machine::from_backup(origin, self.machine(), self.times, state)?;
         known(machine.level())?;
+
         let initial_range = Range { shard: shard % bootstrap_shards, modulus: bootstrap_shards };
         machine.become_shard(initial_range, Range { shard, modulus: self.shards })?;
+
+        // A message whose body is not in the backup is removed, and reported as lost.
         let lost = machine
             .remove_bodiless(|at| carried.0.get(&at.page()).is_some_and(|it| it.has(at.place())));
         machine.snapshot_whole(&mut snapshot);
+
         let used = |page| Some((page, machine.bodies().usage(page)?.clone()));
         let pages = machine.pages().filter_map(used).collect();
         Ok(RestoredGroup { snapshot, level: machine.level(), pages, lost })

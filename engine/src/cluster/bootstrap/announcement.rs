@@ -25,33 +25,43 @@ impl Bootstrap {
         if self.is_finished {
             return;
         }
+
+        // An unsupported feature level stops even a node that already has a cluster.
         let members = match Meta::restore(nodes) {
             Ok(members) if members.level() > self.config.level_max => {
-                return self.refuse_level(Some(members.level()));
+                self.refuse_level(Some(members.level()));
+                return;
             }
-            Err(Corrupt::Version { .. }) => return self.refuse_level(None),
+            Err(Corrupt::Version { .. }) => {
+                self.refuse_level(None);
+                return;
+            }
             members => members.ok(),
         };
         if self.record.has_cluster() {
             return;
         }
+
         let cluster = ClusterId(announcement.cluster);
         let agrees = |members: &Meta| {
-            (members.cluster(), members.bootstrap_shards()) == (cluster, announcement.shards)
+            members.cluster() == cluster && members.bootstrap_shards() == announcement.shards
         };
-        let Some(rows) =
-            read_initial_members(announcement).filter(|_| members.as_ref().is_none_or(agrees))
-        else {
+        let is_consistent = members.as_ref().is_none_or(agrees);
+        let Some(rows) = read_initial_members(announcement).filter(|_| is_consistent) else {
             let text = String::from("a malformed announcement of a cluster was ignored");
-            return self.act(BootstrapAction::Warn(text));
+            self.act(BootstrapAction::Warn(text));
+            return;
         };
+
         let listed = match &members {
             Some(members) => members.node(self.record.node).map(|it| it.incarnation),
             None => rows.iter().find(|(node, _)| *node == self.record.node).map(|(_, it)| *it),
         };
         if listed != Some(self.record.incarnation) {
-            return self.ask_for_admission(&format!("cluster {cluster}"));
+            self.ask_for_admission(&format!("cluster {cluster}"));
+            return;
         }
+
         let engines = match members.as_ref().filter(|it| it.level() >= Level::SCALING) {
             Some(members) => {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
@@ -63,18 +73,26 @@ impl Bootstrap {
             // cluster's count again when it next queries its peers.
             None => return,
         };
+
         let initial_members = match self.with_addresses(rows, members.as_ref()) {
             Ok(initial_members) => initial_members,
             Err(node) => {
-                return self.act(BootstrapAction::Warn(format!(
+                self.act(BootstrapAction::Warn(format!(
                     "the announcement of cluster {cluster} was ignored: --peers does not name its initial member {node}. Give all nodes the same --peers"
                 )));
+                return;
             }
         };
-        let (shards, cache_bytes_max) = (announcement.shards, announcement.cache_bytes_max);
-        let own = self.record.clone();
-        let mut record =
-            NodeRecord { cluster, engines, shards, cache_bytes_max, initial_members, ..own };
+
+        let mut record = NodeRecord {
+            cluster,
+            engines,
+            shards: announcement.shards,
+            cache_bytes_max: announcement.cache_bytes_max,
+            initial_members,
+            ..self.record.clone()
+        };
+
         // Save the member list only if this node was added after the cluster was founded. On an
         // initial member, `repair::may_start_empty` takes a saved list as proof that the node has
         // served before and must have a WAL. A joining node has no WAL yet, so it would refuse to
@@ -94,8 +112,10 @@ impl Bootstrap {
     ) -> Result<Vec<InitialMember>, NodeId> {
         let initial_member = |(node, incarnation)| {
             // An initial member that has since been removed needs no address.
-            let listed = |members: &Meta| members.node(node).map(|it| it.address.clone());
-            let listed = || members.map(|members| listed(members).unwrap_or_default());
+            let listed = || {
+                let member = members?.node(node);
+                Some(member.map(|it| it.address.clone()).unwrap_or_default())
+            };
             let address = self.configured_address(node).or_else(listed).ok_or(node)?;
             Ok(InitialMember { node, incarnation, address })
         };
@@ -105,10 +125,13 @@ impl Bootstrap {
     /// Joins the cluster of `record`. On failure nothing is saved, so the node can join once its
     /// configuration is corrected.
     fn join(&mut self, record: NodeRecord) {
-        let (cluster, shards) = (record.cluster, record.members().layout().count());
+        let cluster = record.cluster;
+        let shards = record.members().layout().count();
         if record.engines > shards {
-            return self.finish(Err(BootstrapError::IdleEngines { cluster, shards }));
+            self.finish(Err(BootstrapError::IdleEngines { cluster, shards }));
+            return;
         }
+
         self.save(record);
         self.act(BootstrapAction::Info(format!("this node belongs to cluster {cluster}")));
         self.succeed();
@@ -133,6 +156,7 @@ pub fn write_announcement(
     if !nodes.is_empty() {
         wire::frame(out, &Header::new(Nodes::KIND, 0), |body| Nodes { nodes }.encode(body));
     }
+
     let mut rows = Vec::new();
     for initial_member in initial_members {
         rows.put_u32(initial_member.node.0);
@@ -149,6 +173,7 @@ fn read_initial_members(announcement: &Birth<'_>) -> Option<Vec<(NodeId, Incarna
         && (1..=INITIAL_MEMBERS_MAX).contains(&rows.len())
         && (1..=SHARDS_MAX).contains(&announcement.shards)
         && (CACHE_BYTES_MIN..=CACHE_BYTES_MAX).contains(&announcement.cache_bytes_max);
+
     let initial_member = |row: &[u8; 20]| (NodeId(u32_at(row, 0)), Incarnation(array_at(row, 4)));
     is_valid.then(|| rows.iter().map(initial_member).collect())
 }

@@ -70,7 +70,9 @@ impl Bootstrap {
 
     /// Starts the next discovery round if it is due. The driver calls this every few milliseconds.
     pub fn tick(&mut self, now: Time) {
-        if !self.is_finished && self.discovery.next_round.take_if(|at| *at <= now).is_some() {
+        let is_due = self.discovery.next_round.is_some_and(|at| at <= now);
+        if is_due && !self.is_finished {
+            self.discovery.next_round = None;
             self.start_round(now);
         }
     }
@@ -87,8 +89,10 @@ impl Bootstrap {
 
     fn start_round(&mut self, now: Time) {
         if self.is_lone() {
-            return self.end_round(now, Vec::new());
+            self.end_round(now, Vec::new());
+            return;
         }
+
         for (node, address) in self.config.peers.clone() {
             if node != self.record.node {
                 self.ask(node, address, None);
@@ -101,16 +105,23 @@ impl Bootstrap {
         for (node, answer) in answers {
             self.read_answer(node, answer, &mut findings);
         }
+
         let may_found = self.is_lowest() && findings.cluster.is_none() && !self.was_called(now);
         if may_found && findings.obstacles.is_empty() {
-            return self.found(findings.empty);
+            self.found(findings.empty);
+            return;
         }
-        let since = &mut self.discovery.mismatch_since;
-        *since = findings.has_mismatch.then(|| since.unwrap_or(now));
+
+        if findings.has_mismatch {
+            self.discovery.mismatch_since.get_or_insert(now);
+        } else {
+            self.discovery.mismatch_since = None;
+        }
         self.report_obstacles(now, findings.obstacles.join(", "));
         if let Some(cluster) = findings.cluster {
             self.see_cluster(now, &cluster);
         }
+
         let pause = if may_found { LOWEST_ID_ASKS_EVERY } else { OTHERS_ASK_EVERY };
         self.discovery.next_round = Some(now + pause);
     }
@@ -136,12 +147,15 @@ impl Bootstrap {
                 if cluster != ClusterId::NONE {
                     findings.cluster = Some(format!("cluster {cluster}"));
                 }
+
+                // A peer with the same engine count is no obstacle.
                 if hello.engines == self.record.engines {
                     if cluster == ClusterId::NONE {
                         findings.empty.push((node, Incarnation(hello.incarnation)));
                     }
                     return;
                 }
+
                 let is_lowest = self.config.peers.keys().next() == Some(&node);
                 let decides = is_lowest || cluster != ClusterId::NONE;
                 self.reconcile_engines(node, hello.engines, decides, findings)
@@ -150,6 +164,7 @@ impl Bootstrap {
                 if code == Code::WrongCluster.number() {
                     findings.cluster.get_or_insert_with(|| String::from("a cluster"));
                 }
+
                 match engines.filter(|engines| *engines != self.record.engines) {
                     // The refusal comes from a running member and gives the cluster's engine count,
                     // so try to adopt that count.
@@ -159,6 +174,7 @@ impl Bootstrap {
             }
             PeerAnswer::Silent => format!("node {node} at {address}"),
         };
+
         findings.obstacles.push(obstacle);
     }
 
@@ -182,6 +198,7 @@ impl Bootstrap {
         } else {
             findings.has_mismatch = true;
         }
+
         format!("node {peer} (it has {engines} engines, this node {own})")
     }
 
@@ -191,9 +208,12 @@ impl Bootstrap {
         if is_stuck {
             text.push_str(". E135 all nodes must have the same number of engines at bootstrap, and below feature level 17. Restart the node that differs with the other nodes' --engines value, or without the flag. No data is lost, as long as its data directory does not belong to a cluster yet");
         }
+
+        // Report only a text that has changed.
         if text.is_empty() || text == self.discovery.waiting_for {
             return;
         }
+
         let log = if is_stuck { BootstrapAction::Warn } else { BootstrapAction::Info };
         self.act(log(format!("waiting for {text}")));
         if !self.discovery.has_asked_for_admission {
@@ -206,17 +226,21 @@ impl Bootstrap {
     /// sends it an announcement. If none arrives within `REPORT_AFTER`, the operator is asked to
     /// add this node.
     fn see_cluster(&mut self, now: Time, cluster: &str) {
-        if now.since(*self.discovery.cluster_seen_at.get_or_insert(now)) >= REPORT_AFTER {
+        let seen_at = *self.discovery.cluster_seen_at.get_or_insert(now);
+        if now.since(seen_at) >= REPORT_AFTER {
             self.ask_for_admission(cluster);
         }
     }
 
     /// Tells the operator how to add this node to the cluster. Only the first call has an effect.
     pub(super) fn ask_for_admission(&mut self, cluster: &str) {
-        if core::mem::replace(&mut self.discovery.has_asked_for_admission, true) {
+        if self.discovery.has_asked_for_admission {
             return;
         }
-        let (node, at) = (self.record.node, &self.config.advertised);
+        self.discovery.has_asked_for_admission = true;
+
+        let node = self.record.node;
+        let at = &self.config.advertised;
         let text = format!(
             "{cluster} exists, but this data directory is not a member: waiting to be added (`tercet cluster add-node {at}`) or, if node {node} lost its data directory, to replace it (`tercet cluster replace-node {node} {at}`)"
         );
@@ -234,8 +258,7 @@ impl Bootstrap {
             InitialMember { node, incarnation, address }
         };
         let initial_members: Vec<InitialMember> = members.into_iter().map(initial_member).collect();
-        let cluster = self.config.new_cluster;
-        let cache_bytes_max = self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max);
+
         // Save the `Origin` before the `NodeRecord`. A wiped node without `--peers` can found a
         // second cluster by accident, and a roll call from its old cluster halts it only if its
         // origin is `Implicit`. With the opposite order, a crash between the two saves would leave
@@ -243,42 +266,43 @@ impl Bootstrap {
         self.origin =
             if self.config.peers.is_empty() { Origin::Implicit } else { Origin::Explicit };
         self.act(BootstrapAction::SaveOrigin(self.origin));
-        let record = self.record.clone();
+
+        let cluster = self.config.new_cluster;
         self.save(NodeRecord {
             cluster,
-            cache_bytes_max,
+            cache_bytes_max: self.config.cache_bytes_asked.unwrap_or(self.record.cache_bytes_max),
             initial_members: initial_members.clone(),
-            ..record
+            ..self.record.clone()
         });
+
         let text = format!(
             "bootstrapped cluster {cluster} with {} initial members",
             initial_members.len()
         );
         self.act(BootstrapAction::Info(text));
         self.warn_of_colliding_ids(&initial_members);
-        let mut frames = Vec::new();
-        write_announcement(
-            cluster,
-            record.shards,
-            cache_bytes_max,
-            &initial_members,
-            &[],
-            &mut frames,
-        );
-        for InitialMember { address, .. } in
-            initial_members.into_iter().filter(|it| it.node != record.node)
-        {
-            let (hello, frames) = (self.hello(), frames.clone());
-            self.act(BootstrapAction::Announce { address, hello, frames });
-        }
+
+        self.announce(initial_members);
         self.succeed();
+    }
+
+    /// Announces the cluster that this node has just founded to the other initial members.
+    fn announce(&mut self, initial_members: Vec<InitialMember>) {
+        let NodeRecord { cluster, node: own, shards, cache_bytes_max, .. } = self.record;
+        let mut frames = Vec::new();
+        write_announcement(cluster, shards, cache_bytes_max, &initial_members, &[], &mut frames);
+
+        let others = initial_members.into_iter().filter(|it| it.node != own);
+        for InitialMember { address, .. } in others {
+            let hello = self.hello();
+            self.act(BootstrapAction::Announce { address, hello, frames: frames.clone() });
+        }
     }
 
     fn warn_of_colliding_ids(&mut self, initial_members: &[InitialMember]) {
         for (at, first) in initial_members.iter().enumerate() {
-            for second in
-                initial_members[at + 1..].iter().filter(|it| ids_collide(it.node.0, first.node.0))
-            {
+            let later = &initial_members[at + 1..];
+            for second in later.iter().filter(|it| ids_collide(it.node.0, first.node.0)) {
                 self.act(BootstrapAction::Warn(format!(
                     "the ids of nodes {} and {} differ by a multiple of {NODE_ID_SPAN}, so their HTTP gateways can confuse the calls of a session. Replace one of them with a node of another id",
                     first.node, second.node

@@ -35,7 +35,8 @@ impl Bootstrap {
     pub fn on_identified(&mut self, found: Option<PeerHello>) {
         let address = self.old_address.clone().expect("only the old address is identified");
         if found.is_some_and(|other| self.is_same_node(&other)) {
-            return self.halt(Halt::Copied);
+            self.halt(Halt::Copied);
+            return;
         }
 
         self.old_address = None;

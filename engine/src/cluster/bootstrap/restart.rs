@@ -15,8 +15,10 @@ type PeerReport = (NodeId, PeerAnswer, Option<RollCallReply>);
 
 impl Bootstrap {
     pub(super) fn start_restart(&mut self) {
-        let (cluster, own) = (self.record.cluster.0, self.record.node);
+        let cluster = self.record.cluster.0;
+        let own = self.record.node;
         let members = self.record.members();
+
         // Send roll calls only if this node is still a member. A removed node's peer addresses may
         // now belong to unrelated nodes, which a roll call could halt.
         let is_member = members.node(own).is_some();
@@ -26,6 +28,7 @@ impl Bootstrap {
             let call = is_member.then_some(RollCall { cluster, from: own.0, to: peer.node.0 });
             self.ask(peer.node, address, call);
         }
+
         if self.answers.is_empty() {
             self.succeed();
         }
@@ -33,8 +36,10 @@ impl Bootstrap {
 
     pub(super) fn end_restart(&mut self, reports: Vec<PeerReport>) {
         if let Some(halt) = self.find_successor(&reports) {
-            return self.halt(halt);
+            self.halt(halt);
+            return;
         }
+
         match self.check_foreign_peers(reports) {
             Ok(()) => self.succeed(),
             Err(error) => self.finish(Err(error)),
@@ -55,6 +60,7 @@ impl Bootstrap {
         if replies.clone().any(|(_, reply)| reply.cluster == own && reply.was_linked != 0) {
             return None;
         }
+
         let (member, reply) = replies.find(|(_, reply)| reply.restored_from == own)?;
         Some(Halt::Superseded { cluster: ClusterId(reply.cluster), member })
     }
@@ -79,6 +85,7 @@ impl Bootstrap {
                 PeerAnswer::Refused { .. } | PeerAnswer::Silent => {}
             }
         }
+
         match (foreign_peers.len() > same, is_member) {
             (false, _) => Ok(()),
             (true, false) => Err(BootstrapError::Removed),

@@ -75,17 +75,21 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         Wanted::Cores(cores) => cores.max(record.engines),
     };
     assert!(wanted > 0, "a node has at least one engine");
+
     let members = record.members();
-    let (level, shards) = (members.level(), members.layout().count());
+    let level = members.level();
+    let shards = members.layout().count();
     let possible = wanted.min(shards.max(record.engines));
     let limit = (possible != wanted).then_some(Limit::Shards(shards));
     if possible == record.engines {
         return Decision { record: None, limit };
     }
+
     if level < Level::SCALING {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };
     }
+
     // Clear `renewed`, the list of repaired engines. Its only purpose is to keep an engine with an
     // empty WAL from creating its Raft groups a second time, and regrouping leaves no WAL empty.
     let record = NodeRecord { engines: possible, renewed: Vec::new(), ..record.clone() };

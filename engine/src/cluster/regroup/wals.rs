@@ -88,9 +88,10 @@ pub fn rewrite_wals(
 ) -> Result<Vec<NewWal>, RegroupError> {
     assert!(old.len() == record.engines as usize, "every old engine is given");
     let mut writers: Vec<Writer> = (0..engines).map(|engine| Writer::new(engine, shape)).collect();
+
     for (engine, wal) in (0..).zip(old) {
         let unreadable = |error| RegroupError::Unreadable { engine, error };
-        let mut copied = Ok(());
+
         let mut copy = |replay: Replay<'_>| {
             let group = replay.group();
             if engine_of_group(group.0, record.engines) != engine {
@@ -99,17 +100,24 @@ pub fn rewrite_wals(
             }
             writers[engine_of_group(group.0, engines) as usize].copy(replay, write)
         };
+
+        // The visitor cannot stop the recovery, so it keeps the first error and skips the rest.
+        let mut copied = Ok(());
+        let mut visit = |replay: Replay<'_>| {
+            if copied.is_ok() {
+                copied = copy(replay);
+            }
+        };
         let high_water_mark = high_water_mark::read(wal.high_water_mark).map_err(unreadable)?;
-        let recovered =
-            Wal::recover(shape.config(), 0, wal.segments, high_water_mark, &mut |replay| {
-                copied = copied.and_then(|()| copy(replay));
-            });
+        let recovered = Wal::recover(shape.config(), 0, wal.segments, high_water_mark, &mut visit);
         let is_empty = recovered.map_err(unreadable)?.is_fresh();
         copied?;
+
         if is_empty && record.is_initial_member() && may_found_groups(record, engine) {
             return Err(RegroupError::Empty { engine });
         }
     }
+
     writers.into_iter().map(|writer| writer.finish(write)).collect()
 }
 
@@ -154,10 +162,12 @@ impl Writer {
         let seed = shape.seed ^ u64::from(engine);
         let wal = Wal::recover(shape.config(), seed, &[], None, &mut |_| {});
         let mut wal = wal.expect("a WAL without segments is new");
+
         // Append a no-op record, so that the WAL is not empty even if it gets no replicas. An
         // initial member would take an empty WAL for a first start, and create its Raft groups a
         // second time.
         wal.append(Record::Replica { group: GroupId::of_shard(engine), replica: None });
+
         Writer {
             engine,
             batch_bytes_max: BATCH_BYTES_MAX.min(shape.segment_bytes / BATCHES_MIN) as usize,
@@ -181,9 +191,11 @@ impl Writer {
                 return Ok(());
             }
             Replay::Replica { group, replica } => {
+                // A new group begins, so write out the previous one.
                 self.append_run(write)?;
                 self.seal(write)?;
                 self.commit = Index::ZERO;
+
                 if !self.wal.can_add_group(group) {
                     return Err(self.too_long());
                 }
@@ -192,12 +204,15 @@ impl Writer {
             Replay::Vote { group, term, vote } => Record::Vote { group, term, vote },
             Replay::Snapshot { group, index, term } => Record::Snapshot { group, index, term },
         };
+
         self.wal.append(record);
         Ok(())
     }
 
     fn copy_entry(&mut self, entry: Entry<'_>, write: &mut Sink<'_>) -> Result<(), RegroupError> {
-        let (group, index) = (entry.header.group, entry.header.index);
+        let group = entry.header.group;
+        let index = entry.header.index;
+
         // Count an uncommitted entry against `tail_bytes_left`, and fail if it does not fit.
         // Dropping it is not an option, because this replica may have acknowledged it to its
         // leader.
@@ -205,9 +220,11 @@ impl Writer {
             let left = self.tail_bytes_left.checked_sub(entry.bytes.len());
             self.tail_bytes_left = left.ok_or(self.too_long())?;
         }
+
         if self.entries.len() + entry.bytes.len() > self.batch_bytes_max {
             self.append_run(write)?;
         }
+
         let first = self.run.map_or(index, |run| run.first);
         self.run = Some(Run { group, first, last: index, last_term: entry.header.term });
         self.entries.extend_from_slice(entry.bytes);
@@ -217,13 +234,16 @@ impl Writer {
     /// Writes the collected entries as one record.
     fn append_run(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
         let Some(Run { group, first, last, last_term }) = self.run.take() else { return Ok(()) };
+
         // The WAL must not be full, and the entries must fit. Their size is checked with
         // `has_internal_room`, because they may include a leader's internal entries, which can be
         // larger than `has_room` allows for a client's.
         if !self.wal.has_room(0) || !self.wal.has_internal_room(self.entries.len()) {
             return Err(self.too_long());
         }
-        let (commit, bytes) = (self.commit.min(last), &self.entries);
+
+        let commit = self.commit.min(last);
+        let bytes = &self.entries;
         self.wal.append(Record::Entries { group, first, last, last_term, commit, bytes });
         self.entries.clear();
         self.seal(write)
@@ -231,14 +251,19 @@ impl Writer {
 
     /// Seals the pending WAL batch, if any, and passes it to `write`.
     fn seal(&mut self, write: &mut Sink<'_>) -> Result<(), RegroupError> {
+        // Every new segment starts as zeros, so it is ready as soon as it is requested.
         let mut slots = Vec::new();
         self.wal.take_wanted_segments(&mut |slot| slots.push(slot));
-        slots.into_iter().for_each(|slot| self.wal.on_segment_ready(slot));
+        for slot in slots {
+            self.wal.on_segment_ready(slot);
+        }
+
         if let Some(batch) = self.wal.seal() {
             write(self.engine, batch, self.wal.in_flight());
             self.wal.on_synced(batch.position);
             self.segments = self.segments.max(batch.slot + 1);
         }
+
         let is_written = self.wal.appended() == self.wal.synced();
         if is_written { Ok(()) } else { Err(self.too_long()) }
     }
@@ -246,6 +271,7 @@ impl Writer {
     fn finish(mut self, write: &mut Sink<'_>) -> Result<NewWal, RegroupError> {
         self.append_run(write)?;
         self.seal(write)?;
+
         // Fail if the new WAL is already full. After the restart, a leader must append an entry in
         // its new term before anything can commit, and without commits no segment is ever freed.
         if !self.wal.has_room(0) {
