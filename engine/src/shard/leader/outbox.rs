@@ -52,9 +52,8 @@ const SEND_LATER: Duration = Duration::from_millis(5);
 /// state machine.
 #[derive(Default)]
 pub struct Outbox {
-    /// For each receiving shard: the sequence number at which the last sent batch starts, and when
-    /// to resend that batch.
-    sent: BTreeMap<GroupId, (u64, Time)>,
+    /// For each receiving shard: the last batch that was sent to it.
+    sent: BTreeMap<GroupId, SentBatch>,
     /// For each sending shard: the log index of the proposed entry that accepts its messages. At
     /// most one such entry per shard is in flight.
     accepting: BTreeMap<GroupId, Index>,
@@ -71,6 +70,13 @@ pub struct Outbox {
     topics_due_at: Option<Time>,
 }
 
+/// A batch of messages that has not been removed from the outbox yet.
+struct SentBatch {
+    /// The sequence number of the batch's first message.
+    first: u64,
+    resend_at: Time,
+}
+
 impl Outbox {
     /// The next time at which the topics' control messages must be written to the outbox, or a
     /// batch must be resent.
@@ -83,7 +89,7 @@ impl Outbox {
 
     #[cold]
     fn next_resend(&self) -> Time {
-        self.sent.values().map(|(_, again)| *again).min().unwrap_or(Time::MAX)
+        self.sent.values().map(|batch| batch.resend_at).min().unwrap_or(Time::MAX)
     }
 
     /// Acknowledges the messages that this shard has accepted from other shards, and sends the
@@ -97,8 +103,11 @@ impl Outbox {
         if !idle || cx.replica.state.has_outbox_messages() {
             self.relay_messages(cx, step);
         }
-        self.topics_due_at =
-            cx.replica.state.topics_due().and_then(|due| self.propose_topics(cx, step, due));
+
+        self.topics_due_at = match cx.replica.state.topics_due() {
+            Some(due) => self.propose_topics(cx, step, due),
+            None => None,
+        };
     }
 
     /// Once `due` has passed, proposes the entry that writes the topics' control messages to the
@@ -116,6 +125,7 @@ impl Outbox {
         if cx.replica.raft.clock(step.now) < due {
             return Some(cx.replica.raft.clock_moment(due));
         }
+
         self.topics_proposed =
             cx.propose_own(step, kind::TOPICS, &u32_bytes(step.shared.bootstrap_shards));
         // After a proposal, wake at once so that the next loop iteration flushes it. If the
@@ -142,6 +152,7 @@ impl Outbox {
         groups.extend(done.map(|(from, _)| *from));
         groups.sort_unstable();
         groups.dedup();
+
         for from in groups {
             // Take the acknowledged sequence number from the state machine, not from the proposed
             // batch. The state machine accepts fewer messages than were proposed if the shard is
@@ -152,6 +163,7 @@ impl Outbox {
             // again.
             step.shared.envelopes.put(from, MailTaken::KIND, |b| taken.encode(b));
         }
+
         let applied = cx.replica.applied;
         self.accepting.retain(|_, index| *index > applied);
     }
@@ -159,15 +171,14 @@ impl Outbox {
     /// Sends the oldest batch to each shard that has messages in the outbox, unless that batch was
     /// sent recently.
     fn send_batches(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let mut due = Vec::new();
-        let sent = &mut self.sent;
-        sent.retain(|to, (first, _)| cx.replica.state.outbox_heads().any(|it| it == (*to, *first)));
-        due.extend(
-            cx.replica
-                .state
-                .outbox_heads()
-                .filter(|(to, _)| sent.get(to).is_none_or(|(_, again)| step.now >= *again)),
-        );
+        // Forget the batches that no longer start at the oldest message for their shard.
+        let heads = || cx.replica.state.outbox_heads();
+        self.sent.retain(|to, batch| heads().any(|head| head == (*to, batch.first)));
+
+        let is_due =
+            |to: &GroupId| self.sent.get(to).is_none_or(|batch| step.now >= batch.resend_at);
+        let due: Vec<_> = heads().filter(|(to, _)| is_due(to)).collect();
+
         for (to, first) in due {
             let mut messages = Vec::new();
             for mail in cx.replica.state.outbox_for(to).take(OUTBOX_BATCH_MAX) {
@@ -179,10 +190,11 @@ impl Outbox {
                 }
             }
             assert!(!messages.is_empty(), "the outbox has a message for this shard");
+
             let mail = Mail { from: cx.replica.group.0, first, mails: &messages };
             let fits = step.shared.envelopes.put(to, Mail::KIND, |b| mail.encode(b));
-            let again = step.now + if fits { SEND_AGAIN } else { SEND_LATER };
-            self.sent.insert(to, (first, again));
+            let resend_at = step.now + if fits { SEND_AGAIN } else { SEND_LATER };
+            self.sent.insert(to, SentBatch { first, resend_at });
         }
     }
 
@@ -190,6 +202,7 @@ impl Outbox {
     /// accepted now.
     pub fn on_outbox_batch(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, mail: &Mail<'_>) {
         let from = GroupId(mail.from);
+
         // Ignore a batch with topic control messages in two cases. The sender will repeat it.
         // - The feature level is too low for them.
         // - A split created the sender, and this shard does not know its own hash range yet. It
@@ -204,26 +217,32 @@ impl Outbox {
         if !cx.allows_cross_shard() || is_early {
             return;
         }
+
+        // If the whole batch was accepted before, only acknowledge it again.
         let Some((count, _)) = fitting_prefix(mail.mails, |_| true) else { return };
         let taken = cx.replica.state.last_accepted_from(from);
         if mail.first.saturating_add(count) <= taken.saturating_add(1) {
             return self.to_acknowledge.push(from);
         }
+
         let is_gap = mail.first > taken + 1;
         let accepting = self.accepting.get(&from);
         let under_way = accepting.is_some_and(|index| *index > cx.replica.applied);
         if is_gap || under_way {
             return;
         }
+
         let mut payload = Vec::new();
         payload.put_u32(mail.from);
         payload.put_u64(mail.first);
+
         // Accept only as many messages as fit, because a small WAL never has room for a large
         // batch.
         let fits = |bytes| step.has_room(payload.len() + bytes);
         let Some((count, bytes)) = fitting_prefix(mail.mails, fits) else { return };
         payload.put(&mail.mails[..bytes]);
         assert!(count > 0, "an entry takes at least one message");
+
         let time = cx.replica.raft.clock(step.now);
         if let Ok(index) = cx.replica.raft.propose(kind::OUTBOX_DELIVER, 0, time, &payload) {
             step.take_room(payload.len());
@@ -240,6 +259,7 @@ impl Outbox {
         if !cx.allows_cross_shard() || under_way || !is_new {
             return;
         }
+
         let mut payload = Vec::new();
         payload.put_u32(taken.by);
         payload.put_u64(taken.upto);
@@ -252,7 +272,10 @@ impl Outbox {
 /// The count and size in bytes of the longest prefix of `messages` whose size `fits` accepts.
 /// `None` if no message fits, or if the batch is malformed or over a limit.
 fn fitting_prefix(messages: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64, usize)> {
-    let (mut rest, mut count, mut first) = (Reader::new(messages), 0, None);
+    let mut rest = Reader::new(messages);
+    let mut count = 0;
+    let mut longest = None;
+
     while !rest.is_empty() {
         let length = rest.u32().ok()? as usize;
         rest.take(length).ok()?;
@@ -260,12 +283,13 @@ fn fitting_prefix(messages: &[u8], fits: impl Fn(usize) -> bool) -> Option<(u64,
         if length > OUTBOX_MESSAGE_BYTES_MAX || count > OUTBOX_BATCH_MAX as u64 {
             return None;
         }
+
         let bytes = messages.len() - rest.rest().len();
         if fits(bytes) {
-            first = Some((count, bytes));
+            longest = Some((count, bytes));
         }
     }
-    first
+    longest
 }
 
 #[cfg(test)]

@@ -41,27 +41,32 @@ impl Run {
         let Proposal { kind, body, .. } = *proposal;
         let joins =
             body.len() <= RUN_BODY_BYTES_MAX && run::admits(kind) && replica.is_at(Level::RUNS);
-        let (raft, most) = (&mut replica.raft, body.len() + PACKED_EXTRA_BYTES_MAX);
-        if !step.has_room(if joins { most } else { body.len() }) {
+        let raft = &mut replica.raft;
+        let packed_bytes_max = body.len() + PACKED_EXTRA_BYTES_MAX;
+        if !step.has_room(if joins { packed_bytes_max } else { body.len() }) {
             return None;
         }
+
         if !joins {
             let index = raft.propose(kind, 0, raft.clock(step.now), body).ok()?;
             step.take_room(body.len());
             return Some(index);
         }
-        if self.at != step.now
+
+        let needs_new_run = self.at != step.now
             || self.calls == RUN_CALLS_MAX
-            || self.room < most
-            || !raft.may_grow()
-        {
-            let room =
-                raft.propose_open(kind::RUN, raft.clock(step.now), most, RUN_BYTES_MAX).ok()?;
+            || self.room < packed_bytes_max
+            || !raft.may_grow();
+        if needs_new_run {
+            let time = raft.clock(step.now);
+            let room = raft.propose_open(kind::RUN, time, packed_bytes_max, RUN_BYTES_MAX).ok()?;
             *self = Run { at: step.now, room, ..Run::NONE };
             step.take_room(0);
         }
+
         let bytes = raft.grow(|out| request.pack(&mut self.previous, out));
-        (self.calls, self.room) = (self.calls + 1, self.room - bytes);
+        self.calls += 1;
+        self.room -= bytes;
         step.shared.proposed += bytes;
         Some(raft.last_index())
     }

@@ -122,8 +122,8 @@ impl Watches {
         if self.is_empty() {
             return Time::MAX;
         }
-        let first = self.ends.first().expect("each wait ends");
-        if self.marked.is_empty() { first.0 } else { Time::ZERO }
+        let (ends_at, _) = self.ends.first().expect("each wait ends");
+        if self.marked.is_empty() { *ends_at } else { Time::ZERO }
     }
 
     /// Turns a read that has no answer yet into a watch. The watch ends no later than `deadline`.
@@ -134,6 +134,7 @@ impl Watches {
         if wait_ms == 0 {
             return reply_empty(step, caller, ask);
         }
+
         if self.all.len() >= WATCHES_MAX || of_client >= WATCHES_CLIENT_MAX {
             return step.responder().error(caller, Code::Busy, Hint::retry(1_000));
         }
@@ -141,24 +142,24 @@ impl Watches {
             .conns
             .iter()
             .map(|(&(index, generation), all)| (ConnId { index, generation }, all.len()));
-        if !step.shared.conns.is_within_share(
-            caller.conn,
-            Fill::of(self.all.len(), WATCHES_MAX),
-            rows,
-        ) {
+        let fill = Fill::of(self.all.len(), WATCHES_MAX);
+        if !step.shared.conns.is_within_share(caller.conn, fill, rows) {
             return step.responder().over_share(caller, "watches", 1_000);
         }
+
         // Create no watch if the connection closed while the read waited for its read barrier.
         if !step.shared.conns.is_open(caller.conn) {
             return;
         }
+
         self.number += 1;
-        let (number, kind, body) = (self.number, ask.kind, ask.body.into());
+        let number = self.number;
+        let body = ask.body.into();
         let ends_at = deadline.min(step.now + millis(wait_ms));
         self.places.insert((place, number));
         self.ends.insert((ends_at, number));
         self.conns.entry(conn).or_default().insert(number);
-        self.all.insert(number, Watch { caller, place, ends_at, deadline, kind, body });
+        self.all.insert(number, Watch { caller, place, ends_at, deadline, kind: ask.kind, body });
         assert!(self.places.len() == self.all.len(), "each watch is indexed by its place");
     }
 
@@ -182,6 +183,7 @@ impl Watches {
         if ask.kind == CacheWatch::KIND {
             return (CACHE_PLACE, CacheWatch::decode(ask.body).expect(validated).wait_ms);
         }
+
         let watch = LockWatch::decode(ask.body).expect(validated);
         let fence = if watch.waiters_min == u32::MAX { watch.fence } else { 0 };
         ((self.secret.hash(watch.name), fence), watch.wait_ms)
@@ -220,15 +222,19 @@ impl Watches {
         if request.facts().family != Family::Lock || request.facts().kind() == LockGuarded::KIND {
             return;
         }
+
         let Some(name) = request.name() else { return };
         let name = self.secret.hash(name);
         self.mark((name, 0));
         if let Some(fence) = self.upgrading.get(&name).copied() {
             self.mark((name, fence));
         }
+
+        // A call that waits on a watched grant is an upgrade, which a later entry may complete.
         let Some(fence) = ended_by(request, applied) else { return };
         let waits = matches!(applied, Applied::Waiting);
-        if self.mark((name, fence)) && waits {
+        let is_watched = self.mark((name, fence));
+        if is_watched && waits {
             self.upgrading.insert(name, fence);
         }
     }
@@ -236,7 +242,8 @@ impl Watches {
     /// Queues the watches on `place` to be evaluated again. Returns false if there are none.
     fn mark(&mut self, place: Place) -> bool {
         let is_watched = self.has_watch_at(place);
-        if is_watched && self.newly_marked.insert(place) {
+        let is_new = is_watched && self.newly_marked.insert(place);
+        if is_new {
             self.marked.push_back((place, 0));
         }
         assert!(self.newly_marked.len() <= self.marked.len(), "every newly marked place is queued");
@@ -254,6 +261,7 @@ impl Watches {
             if *seen == 0 {
                 self.newly_marked.remove(place);
             }
+
             let rest = (*place, *seen + 1)..=(*place, u64::MAX);
             if let Some((_, number)) = self.places.range(rest).next() {
                 *seen = *number;
@@ -271,10 +279,12 @@ impl Watches {
         let conn = (caller.conn.index, caller.conn.generation);
         let listed = self.places.remove(&(place, number)) && self.ends.remove(&(ends_at, number));
         assert!(listed, "every watch is indexed");
+
         let (name, fence) = place;
         if self.upgrading.get(&name) == Some(&fence) && !self.has_watch_at(place) {
             self.upgrading.remove(&name);
         }
+
         if let Some(of_client) = self.conns.get_mut(&conn) {
             of_client.remove(&number);
             if of_client.is_empty() {
@@ -333,6 +343,7 @@ impl Watches {
     fn evaluate(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         let at = cx.replica.read_at(step.now);
         self.on_change(cx.replica.state.last_change());
+
         for _ in 0..WATCHES_TURN_MAX {
             let Some(number) = self.next_marked() else { break };
             let Watch { caller, kind, ref body, .. } = self.all[&number];
@@ -351,14 +362,14 @@ impl Watches {
                 Served::Yes | Served::ExpiryPending => drop(self.end(number)),
             }
         }
+
         for _ in 0..WATCHES_TURN_MAX {
             let Some(watch) = self.take_due(step.now) else { break };
-            match step.now >= watch.deadline {
-                true => step.responder().error(watch.caller, Code::DeadlineExceeded, Hint::NONE),
-                false => {
-                    let ask = ReadAsk { kind: watch.kind, body: &watch.body };
-                    reply_empty(step, watch.caller, ask);
-                }
+            if step.now >= watch.deadline {
+                step.responder().error(watch.caller, Code::DeadlineExceeded, Hint::NONE);
+            } else {
+                let ask = ReadAsk { kind: watch.kind, body: &watch.body };
+                reply_empty(step, watch.caller, ask);
             }
         }
     }

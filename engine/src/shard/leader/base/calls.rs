@@ -67,11 +67,13 @@ impl Calls {
     /// Records that a call waits in the state machine. Returns the replaced caller if this is a
     /// retry.
     pub fn wait(&mut self, call: CallId, caller: Caller) -> Option<Caller> {
-        let (secret, key) = (self.secret, hash(&self.secret, &call));
+        let secret = self.secret;
+        let key = hash(&self.secret, &call);
         let found = self.waiting.find_mut(key, |w| w.call == call);
         if let Some(waiting) = found {
             return Some(core::mem::replace(&mut waiting.caller, caller));
         }
+
         self.waiting.insert_unique(key, Waiting { call, caller }, |w| hash(&secret, &w.call));
         None
     }
@@ -79,7 +81,8 @@ impl Calls {
     /// Removes a call that has finished waiting, and returns its caller.
     pub fn wake(&mut self, call: CallId) -> Option<Caller> {
         let found = self.waiting.find_entry(hash(&self.secret, &call), |w| w.call == call).ok()?;
-        Some(found.remove().0.caller)
+        let (waiting, _) = found.remove();
+        Some(waiting.caller)
     }
 
     /// Returns the callers of all calls, both those that are proposed and those that wait in the

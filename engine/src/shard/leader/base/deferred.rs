@@ -116,8 +116,8 @@ impl Deferred {
     /// Marks a connection as ready if it has deferred replies and can accept large replies again.
     /// Checks every connection.
     pub fn mark_all_ready(&mut self, conns: &mut Conns) {
-        for (key, backlog) in &mut self.backlogs {
-            let conn = ConnId { index: key.0, generation: key.1 };
+        for (&(index, generation), backlog) in &mut self.backlogs {
+            let conn = ConnId { index, generation };
             if !backlog.listed && conns.accepts_large_replies(conn) {
                 backlog.listed = true;
                 self.ready.push_back(conn);
@@ -149,7 +149,8 @@ impl Deferred {
 
     /// Drops the replies of a connection that has closed.
     pub fn forget(&mut self, conn: ConnId) {
-        if self.backlogs.remove(&key_of(conn)).is_some_and(|backlog| backlog.listed) {
+        let removed = self.backlogs.remove(&key_of(conn));
+        if removed.is_some_and(|backlog| backlog.listed) {
             self.ready.retain(|listed| *listed != conn);
         }
     }
@@ -158,7 +159,9 @@ impl Deferred {
     pub fn drain(&mut self, mut each: impl FnMut(Caller)) {
         self.ready.clear();
         while let Some((_, backlog)) = self.backlogs.pop_first() {
-            backlog.items.iter().for_each(|item| each(item.caller()));
+            for item in &backlog.items {
+                each(item.caller());
+            }
         }
     }
 }

@@ -86,10 +86,14 @@ impl Base {
         if self.deferred.is_ready() {
             return Time::ZERO;
         }
+
         let mut at = self.stage.wake_at().min(self.outage.wake_at()).min(replica.checks.due_at());
         if let Some((read, _)) = self.reads.first() {
             at = at.min(read.deadline);
         }
+
+        // Unless a tick is in flight, one is needed when a timer fires or the clock must be
+        // replicated.
         if self.ticked <= replica.applied
             && let Some(due) = replica.due
         {
@@ -98,6 +102,7 @@ impl Base {
                 raft.clock_moment(raft.log().last_time() + proposals::CLOCK_REPLICATED_EVERY);
             at = at.min(raft.clock_moment(due).min(replicate_at).max(self.retry_at));
         }
+
         if self.renewals.is_due() { at.min(self.retry_at) } else { at }
     }
 
@@ -115,9 +120,10 @@ impl Base {
                 None => responder.error(staged.proposal().caller, Code::Unavailable, hint),
             }
         }
-        self.calls
-            .into_callers()
-            .for_each(|caller| responder.error(caller, Code::Unavailable, hint));
+
+        for caller in self.calls.into_callers() {
+            responder.error(caller, Code::Unavailable, hint);
+        }
         while let Some(read) = self.reads.take() {
             responder.error(read.caller, Code::Unavailable, hint);
         }

@@ -72,15 +72,17 @@ impl Context<'_> {
         if self.replica.group.shard().is_none() {
             return;
         }
+
         let is_live =
             step.shared.readings.get(self.replica.group).is_some_and(|it| !it.is_from_stamp);
         // Skip the poll if this leader itself raised the feature level. Outages are counted only
         // from `Level::OUTAGES` on. This leader has led ever since the shard reached that level, so
         // there is no outage to count.
         let has_raised = self.base.raised > Index::ZERO;
+
         if self.replica.state.level() < Level::OUTAGES {
             self.base.outage = Outage::BelowLevel;
-        } else if has_raised || is_live && !self.replica.lacks_an_outage(step) {
+        } else if has_raised || (is_live && !self.replica.lacks_an_outage(step)) {
             self.end_outage(step);
         } else {
             let poll = Poll { began: step.now, ask_at: step.now, answers: BTreeMap::new() };
@@ -130,11 +132,13 @@ impl Context<'_> {
     fn poll_voters(&mut self, step: &mut Step<'_>) {
         assert!(self.replica.group.shard().is_some(), "the meta group has no expiry clock");
         assert!(self.replica.is_at(Level::OUTAGES), "every voter knows the question");
+
         if let Some(time) = self.measured_by_majority(step) {
             let lasted = time.since(self.replica.expiry_clock(step.now));
             if lasted.is_zero() {
                 return self.end_outage(step);
             }
+
             let mut payload = Vec::new();
             payload.put_u64(time.0);
             // A refused entry is proposed again in the next round of the poll.
@@ -144,15 +148,17 @@ impl Context<'_> {
                 return;
             }
         }
+
         let Outage::Asking(poll) = &mut self.base.outage else { unreachable!("it is asking") };
         if step.now >= poll.ask_at {
             poll.ask_at = step.now + ASK_EVERY;
             let header = Header { shard: self.replica.group.0, ..Header::new(OutageAsk::KIND, 0) };
             let ask = OutageAsk { term: self.replica.raft.term().0 };
+
             let voters = self.replica.raft.configuration().voters().map(|voter| voter.node);
-            for node in
-                voters.filter(|it| *it != self.replica.node && !poll.answers.contains_key(it))
-            {
+            let is_awaited =
+                |node: &NodeId| *node != self.replica.node && !poll.answers.contains_key(node);
+            for node in voters.filter(is_awaited) {
                 wire::frame(step.effects.peers.to(node.0), &header, |b| ask.encode(b));
             }
         }
@@ -165,6 +171,8 @@ impl Context<'_> {
     fn measured_by_majority(&self, step: &Step<'_>) -> Option<Elapsed> {
         let Outage::Asking(poll) = &self.base.outage else { unreachable!("it is asking") };
         let configuration = self.replica.raft.configuration();
+
+        // A measurement advances with the time since its reply arrived, unless it is zero.
         let measure = |node: NodeId| match poll.answers.get(&node) {
             _ if node == self.replica.node => {
                 Some(self.replica.measurement(&step.shared.readings, step.now))
@@ -172,11 +180,14 @@ impl Context<'_> {
             Some((Elapsed::ZERO, _)) => Some(Elapsed::ZERO),
             answer => answer.map(|(time, at)| *time + step.now.since(*at)),
         };
+
         let mut times: Vec<Elapsed> =
             configuration.voters().filter_map(|voter| measure(voter.node)).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         let measured = *times.get(configuration.majority() - 1)?;
-        let may_rise = times[0] > measured + MARGIN && times.len() < configuration.voters().count();
+
+        let lacks_answers = times.len() < configuration.voters().count();
+        let may_rise = lacks_answers && times[0] > measured + MARGIN;
         (!may_rise || step.now >= poll.began + DISAGREEMENT_WAIT).then_some(measured)
     }
 }

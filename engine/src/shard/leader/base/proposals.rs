@@ -39,6 +39,7 @@ impl Context<'_> {
                 self.base.retry_at = step.now + OWN_RETRY;
             }
         }
+
         // Remove ended sessions from the renewal table once they make up most of it.
         let remembered = self.base.renewals.len();
         if remembered > RENEWAL_TABLE_SLACK
@@ -47,27 +48,29 @@ impl Context<'_> {
             let state = &self.replica.state;
             self.base.renewals.sweep(|session| state.session_ttl(session).is_some());
         }
-        let time = self.replica.raft.clock(step.now);
-        let due = self
-            .replica
-            .due
-            .is_some_and(|due| due <= time || self.is_clock_replication_due(step.now));
+
         // Timers fire only when an entry is applied. So propose a tick, instead of waiting for the
         // next client call.
+        let time = self.replica.raft.clock(step.now);
+        let needs_tick = |due| due <= time || self.is_clock_replication_due(step.now);
+        let due = self.replica.due.is_some_and(needs_tick);
         if due && step.now >= self.base.retry_at {
             self.propose_tick(step);
         }
+
         if self.replica.state.level() >= Level::LEADER_STICKINESS
             && self.replica.raft.needs_stickiness_update()
         {
             self.propose_stickiness(step);
         }
-        if step.now >= self.replica.checks.due_at()
-            && self.replica.plan_check(step)
-            && self.replica.is_at(Level::SCALING)
-        {
-            self.propose_own(step, kind::STATE_CHECK, &[]);
+
+        if step.now >= self.replica.checks.due_at() {
+            let needs_check = self.replica.plan_check(step);
+            if needs_check && self.replica.is_at(Level::SCALING) {
+                self.propose_own(step, kind::STATE_CHECK, &[]);
+            }
         }
+
         if self.replica.raft.last_index() == self.replica.applied {
             for (kind, payload) in self.replica.state.bootstrap_entries() {
                 assert!(
@@ -82,12 +85,13 @@ impl Context<'_> {
     /// Proposes the stickiness period: the time for which a follower refuses votes after hearing
     /// from its leader. A refused proposal is retried later.
     fn propose_stickiness(&mut self, step: &mut Step<'_>) {
-        if step
-            .shared
-            .wal
-            .has_internal_room(step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES)
-            && self.replica.raft.propose_stickiness().is_ok()
-        {
+        let bytes = step.shared.proposed + MEMBERS_BYTES_MAX + ENTRY_ROOM_BYTES;
+        if !step.shared.wal.has_internal_room(bytes) {
+            return;
+        }
+
+        let proposed = self.replica.raft.propose_stickiness();
+        if proposed.is_ok() {
             step.take_room(MEMBERS_BYTES_MAX);
         }
     }
@@ -142,18 +146,18 @@ impl Context<'_> {
         kind: Kind,
         payload: &[u8],
     ) -> Option<Index> {
-        if !step
-            .shared
-            .wal
-            .has_internal_room(step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES)
-        {
+        let bytes = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
+        if !step.shared.wal.has_internal_room(bytes) {
             return None;
         }
+
         let since =
             step.shared.kinds.since(kind).expect("a build knows what it proposes by itself");
-        if !self.replica.is_at(since) || self.base.outage.is_pending() && kind != kind::OUTAGE {
+        let awaits_outage = self.base.outage.is_pending() && kind != kind::OUTAGE;
+        if !self.replica.is_at(since) || awaits_outage {
             return None;
         }
+
         // Raft reserves log space for `propose_internal`, so client entries cannot crowd out this
         // entry.
         let index = self.replica.raft.propose_internal(step.now, kind, payload).ok()?;

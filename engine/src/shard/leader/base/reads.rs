@@ -92,6 +92,7 @@ impl HeldReads {
         let read = self.held.pop_front()?;
         self.taken += read.body_bytes;
         assert!(self.taken <= self.bodies.len(), "each read has its body");
+
         if self.held.is_empty() || self.taken > self.bodies.len() / 2 {
             self.bodies.drain(..self.taken);
             self.taken = 0;
@@ -139,6 +140,7 @@ pub fn read(
         responder.error(caller, Code::DeadlineExceeded, Hint::NONE);
         return Served::Yes;
     }
+
     match state.read(probe, ask, at) {
         View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
             return Served::Deferred;
@@ -155,18 +157,12 @@ pub fn read(
         }
         View::Entry { version, value } => responder.value(caller, version, value),
         View::Entries { mark, entries } => {
-            return if responder.entries(caller, mark, &entries) {
-                Served::Yes
-            } else {
-                Served::Deferred
-            };
+            let is_sent = responder.entries(caller, mark, &entries);
+            return if is_sent { Served::Yes } else { Served::Deferred };
         }
         View::Fetched { mark, entries } => {
-            return if responder.fetched(caller, mark, &entries) {
-                Served::Yes
-            } else {
-                Served::Deferred
-            };
+            let is_sent = responder.fetched(caller, mark, &entries);
+            return if is_sent { Served::Yes } else { Served::Deferred };
         }
         View::Answer { kind, body } => return answer(state, step, caller, ask, kind, body),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
@@ -189,12 +185,14 @@ fn answer(
 ) -> Served {
     let whole_bytes = body.len();
     let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, ask, body);
-    if body.len() < whole_bytes && ask.kind == CacheWatch::KIND && keeps_waiting(state, ask, &body)
-    {
+    let is_filtered = body.len() < whole_bytes;
+    if is_filtered && ask.kind == CacheWatch::KIND && keeps_waiting(state, ask, &body) {
         return Served::Quiet;
     }
+
     let mut responder = step.responder();
-    if !responder.admits_reply(caller, body.len()) {
+    let is_admitted = responder.admits_reply(caller, body.len());
+    if !is_admitted {
         return Served::Deferred;
     }
     responder.reply(caller, kind, |b| b.extend_from_slice(&body));
@@ -205,7 +203,9 @@ fn answer(
 /// its caller may not see. An empty reply would reveal the timing of those changes, and use up the
 /// caller's quota.
 fn keeps_waiting(state: &State, ask: ReadAsk<'_>, reply: &[u8]) -> bool {
-    let is_empty = |it: CacheChanges<'_>| it.rows.is_empty() && it.cursor > state.machine().mark();
+    let is_empty = |changes: CacheChanges<'_>| {
+        changes.rows.is_empty() && changes.cursor > state.machine().mark()
+    };
     CacheWatch::decode(ask.body).is_ok_and(|watch| watch.wait_ms > 0)
         && CacheChanges::decode(reply).is_ok_and(is_empty)
 }

@@ -55,7 +55,9 @@ impl Renewals {
         if self.due.len() >= RENEWALS_PER_ENTRY_MAX {
             return; // The next heartbeat renews it.
         }
-        let (secret, key) = (self.secret, self.secret.hash(&session.0));
+
+        let secret = self.secret;
+        let key = self.secret.hash(&session.0);
         match self.renewed.find_mut(key, |r| r.session == session) {
             Some(record) if now.since(record.renewed_at) < ttl / RENEWALS_PER_TTL => return,
             Some(record) => record.renewed_at = now,
@@ -72,7 +74,9 @@ impl Renewals {
     pub fn write_due(&self, payload: &mut Vec<u8>) {
         assert!(self.due.len() <= RENEWALS_PER_ENTRY_MAX, "a renewal entry is bounded");
         payload.clear();
-        self.due.iter().for_each(|session| payload.extend_from_slice(&session.0));
+        for session in &self.due {
+            payload.extend_from_slice(&session.0);
+        }
     }
 
     /// True if any session is due for renewal.

@@ -132,12 +132,17 @@ impl Stage {
         let facts = wire::Request::facts_of(request.kind);
         let gives_back = facts.is_some_and(|facts| facts.gives_back);
         let slots = STAGED_MAX + if gives_back { STAGED_RESERVED } else { 0 };
+
         // Requests that release a resource, such as a lock, are small, so they are exempt from the
         // byte limit.
-        let full = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
-        if full || self.waiting.len() >= slots || !(gives_back || self.is_within_share(request)) {
+        let lacks_bytes = self.bytes + request.body.len() > STAGED_BYTES_MAX && !gives_back;
+        if lacks_bytes || self.waiting.len() >= slots {
             return Err(StageFull);
         }
+        if !gives_back && !self.is_within_share(request) {
+            return Err(StageFull);
+        }
+
         let ticket = self.ticket;
         self.ticket += 1;
         self.bytes += request.body.len();
@@ -150,19 +155,21 @@ impl Stage {
     }
 
     fn is_within_share(&self, request: &Proposal<'_>) -> bool {
-        let own =
-            || self.waiting.values().filter(|it| it.sender.principal == request.sender.principal);
+        if request.sender.standing == Standing::Unrestricted {
+            return true;
+        }
+
+        let principal = request.sender.principal;
+        let own = || self.waiting.values().filter(|it| it.sender.principal == principal);
         let own_bytes = || own().map(|it| it.body.len() as u64).sum();
-        request.sender.standing == Standing::Unrestricted
-            || (Fill::of(self.waiting.len(), STAGED_MAX).admits(1, || own().count() as u64)
-                && Fill::of(self.bytes, STAGED_BYTES_MAX)
-                    .admits(request.body.len() as u64, own_bytes))
+        Fill::of(self.waiting.len(), STAGED_MAX).admits(1, || own().count() as u64)
+            && Fill::of(self.bytes, STAGED_BYTES_MAX).admits(request.body.len() as u64, own_bytes)
     }
 
     /// Removes and returns the oldest staged write that is waiting for `awaited`.
     pub fn take(&mut self, awaited: Awaited) -> Option<Staged> {
         let mut queue = self.waiting.range((awaited, 0)..=(awaited, u64::MAX));
-        let key = *queue.next()?.0;
+        let (&key, _) = queue.next()?;
         self.remove(key)
     }
 
@@ -178,16 +185,18 @@ impl Stage {
 
     /// Removes and returns one staged request, whichever condition it waits for.
     pub fn take_any(&mut self) -> Option<Staged> {
-        let key = *self.waiting.first_key_value()?.0;
+        let (&key, _) = self.waiting.first_key_value()?;
         self.remove(key)
     }
 
     fn remove(&mut self, key: (Awaited, u64)) -> Option<Staged> {
         let staged = self.waiting.remove(&key)?;
         if staged.deadline < Time::MAX {
-            let listed = self.deadlines.remove(&(staged.deadline, key.0, key.1));
+            let (awaited, ticket) = key;
+            let listed = self.deadlines.remove(&(staged.deadline, awaited, ticket));
             assert!(listed, "a write with a deadline has a timer");
         }
+
         assert!(self.bytes >= staged.body.len(), "what leaves was counted");
         self.bytes -= staged.body.len();
         assert!(self.bytes == 0 || !self.is_empty(), "an empty stage holds no bytes");

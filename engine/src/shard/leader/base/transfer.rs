@@ -11,13 +11,14 @@ impl Context<'_> {
     /// Starts a leadership transfer if the node is stopping, or if balancing calls for one.
     pub fn balance_leadership(&mut self, step: &mut Step<'_>) {
         if self.replica.should_resign() {
-            self.try_to_resign(step);
-        } else if let Some(to) = self.replica.balance.due_transferee(
-            step.now,
-            self.replica.node,
-            &self.replica.raft,
-            &step.shared.peers,
-        ) {
+            return self.try_to_resign(step);
+        }
+
+        let replica = &mut *self.replica;
+        let peers = &step.shared.peers;
+        if let Some(to) =
+            replica.balance.due_transferee(step.now, replica.node, &replica.raft, peers)
+        {
             self.transfer_leadership(step, to);
         }
     }
@@ -26,7 +27,10 @@ impl Context<'_> {
     fn try_to_resign(&mut self, step: &mut Step<'_>) {
         let tried = self.replica.resignations.expect("the node stops");
         assert!(tried < RESIGNATIONS_MAX, "it tries a few times");
-        let (failed, peers) = (self.replica.transferee.filter(|_| tried > 0), &step.shared.peers);
+
+        // After a first attempt, `transferee` is the node that failed to take over.
+        let failed = self.replica.transferee.filter(|_| tried > 0);
+        let peers = &step.shared.peers;
         if !self.replica.raft.is_transferring()
             && let Some(to) =
                 self.replica.balance.best_transferee(step.now, &self.replica.raft, failed, peers)
@@ -48,22 +52,20 @@ impl Context<'_> {
         if !self.replica.raft.configuration().voters().any(|voter| voter.node == to) {
             return Err(Code::NodeUnknown);
         }
-        if !self.replica.balance.is_able(
-            step.now,
-            &self.replica.raft,
-            to,
-            &step.shared.peers.suspected,
-        ) {
+
+        let suspected = &step.shared.peers.suspected;
+        if !self.replica.balance.is_able(step.now, &self.replica.raft, to, suspected) {
             return Err(Code::NodeBehind);
         }
-        if !step.shared.peers.has_room(step.now, to) {
+        if !step.shared.peers.has_room(step.now, to) || self.replica.raft.is_transferring() {
             return Err(Code::Busy);
         }
-        if self.replica.raft.is_transferring()
-            || !self.replica.balance.admit_requested_transfer(step.now)
-        {
+
+        let is_admitted = self.replica.balance.admit_requested_transfer(step.now);
+        if !is_admitted {
             return Err(Code::Busy);
         }
+
         self.transfer_leadership(step, to);
         Ok(())
     }

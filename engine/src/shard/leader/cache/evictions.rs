@@ -90,6 +90,7 @@ impl Evictions {
         if !is_closed || keys_written(request).next().is_none() {
             return false;
         }
+
         self.has_waiters = true;
         cx.hold_back(step, Awaited::Room, proposal);
         true
@@ -137,12 +138,18 @@ impl Evictions {
         directory: &mut Directory,
     ) -> bool {
         assert!(self.proposed <= cx.replica.raft.last_index(), "a leader's log is never cut");
+
         if self.next_round(cx.replica).is_some_and(|at| at <= step.now) {
-            let goes_on = self.evict(cx, step, directory) | self.adopt(cx, step);
-            self.round_at = if goes_on { step.now } else { step.now + ROUND_RETRY };
+            let evicts_more = self.evict(cx, step, directory);
+            let adopts_more = self.adopt(cx, step);
+            self.round_at =
+                if evicts_more || adopts_more { step.now } else { step.now + ROUND_RETRY };
         }
+
         let admits = self.may_admit(cx.replica);
-        self.has_waiters &= !admits;
+        if admits {
+            self.has_waiters = false;
+        }
         admits
     }
 
@@ -154,6 +161,7 @@ impl Evictions {
         directory: &mut Directory,
     ) -> bool {
         assert!(self.proposed <= cx.replica.applied, "one round is under way at a time");
+
         let awaits_readers = step.now < self.readers_due;
         let mut choice = EvictionRound {
             awaits_readers,
@@ -161,10 +169,14 @@ impl Evictions {
             ..EvictionRound::default()
         };
         cx.replica.state.machine_mut().choose_victims(|key| directory.is_cached(key), &mut choice);
+
+        // Reads from near caches are invisible here. Invalidate these keys to see whether clients
+        // fetch them again.
         for key in &choice.probed {
             directory.revoke(step.now, key);
             self.readers_due = step.now + READERS_GRACE;
         }
+
         self.propose_round(cx, step, kind::EVICT, choice.victims).unwrap_or(choice.is_cut_short)
     }
 
@@ -193,12 +205,17 @@ impl Evictions {
         payload: Vec<u8>,
     ) -> Option<bool> {
         assert!(payload.len() >= APPLIED_BYTES, "a payload begins with the applied index");
-        let index = (payload.len() > APPLIED_BYTES).then(|| cx.propose_own(step, kind, &payload));
+        if payload.len() == APPLIED_BYTES {
+            step.shared.scratch = payload;
+            return None;
+        }
+
+        let proposed = cx.propose_own(step, kind, &payload);
         step.shared.scratch = payload;
-        if let Some(Some(index)) = index {
+        if let Some(index) = proposed {
             assert!(index <= cx.replica.raft.last_index(), "it was just proposed");
             self.proposed = index;
         }
-        index.map(|index| index.is_some())
+        Some(proposed.is_some())
     }
 }

@@ -14,11 +14,13 @@ pub fn keys_written<'a>(request: &Request<'a>) -> impl Iterator<Item = &'a [u8]>
         Request::Cache(it) => (&[], it.operations().unwrap_or_default()),
         _ => (&[], &[]),
     };
+
     let single = (writes.is_empty() && ops.is_empty()).then_some(*request);
     let batched = batch::read(writes).map_while(Result::ok);
     // Include the keys that a `CacheApply` only checks or reads. If such a key was evicted, the
     // request sees it as missing, so near caches must first stop serving its old value.
     let listed = Keyed::each(ops).take(APPLY_OPS_MAX).map_while(Result::ok).map(|it| it.key);
+
     single.into_iter().chain(batched).filter_map(key_written).chain(listed)
 }
 
@@ -41,8 +43,9 @@ fn key_written(write: Request<'_>) -> Option<&[u8]> {
         // A hold writes only the keys that it stages.
         Request::Cache(CacheRequest::CacheHold(_)) => None,
         Request::Cache(_) if write.facts().is_call => write.name(),
-        Request::Lock(LockRequest::LockGuarded(it)) => {
-            let Request::Cache(inner) = Request::read(Kind(it.kind), it.request).ok()? else {
+        Request::Lock(LockRequest::LockGuarded(guarded)) => {
+            let Request::Cache(inner) = Request::read(Kind(guarded.kind), guarded.request).ok()?
+            else {
                 return None;
             };
             Request::Cache(inner).name()

@@ -38,11 +38,13 @@ impl Homes {
         while self.ends.first().is_some_and(|(end, ..)| *end <= now) {
             self.forget_first();
         }
+
         self.forget(wait, group);
         if self.waits.len() >= CYCLE_WAITS_MAX {
             self.forget_first();
         }
         assert!(self.waits.len() < CYCLE_WAITS_MAX, "there is room for it");
+
         self.waits.insert((wait, group), now + lasts);
         self.ends.insert((now + lasts, wait, group));
         assert!(self.waits.len() == self.ends.len(), "each record has one expiry");

@@ -173,12 +173,14 @@ impl Deadlocks {
     fn run_detection(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         self.wake_at = Time::MAX;
         self.confirm_ready(cx, step);
+
         if cx.replica.is_at(Level::EXTENDED_LOCKS) {
             self.notice_waits(cx.replica, step.now);
             self.search_for_cycles(cx, step);
         }
-        let first = self.waits.iter().filter_map(|queue| queue.front()).map(|(at, _)| *at);
-        let first = first.fold(self.notice_at, Time::min);
+
+        let checks = self.waits.iter().filter_map(|queue| queue.front()).map(|(at, _)| *at);
+        let first = checks.fold(self.notice_at, Time::min);
         self.wake_at = self.wake_at.min(first);
     }
 
@@ -186,7 +188,9 @@ impl Deadlocks {
     /// loop iteration.
     fn notice_waits(&mut self, replica: &Replica, now: Time) {
         let Deadlocks { noticed, notice_at, waits, .. } = self;
-        let (clock, mut left) = (replica.raft.clock(now), CYCLE_SEARCHES_TURN_MAX);
+        let clock = replica.raft.clock(now);
+        let mut left = CYCLE_SEARCHES_TURN_MAX;
+
         *notice_at = Time::MAX;
         for wait in replica.state.waits_after(*noticed) {
             let due = wait.since + millis(CHECK_DELAYS_MS[0]);
@@ -195,9 +199,11 @@ impl Deadlocks {
                 *notice_at = if left == 0 { Time::ZERO } else { next };
                 return;
             }
+
             assert!(wait.ticket > *noticed, "each wait is noticed once, in order");
             waits[0].push_back((now, wait));
-            (*noticed, left) = (wait.ticket, left - 1);
+            *noticed = wait.ticket;
+            left -= 1;
         }
     }
 
@@ -212,28 +218,28 @@ impl Deadlocks {
             {
                 self.waits[checks].pop_front();
                 left -= 1;
+
                 let Some(kept_since) = cx.replica.state.kept_since(&wait) else {
                     self.holder_cursors.remove(&wait.id);
                     continue;
                 };
+
+                // Check the wait again later, because probes may be lost and leaders may change.
                 let next = (checks + 1).min(CHECK_DELAYS_MS.len() - 1);
                 let after = millis(CHECK_DELAYS_MS[next]);
-                // Check the wait again later, because probes may be lost and leaders may change.
                 self.waits[next].push_back((step.now + after, wait));
-                let kept = has_stable_holder(kept_since, cx.replica.raft.clock(step.now));
-                if !kept && checks < CHECKS_UNREPORTED {
+
+                let is_stable = has_stable_holder(kept_since, cx.replica.raft.clock(step.now));
+                if !is_stable && checks < CHECKS_UNREPORTED {
                     continue;
                 }
-                let (wait, lasts) = (wait.id, 3 * after + RECORD_MARGIN);
-                self.send_probe(
-                    cx,
-                    step,
-                    home(&wait.by, step.shared.layout),
-                    &ProbeMessage::Waits { wait, lasts },
-                );
-                if kept {
+
+                let report =
+                    ProbeMessage::Waits { wait: wait.id, lasts: 3 * after + RECORD_MARGIN };
+                self.send_probe(cx, step, home(&wait.id.by, step.shared.layout), &report);
+                if is_stable {
                     let search = Search { probes: CYCLE_PROBES_MAX, path: Vec::new() };
-                    self.follow(cx, step, wait, search);
+                    self.follow(cx, step, wait.id, search);
                 }
             }
         }
@@ -249,9 +255,11 @@ impl Deadlocks {
         let mut bytes = core::mem::take(&mut step.shared.scratch);
         bytes.clear();
         message.encode(&mut bytes);
+
         // A probe that cannot be sent is dropped, as if the network had lost it. Count only those
         // that are sent.
-        self.counts.probes += u64::from(cx.probe(step, to, &bytes));
+        let is_sent = cx.probe(step, to, &bytes);
+        self.counts.probes += u64::from(is_sent);
         step.shared.scratch = bytes;
     }
 
@@ -303,6 +311,7 @@ impl Deadlocks {
         let Search { probes, mut path } = search;
         assert!(path.len() < CYCLE_MEMBERS_MAX, "the path has room for a closing edge");
         let group = cx.replica.group;
+
         // Look for a transaction on the path that holds the awaited lock. Search backwards, because
         // the last such transaction closes the shortest cycle.
         for at in (0..path.len()).rev() {
@@ -311,24 +320,24 @@ impl Deadlocks {
                 return self.begin_confirmation(cx, step, path.split_off(at));
             }
         }
+
         if path.len() + 1 >= CYCLE_MEMBERS_MAX {
             return;
         }
+
+        // A search follows only some of the holders. The next one resumes at the cursor.
         let before = self.holder_cursors.get(&wait).copied().unwrap_or_default();
         let mut cursor = before;
         let holders = cx.replica.state.holders_against(&wait, &mut cursor, CYCLE_HOLDERS_MAX);
         if cursor != before {
             self.holder_cursors.insert(wait, cursor);
         }
+
         for ((holder, fence), probes) in holders.iter().zip(shares(probes, holders.len())) {
             path.push(Edge { group, wait, fence: *fence });
             let search = Search { probes, path: path.clone() };
-            self.send_probe(
-                cx,
-                step,
-                home(holder, step.shared.layout),
-                &ProbeMessage::Seek(*holder, search),
-            );
+            let to = home(holder, step.shared.layout);
+            self.send_probe(cx, step, to, &ProbeMessage::Seek(*holder, search));
             path.pop();
         }
     }
@@ -344,6 +353,8 @@ impl Deadlocks {
         assert!(edges.len() > 1, "nobody waits for itself");
         let youngest = (0..edges.len()).max_by_key(|at| edges[*at].wait.by);
         edges.rotate_left(youngest.expect("a cycle has members"));
+
+        // The leader that confirms the first edge overwrites `began`.
         let began = (cx.replica.raft.term(), Time::ZERO);
         let cycle = Confirmation { began, edges, confirmed: 0, locks: Vec::new() };
         self.send_probe(cx, step, cycle.edges[0].group, &ProbeMessage::Confirm(cycle));
@@ -375,6 +386,8 @@ impl Deadlocks {
         if cycle.confirmed == 0 {
             cycle.began = (cx.replica.raft.term(), step.now);
         }
+
+        // Confirm the next edges that are in this shard. If one has changed, drop the cycle.
         while let Some(edge) =
             cycle.edges.get(cycle.confirmed).filter(|it| it.group == cx.replica.group)
         {
@@ -386,15 +399,20 @@ impl Deadlocks {
             if fence != edge.fence {
                 return;
             }
-            let named: usize = cycle.locks.iter().map(|name| name.len()).sum();
-            if cycle.locks.len() == cycle.confirmed && named < DETAIL_BYTES_MAX {
+
+            // Collect the locks' names for the victim's error, until they fill its detail.
+            let name_bytes: usize = cycle.locks.iter().map(|name| name.len()).sum();
+            if cycle.locks.len() == cycle.confirmed && name_bytes < DETAIL_BYTES_MAX {
                 cycle.locks.push(lock.into());
             }
             cycle.confirmed += 1;
         }
         assert!(cycle.confirmed <= cycle.edges.len(), "each edge is seen once more");
+
+        // After its last edge, the cycle returns to the first edge's shard, where the victim waits.
         let next = cycle.edges.get(cycle.confirmed);
-        let (next, first) = (next.map(|edge| edge.group), cycle.edges[0].group);
+        let next = next.map(|edge| edge.group);
+        let first = cycle.edges[0].group;
         if next.is_none() && first == cx.replica.group {
             self.refuse_youngest(cx, step, &cycle);
         } else {
@@ -407,26 +425,32 @@ impl Deadlocks {
     /// the round.
     fn refuse_youngest(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>, cycle: &Confirmation) {
         assert!(cycle.confirmed > 0, "the youngest's own wait was seen again");
-        let (term, began) = cycle.began;
-        let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
+
         // Drop the cycle if the term has changed: `began` is then from another leader's clock, so
         // the cycle's age is unknown.
+        let (term, began) = cycle.began;
+        let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
         if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::EXTENDED_LOCKS) {
             return;
         }
-        let (wait, holder) = (cycle.edges[0].wait, cycle.edges[1].wait.by);
+
+        let wait = cycle.edges[0].wait;
+        let holder = cycle.edges[1].wait.by;
+
         // Each member's search finds the same cycle, so do not propose an entry if one for this
         // wait is already in flight.
         self.ending.retain(|_, index| *index > cx.replica.applied);
-        let ends = self.ending.contains_key(&wait);
-        if ends || cx.replica.state.blocking_grant(&wait, &holder).is_none() {
+        let is_ending = self.ending.contains_key(&wait);
+        if is_ending || cx.replica.state.blocking_grant(&wait, &holder).is_none() {
             return;
         }
+
         let mut payload = Vec::new();
         Deadlock { wait, holder, cycle: victim_detail(cycle) }.encode(&mut payload);
         if cx.base.outage.is_pending() || !step.has_room(payload.len()) {
             return;
         }
+
         let time = cx.replica.raft.clock(step.now);
         if let Ok(index) = cx.replica.raft.propose(kind::DEADLOCK, 0, time, &payload) {
             step.take_room(payload.len());
@@ -446,6 +470,7 @@ fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
         transaction: edge.wait.by.number,
         lock: Cow::Borrowed(lock),
     });
+
     let mut report = Detail::cycle(members.collect());
     if let Detail::Circle { length, .. } = &mut report {
         *length = u16::try_from(cycle.edges.len()).expect("a cycle's length is limited");
@@ -456,7 +481,8 @@ fn victim_detail(cycle: &Confirmation) -> Detail<'_> {
 /// Divides a search's remaining budget of probes among its branches. If there are fewer probes than
 /// branches, the first branches get one each.
 fn shares(probes: u16, branches: usize) -> impl Iterator<Item = u16> {
-    let (left, branches) = (usize::from(probes.saturating_sub(1)), branches.max(1));
+    let left = usize::from(probes.saturating_sub(1));
+    let branches = branches.max(1);
     let most = left.min(branches);
     (0..most).map(move |_| u16::try_from(left / most).expect("a part is no more than the whole"))
 }

@@ -100,10 +100,9 @@ impl ProbeMessage {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             ProbeMessage::Waits { wait, lasts } => {
+                let ms = u32::try_from(lasts.as_millis()).expect("it is remembered for seconds");
                 out.put_u8(WAITS);
-                out.put_u32(
-                    u32::try_from(lasts.as_millis()).expect("it is remembered for seconds"),
-                );
+                out.put_u32(ms);
                 wait.put(out);
             }
             ProbeMessage::Seek(transaction, search) => {
@@ -125,6 +124,7 @@ impl ProbeMessage {
                 out.put_u64(term.0);
                 out.put_u64(at.0);
                 out.put_u8(count(edges.len()));
+
                 put_path(edges, out);
                 for name in locks {
                     out.put_u16(u16::try_from(name.len()).expect("a name has its limit"));
@@ -132,6 +132,7 @@ impl ProbeMessage {
                 }
             }
         }
+
         assert!(out.len() <= PROBE_BYTES_MAX, "a probe has its limit");
     }
 
@@ -141,37 +142,25 @@ impl ProbeMessage {
     /// [`Short`] if the message is truncated or malformed.
     pub fn decode(bytes: &[u8]) -> Result<Option<ProbeMessage>, Short> {
         let from = &mut Reader::new(bytes);
-        Ok(Some(match from.u8()? {
+        let message = match from.u8()? {
             WAITS => {
                 let lasts = millis(from.u32()?);
                 ProbeMessage::Waits { wait: WaitId::take(from)?, lasts }
             }
             SEEK => {
-                let (probes, transaction) = (from.u16()?, TransactionId::take(from)?);
+                let probes = from.u16()?;
+                let transaction = TransactionId::take(from)?;
                 ProbeMessage::Seek(transaction, Search { probes, path: take_all(from)? })
             }
             FOLLOW => {
-                let (probes, wait) = (from.u16()?, WaitId::take(from)?);
+                let probes = from.u16()?;
+                let wait = WaitId::take(from)?;
                 ProbeMessage::Follow(wait, Search { probes, path: take_all(from)? })
             }
-            CONFIRM => {
-                let (confirmed, term, at) = (from.u8()?, Term(from.u64()?), Time(from.u64()?));
-                let count = from.u8()?;
-                let edges = (0..count).map(|_| take_edge(from)).collect::<Result<Vec<_>, _>>()?;
-                let is_cycle = (2..=CYCLE_MEMBERS_MAX).contains(&edges.len());
-                let mut locks = Vec::new();
-                while !from.is_empty() {
-                    let length = from.u16()?;
-                    locks.push(from.take(length.into())?.into());
-                }
-                let (began, confirmed) = ((term, at), usize::from(confirmed));
-                if !is_cycle || confirmed > edges.len() {
-                    return Err(Short);
-                }
-                ProbeMessage::Confirm(Confirmation { began, edges, confirmed, locks })
-            }
+            CONFIRM => ProbeMessage::Confirm(take_confirmation(from)?),
             _ => return Ok(None),
-        }))
+        };
+        Ok(Some(message))
     }
 }
 
@@ -185,6 +174,27 @@ fn put_path(path: &[Edge], out: &mut Vec<u8>) {
 
 fn take_edge(from: &mut Reader<'_>) -> Result<Edge, Short> {
     Ok(Edge { group: GroupId(from.u32()?), wait: WaitId::take(from)?, fence: from.u64()? })
+}
+
+/// Decodes the remaining bytes as a suspected cycle.
+fn take_confirmation(from: &mut Reader<'_>) -> Result<Confirmation, Short> {
+    let confirmed = usize::from(from.u8()?);
+    let term = Term(from.u64()?);
+    let at = Time(from.u64()?);
+    let count = from.u8()?;
+    let edges = (0..count).map(|_| take_edge(from)).collect::<Result<Vec<_>, _>>()?;
+
+    let mut locks = Vec::new();
+    while !from.is_empty() {
+        let length = from.u16()?;
+        locks.push(from.take(length.into())?.into());
+    }
+
+    let is_cycle = (2..=CYCLE_MEMBERS_MAX).contains(&edges.len());
+    if !is_cycle || confirmed > edges.len() {
+        return Err(Short);
+    }
+    Ok(Confirmation { began: (term, at), edges, confirmed, locks })
 }
 
 /// Decodes the remaining bytes as a path of wait-for edges. The path must be shorter than

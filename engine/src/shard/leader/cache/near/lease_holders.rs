@@ -128,6 +128,7 @@ impl Directory {
         if near_caches == [NOBODY] {
             self.closed_until = None;
         }
+
         let unnotified: BTreeSet<NearCacheId> = near_caches.iter().copied().collect();
         let missed = (!near_caches.is_empty()).then(|| unnotified.clone());
         let call = self.closed_until.map(|_| RollCall { began, inherited, missed, unnotified });
@@ -141,6 +142,7 @@ impl Directory {
             return;
         };
         assert!(self.closed_until.is_some(), "no key is written during the roll call");
+
         missed.remove(&near_cache.0);
         if missed.is_empty() {
             self.closed_until = Some(now);
@@ -166,10 +168,12 @@ impl Directory {
         if !self.lease_holders.is_changed {
             return None;
         }
-        let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
+
         // Take at most one holder beyond the limit, which is enough to detect that the limit is
         // exceeded.
+        let mut near_caches: BTreeSet<NearCacheId> = BTreeSet::new();
         near_caches.extend(self.holders().take(LEASE_HOLDERS_MAX + 1));
+
         // Keep the earlier leaders' lease holders that have not yet reported dropping their
         // entries, because their leases may still be valid. If those holders are unknown, log an
         // empty list, which means that any client may hold a lease.
@@ -185,6 +189,7 @@ impl Directory {
         } else if near_caches.is_empty() {
             near_caches.insert(NOBODY);
         }
+
         self.lease_holders.is_changed = !near_caches.iter().eq(&self.lease_holders.newest);
         self.lease_holders.is_changed.then(|| near_caches.into_iter().collect())
     }

@@ -147,8 +147,8 @@ struct NearCacheState {
     /// The last key invalidated to keep this near cache within its entry limit. Such keys are
     /// chosen round-robin.
     cursor: Option<CacheKey>,
-    /// The unacknowledged invalidations, each with its sequence number, key and start time.
-    invalidations: VecDeque<(u64, CacheKey, Time)>,
+    /// The unacknowledged invalidations, oldest first.
+    invalidations: VecDeque<Invalidation>,
     /// The sequence number of the last invalidation.
     last: u64,
     /// The keys that this near cache owns and is asked to release, because other clients want them.
@@ -160,6 +160,16 @@ struct NearCacheState {
     /// The pending long poll.
     pending_poll: Option<PendingPoll>,
     timer_at: Time,
+}
+
+/// An order to one near cache to drop a key.
+#[cfg_attr(test, derive(Clone, Hash))]
+struct Invalidation {
+    /// The sequence number, by which the near cache acknowledges the invalidation.
+    number: u64,
+    key: CacheKey,
+    /// The time at which the invalidation began.
+    since: Time,
 }
 
 /// A long poll that waits for invalidations.
@@ -254,12 +264,13 @@ impl Directory {
     /// Returns the next time at which the directory has work to do even if no input arrives.
     #[inline]
     pub fn wake_at(&self) -> Time {
-        if !(self.to_notify.is_empty()
-            && self.released.is_empty()
-            && self.orphaned_polls.is_empty())
-        {
+        let has_work = !self.to_notify.is_empty()
+            || !self.released.is_empty()
+            || !self.orphaned_polls.is_empty();
+        if has_work {
             return Time::ZERO;
         }
+
         let timer = self.timers.first().map_or(Time::MAX, |(at, _)| *at);
         self.closed_until.map_or(timer, |opens| timer.min(opens))
     }
@@ -289,20 +300,26 @@ impl Directory {
         if self.closed_until.is_some() {
             return Some(Awaited::Invalidation(0));
         }
+
         let (key, record) = self.keys.get_key_value(key)?;
         if record.awaited > 0 {
             return Some(Awaited::Invalidation(record.awaited));
         }
+
         let key = Arc::clone(key);
         self.ticket += 1;
         let record = self.keys.get_mut(&key).expect("it was just found");
-        (record.awaited, record.since) = (self.ticket, Some(now));
+        record.awaited = self.ticket;
+        record.since = Some(now);
         assert!(!record.holders.is_empty(), "a recorded key has a holder");
+
         self.counts.invalidations += record.holders.len() as u64;
         for id in &record.holders {
             let near_cache = self.near_caches.get_mut(id).expect("a holder is in the directory");
             near_cache.last += 1;
-            near_cache.invalidations.push_back((near_cache.last, Arc::clone(&key), now));
+            let invalidation =
+                Invalidation { number: near_cache.last, key: Arc::clone(&key), since: now };
+            near_cache.invalidations.push_back(invalidation);
             self.to_notify.push_back(*id);
         }
         Some(Awaited::Invalidation(self.ticket))
@@ -317,22 +334,24 @@ impl Directory {
     /// directory has almost reached its entry limit.
     fn make_room(&mut self, now: Time, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
-        let is_near = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
-        let behind = |cursor: Option<CacheKey>| {
+        let is_almost_full = |count: usize, limit: usize| count >= limit - limit / RESERVE_PART;
+        let after = |cursor: Option<CacheKey>| {
             (cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)
         };
-        let victim = if is_near(near_cache.keys.len(), NEAR_CACHE_ENTRIES_MAX) {
-            let mut lap =
-                near_cache.keys.range(behind(near_cache.cursor.take())).chain(&near_cache.keys);
-            near_cache.cursor = lap.next().cloned();
+
+        // The victim is the key after the cursor, which wraps around at the last key.
+        let victim = if is_almost_full(near_cache.keys.len(), NEAR_CACHE_ENTRIES_MAX) {
+            let rest = near_cache.keys.range(after(near_cache.cursor.take()));
+            near_cache.cursor = rest.chain(&near_cache.keys).next().cloned();
             near_cache.cursor.clone()
-        } else if is_near(self.count, NEAR_CACHE_ENTRIES_TOTAL_MAX) {
-            let mut lap = self.keys.range(behind(self.cursor.take())).chain(&self.keys);
-            self.cursor = lap.next().map(|(key, _)| Arc::clone(key));
+        } else if is_almost_full(self.count, NEAR_CACHE_ENTRIES_TOTAL_MAX) {
+            let rest = self.keys.range(after(self.cursor.take()));
+            self.cursor = rest.chain(&self.keys).next().map(|(key, _)| Arc::clone(key));
             self.cursor.clone()
         } else {
             None
         };
+
         if let Some(key) = victim {
             self.revoke(now, &key);
         }
@@ -342,7 +361,9 @@ impl Directory {
     /// repeated when the client that wants the key retries.
     fn recall(&mut self, owner: SessionId, key: &[u8]) {
         let Some(near_cache) = self.near_caches.get_mut(&owner) else { return };
-        if near_cache.recalls.len() < OWNED_RECALLS_MAX && near_cache.recalls.insert(key.into()) {
+        let has_room = near_cache.recalls.len() < OWNED_RECALLS_MAX;
+        let is_added = has_room && near_cache.recalls.insert(key.into());
+        if is_added {
             self.counts.recalls += 1;
             self.to_notify.push_back(owner);
         }
@@ -356,19 +377,24 @@ impl Directory {
     fn cut_all_off(&mut self, index: Index) {
         assert!(index > self.unseen, "it is the newest entry");
         self.unseen = index;
-        self.near_caches.values_mut().for_each(|near_cache| near_cache.is_cut_off = true);
+        for near_cache in self.near_caches.values_mut() {
+            near_cache.is_cut_off = true;
+        }
     }
 
     /// Records that a near cache no longer has a key.
     fn remove_holder(&mut self, id: SessionId, key: &CacheKey) {
         let Some(record) = self.keys.get_mut(key) else { return };
-        if !record.holders.remove(&id) {
+        let was_holder = record.holders.remove(&id);
+        if !was_holder {
             return;
         }
+
         self.count -= 1;
         if !record.holders.is_empty() {
             return;
         }
+
         // If writes wait for this key, leave it in `self.keys` until `next_released` lets them
         // proceed. That prevents the key from being cached again before they are proposed.
         match record.awaited {
@@ -386,10 +412,12 @@ impl Directory {
             self.counts.closed += self.lease_holders.end_call(now);
             return Some(Awaited::Invalidation(0));
         }
-        let record = self.keys.remove(&self.released.pop_front()?);
-        let record = record.expect("it is kept for the writes");
+
+        let key = self.released.pop_front()?;
+        let record = self.keys.remove(&key).expect("it is kept for the writes");
         assert!(record.holders.is_empty(), "a released key has no holder");
         assert!(record.awaited > 0, "a released key has a ticket");
+
         let waited = record.since.map_or(Duration::ZERO, |since| now.since(since));
         self.counts.drops += 1;
         self.counts.waited += waited;
@@ -403,7 +431,9 @@ impl Directory {
         let Some(near_cache) = self.near_caches.remove(&id) else { return };
         self.timers.remove(&(near_cache.timer_at, id));
         self.orphaned_polls.extend(near_cache.pending_poll.map(|pending_poll| pending_poll.caller));
-        near_cache.keys.iter().for_each(|key| self.remove_holder(id, key));
+        for key in &near_cache.keys {
+            self.remove_holder(id, key);
+        }
         assert!(self.timers.len() == self.near_caches.len(), "a removed near cache has no timer");
     }
 
@@ -414,27 +444,33 @@ impl Directory {
     /// iteration.
     fn next_due(&mut self, now: Time) -> Option<SessionId> {
         let (_, id) = *self.timers.first().filter(|(at, _)| *at <= now)?;
-        if self.near_caches[&id].until <= now {
-            if let unacknowledged @ 1.. = self.near_caches[&id].invalidations.len() {
-                self.counts.timed_out += unacknowledged as u64;
-                self.counts.late_near_cache = Some(near_cache_number(id.0));
-            }
-            self.lease_holders.note_change();
-            self.forget(id);
-            return None;
+        let near_cache = &self.near_caches[&id];
+        if now < near_cache.until {
+            return Some(id);
         }
-        Some(id)
+
+        let unacknowledged = near_cache.invalidations.len();
+        if unacknowledged > 0 {
+            self.counts.timed_out += unacknowledged as u64;
+            self.counts.late_near_cache = Some(near_cache_number(id.0));
+        }
+
+        self.lease_holders.note_change();
+        self.forget(id);
+        None
     }
 
     /// Sets a near cache's timer to the timeout of its poll or the expiry of its lease, whichever
     /// is earlier.
     fn reset_timer(&mut self, id: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return };
-        let at = near_cache
-            .pending_poll
-            .as_ref()
-            .map_or(near_cache.until, |pending_poll| pending_poll.answer_at.min(near_cache.until));
-        self.timers.remove(&(core::mem::replace(&mut near_cache.timer_at, at), id));
+        let at = match &near_cache.pending_poll {
+            Some(poll) => poll.answer_at.min(near_cache.until),
+            None => near_cache.until,
+        };
+
+        self.timers.remove(&(near_cache.timer_at, id));
+        near_cache.timer_at = at;
         self.timers.insert((at, id));
         assert!(self.timers.len() == self.near_caches.len(), "each near cache has a timer");
     }
@@ -443,25 +479,31 @@ impl Directory {
     /// is rejected, because there are too many near caches or the poll's epoch is outdated. A near
     /// cache starts a new epoch whenever it drops all of its entries.
     fn on_poll(&mut self, now: Time, poll: &CacheFollow, last: Index) -> bool {
-        let (id, CacheFollow { epoch, dropped, .. }) = (SessionId(poll.agent), poll);
+        let id = SessionId(poll.agent);
+        let CacheFollow { epoch, dropped, .. } = poll;
         let until = now + LEASE;
+
         match self.near_caches.get_mut(&id) {
             Some(near_cache) if near_cache.epoch > *epoch => return false,
             Some(near_cache) if near_cache.epoch == *epoch => {
                 let acknowledged =
-                    near_cache.invalidations.partition_point(|(number, ..)| number <= dropped);
+                    near_cache.invalidations.partition_point(|it| it.number <= *dropped);
                 self.counts.acknowledged += acknowledged as u64;
                 let gone: Vec<CacheKey> =
-                    near_cache.invalidations.drain(..acknowledged).map(|(_, key, _)| key).collect();
+                    near_cache.invalidations.drain(..acknowledged).map(|it| it.key).collect();
                 for key in &gone {
                     near_cache.keys.remove(key);
                 }
+
                 // A near cache that does not acknowledge in time gets no renewal, so it delays
                 // writers only until its lease expires.
                 if near_cache.may_renew(now) {
                     near_cache.until = until;
                 }
-                gone.iter().for_each(|key| self.remove_holder(id, key));
+
+                for key in &gone {
+                    self.remove_holder(id, key);
+                }
             }
             before => {
                 // The near cache is new, or has begun a new epoch by dropping all its entries. In
@@ -474,39 +516,50 @@ impl Directory {
                     None => self.lease_holders.note_change(),
                 }
                 self.forget(id);
+
                 let is_closed = *epoch == EPOCH_CLOSED;
                 if is_closed {
                     self.lease_holders.note_change();
                     self.on_announced(now, id);
                 }
+
                 if self.near_caches.len() >= NEAR_CACHES_MAX {
                     return false;
                 }
-                if self.near_caches.is_empty() {
-                    (self.unseen, self.written) = (last, alloc::vec![Index::ZERO; WRITTEN_SLOTS]);
-                }
-                let (keys, invalidations) = (BTreeSet::new(), VecDeque::new());
-                let near_cache = NearCacheState {
-                    principal: PrincipalId::ANONYMOUS,
-                    epoch: *epoch,
-                    until,
-                    keys,
-                    cursor: None,
-                    invalidations,
-                    last: 0,
-                    recalls: BTreeSet::new(),
-                    // A closed near cache's record is kept for one lease period, so that its
-                    // delayed polls have no effect.
-                    is_cut_off: is_closed,
-                    pending_poll: None,
-                    timer_at: until,
-                };
-                self.near_caches.insert(id, near_cache);
-                self.timers.insert((until, id));
+                self.register(id, *epoch, until, last);
             }
         }
+
         self.reset_timer(id);
         true
+    }
+
+    /// Adds an empty record for a near cache whose lease expires at `until`. `last` is the last
+    /// index of the log.
+    fn register(&mut self, id: SessionId, epoch: u64, until: Time, last: Index) {
+        // Writes bypass an idle directory, so `written` may lack any write up to `last`.
+        if self.near_caches.is_empty() {
+            self.unseen = last;
+            self.written = alloc::vec![Index::ZERO; WRITTEN_SLOTS];
+        }
+
+        let near_cache = NearCacheState {
+            principal: PrincipalId::ANONYMOUS,
+            epoch,
+            until,
+            keys: BTreeSet::new(),
+            cursor: None,
+            invalidations: VecDeque::new(),
+            last: 0,
+            recalls: BTreeSet::new(),
+            // A closed near cache's record is kept for one lease period, so that its delayed polls
+            // have no effect.
+            is_cut_off: epoch == EPOCH_CLOSED,
+            pending_poll: None,
+            timer_at: until,
+        };
+        self.near_caches.insert(id, near_cache);
+        self.timers.insert((until, id));
     }
 
     /// Allows a near cache to cache a key's value (or its absence) from the applied state, and
@@ -519,29 +572,39 @@ impl Directory {
         content: CachedContent,
         applied: Index,
     ) -> bool {
-        let (id, slot) = (SessionId(fill.agent), self.slot(fill.key));
+        let id = SessionId(fill.agent);
+        let slot = self.slot(fill.key);
         self.make_room(now, id);
+
         let Some(near_cache) = self.near_caches.get_mut(&id) else { return false };
         let is_current = near_cache.epoch == fill.epoch && now < near_cache.until;
         let is_written = applied < self.unseen || applied < self.written[slot];
         let record = self.keys.get(fill.key);
-        let awaited = record.is_some_and(|record| record.awaited > 0 || record.content != content);
-        let closed = self.closed_until.is_some() || now < self.paused_until;
-        if !is_current || awaited || closed || is_written {
+        let conflicts =
+            record.is_some_and(|record| record.awaited > 0 || record.content != content);
+        let is_closed = self.closed_until.is_some() || now < self.paused_until;
+        if !is_current || conflicts || is_closed || is_written {
             return false;
         }
+
         if self.count >= NEAR_CACHE_ENTRIES_TOTAL_MAX
             || near_cache.keys.len() >= NEAR_CACHE_ENTRIES_MAX
         {
             return false;
         }
+
         self.counts.granted += 1;
+
+        // All holders of a key share one allocation of it.
         let key = self.keys.get_key_value(fill.key).map(|(key, _)| Arc::clone(key));
         let key = key.unwrap_or_else(|| Arc::from(fill.key));
         near_cache.keys.insert(Arc::clone(&key));
+
         let record =
             self.keys.entry(key).or_insert_with(|| CachedKey { content, ..CachedKey::default() });
-        self.count += usize::from(record.holders.insert(id));
+        let is_new_holder = record.holders.insert(id);
+        self.count += usize::from(is_new_holder);
+
         assert!(record.awaited == 0, "a key is not granted while a write waits");
         assert!(self.count <= NEAR_CACHE_ENTRIES_TOTAL_MAX, "cached entries are bounded");
         true
@@ -553,16 +616,16 @@ impl NearCacheState {
     /// invalidations in time.
     fn may_renew(&self, now: Time) -> bool {
         !self.is_cut_off
-            && self.invalidations.front().is_none_or(|(.., since)| now.since(*since) < LEASE)
+            && self.invalidations.front().is_none_or(|oldest| now.since(oldest.since) < LEASE)
     }
 
     /// Builds the next poll reply. Returns the sequence number of the last invalidation that fits,
     /// and the encoded keys to invalidate or recall.
     fn next_invalidations(&mut self) -> (u64, Vec<u8>) {
         let mut keys = Vec::new();
-        let before = self.invalidations.front().map_or(self.last, |(number, ..)| number - 1);
+        let before = self.invalidations.front().map_or(self.last, |oldest| oldest.number - 1);
         let mut last = before;
-        for (number, key, _) in &self.invalidations {
+        for Invalidation { number, key, .. } in &self.invalidations {
             if keys.len() + key.len() > NEAR_CACHE_UPDATE_BYTES_MAX {
                 break;
             }
@@ -570,7 +633,10 @@ impl NearCacheState {
             last = *number;
         }
         assert!(last >= before && last <= self.last, "invalidations are sent in order");
-        core::mem::take(&mut self.recalls).iter().for_each(|key| put_key(&mut keys, key));
+
+        for key in &core::mem::take(&mut self.recalls) {
+            put_key(&mut keys, key);
+        }
         (last, keys)
     }
 }

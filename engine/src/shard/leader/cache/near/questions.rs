@@ -97,7 +97,8 @@ impl Directory {
     /// Asks a near cache for a report, by listing its own id among its recalled keys.
     fn request_report(&mut self, owner: SessionId) {
         let Some(near_cache) = self.near_caches.get_mut(&owner) else { return };
-        if near_cache.recalls.insert(owner.0[..].into()) {
+        let is_added = near_cache.recalls.insert(owner.0[..].into());
+        if is_added {
             self.to_notify.push_back(owner);
         }
     }

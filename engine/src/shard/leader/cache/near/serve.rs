@@ -64,24 +64,31 @@ impl NearCaches {
     /// Creates the state of a new leader. It finds the leases of earlier leaders in the applied
     /// state, and also in the log entries that are not applied yet.
     pub fn new(replica: &Replica, now: Time, counts: NearCacheStatus) -> NearCaches {
-        let (raft, secret) = (&replica.raft, replica.machine.secret);
+        let raft = &replica.raft;
+        let secret = replica.machine.secret;
         let mut directory = Directory { counts, ..Directory::new(secret) };
+
         if let State::Data(machine) = &replica.state {
             let last = raft.last_index();
             assert!(replica.applied <= last, "the log reaches the applied state");
-            let entries =
+
+            let unapplied =
                 (replica.applied.0 + 1..=last.0).filter_map(|at| raft.log().entry(Index(at)));
-            let entries = entries.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
-            let (mut until, mut near_caches) = (machine.copies_until(), machine.near_caches());
-            for (later, named) in entries.filter_map(|entry| decode_lease_holders(entry.payload)) {
-                (until, near_caches) = (until.max(later), named);
+            let leases = unapplied.filter(|entry| entry.header.kind == kind::NEAR_CACHE_LEASE);
+            let mut until = machine.copies_until();
+            let mut near_caches = machine.near_caches();
+            for (later, named) in leases.filter_map(|entry| decode_lease_holders(entry.payload)) {
+                until = until.max(later);
+                near_caches = named;
             }
+
             // Add one lease period as a margin, because the clocks of two leaders may differ a
             // little.
             let may_be_cached = until > Elapsed::ZERO && raft.clock(now) < until + LEASE;
             directory.begin(may_be_cached.then(|| now + LEASE));
             directory.begin_roll_call(now, last, near_caches);
         }
+
         NearCaches {
             directory,
             write_hot: WriteHot::new(secret),
@@ -94,13 +101,12 @@ impl NearCaches {
     /// counters.
     pub fn depose(self, step: &mut Step<'_>, hint: Hint) -> NearCacheStatus {
         let Directory { near_caches, orphaned_polls, counts, .. } = self.directory;
-        let pending_poll =
-            near_caches.into_values().filter_map(|near_cache| near_cache.pending_poll);
-        let parked =
-            self.parked.into_iter().map(|it| it.caller).chain(self.questions.into_callers());
-        for caller in
-            pending_poll.map(|pending_poll| pending_poll.caller).chain(orphaned_polls).chain(parked)
-        {
+        let polls = near_caches.into_values().filter_map(|near_cache| near_cache.pending_poll);
+        let polling = polls.map(|poll| poll.caller).chain(orphaned_polls);
+        let parked = self.parked.into_iter().map(|it| it.caller);
+        let asking = self.questions.into_callers();
+
+        for caller in polling.chain(parked).chain(asking) {
             step.responder().error(caller, Code::Unavailable, hint);
         }
         counts
@@ -145,10 +151,12 @@ impl NearCaches {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) -> bool {
-        if self.recalls_owners(cx.replica, request) || self.is_early(cx.replica, request) {
+        let is_owned = self.recalls_owners(cx.replica, request);
+        if is_owned || self.is_early(cx.replica, request) {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
+
         // Start invalidating all keys at once. A staged write can wait for only one invalidation,
         // so its other keys are checked again when that one completes.
         let mut awaited = None;
@@ -157,6 +165,7 @@ impl NearCaches {
                 awaited = self.directory.invalidate(step.now, key).or(awaited);
             }
         }
+
         let Some(awaited) = awaited else { return false };
         cx.hold_back(step, awaited, proposal);
         true
@@ -169,10 +178,11 @@ impl NearCaches {
         if !machine.has_owners() {
             return false;
         }
+
         let claimant = match request {
-            Request::Cache(CacheRequest::CacheWriteBack(it)) => {
-                if let Some(owner) = machine.overstaying_owner(it.key) {
-                    self.directory.recall(owner, it.key);
+            Request::Cache(CacheRequest::CacheWriteBack(write)) => {
+                if let Some(owner) = machine.overstaying_owner(write.key) {
+                    self.directory.recall(owner, write.key);
                 }
                 return false;
             }
@@ -184,6 +194,7 @@ impl NearCaches {
             }
             _ => None,
         };
+
         let mut is_owned = false;
         for key in keys_written(request) {
             if let Some(owner) = machine.entry_owner(key).filter(|owner| Some(*owner) != claimant) {
@@ -201,8 +212,7 @@ impl NearCaches {
     /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take
     /// much longer, because it would wait for the leases of any failed near caches to expire.
     fn is_early(&self, replica: &Replica, request: &Request<'_>) -> bool {
-        let seems_uncacheable =
-            |key| replica.state.machine().sharing(key).0 == NearCacheMode::Uncopied;
+        let seems_uncacheable = |key| forbids_near_caching(&replica.state, key);
         self.directory.lease_holders.inherited().is_some_and(|last| replica.applied < last)
             && keys_written(request).any(seems_uncacheable)
     }
@@ -236,6 +246,7 @@ impl NearCaches {
             self.directory.note_written(key, index);
             self.write_hot.on_written(key);
         }
+
         let sharing = match request {
             Request::Cache(CacheRequest::CacheConfigure(it)) => Some(it.sharing),
             Request::Cache(CacheRequest::CacheSetPolicy(it)) => Some(it.sharing),
@@ -259,12 +270,14 @@ impl NearCaches {
         if step.shared.conns.access.is_tenant(principal) && !self.is_within_share(poll, principal) {
             return;
         }
+
         self.directory.on_poll(step.now, poll, cx.replica.raft.last_index());
         if principal != PrincipalId::ANONYMOUS
             && let Some(near_cache) = self.directory.near_caches.get_mut(&SessionId(poll.agent))
         {
             near_cache.principal = principal;
         }
+
         self.log_leases(cx, step);
     }
 
@@ -290,25 +303,30 @@ impl NearCaches {
     /// - There are lease holders, and the recorded time is less than half of
     ///   `NEAR_CACHE_HORIZON_MS` away.
     fn log_leases(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
-        let (horizon, clock) = (millis(NEAR_CACHE_HORIZON_MS), cx.replica.raft.clock(step.now));
-        let is_known = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
+        let horizon = millis(NEAR_CACHE_HORIZON_MS);
+        let clock = cx.replica.raft.clock(step.now);
+        let lasts = cx.replica.state.machine().copies_until() >= clock + horizon / 2;
         if self.directory.leases_logged > cx.replica.applied || !self.directory.has_holder_list() {
             return;
         }
+
         let changed = if cx.replica.is_at(Level::CACHE_OWNERSHIP) {
             self.directory.next_holder_list()
         } else {
             None
         };
         let has_holders = self.directory.holders().next().is_some();
-        if (is_known || !has_holders) && changed.is_none() {
+        let needs_extension = has_holders && !lasts;
+        if !needs_extension && changed.is_none() {
             return;
         }
+
         let near_caches = changed.unwrap_or_else(|| self.directory.lease_holders.newest().to_vec());
         // Without lease holders, there is no lease to extend, so log the current time. This cannot
         // shorten an earlier lease, because the state machine keeps the latest time ever logged.
         let until = if has_holders { clock + horizon } else { clock };
         let payload: Vec<u8> = [&u64_bytes(until.0), near_caches.as_flattened()].concat();
+
         if let Some(index) = cx.propose_own(step, kind::NEAR_CACHE_LEASE, &payload) {
             self.directory.leases_logged = index;
             self.directory.lease_holders.on_proposed(near_caches);
@@ -331,25 +349,26 @@ impl NearCaches {
             // it.
             return step.responder().error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
+
         match Request::read(ask.kind, ask.body) {
-            Ok(Request::Cache(CacheRequest::CacheFollow(it))) => {
-                self.serve_follow(replica, step, caller, &it)
+            Ok(Request::Cache(CacheRequest::CacheFollow(poll))) => {
+                self.serve_follow(replica, step, caller, &poll)
             }
-            Ok(Request::Cache(CacheRequest::CacheAnnounce(it))) => {
-                if it.tenure == replica.raft.term().0 {
-                    self.directory.on_announced(step.now, SessionId(it.agent));
+            Ok(Request::Cache(CacheRequest::CacheAnnounce(announcement))) => {
+                if announcement.tenure == replica.raft.term().0 {
+                    self.directory.on_announced(step.now, SessionId(announcement.agent));
                 }
                 step.responder().done(caller, 0, replica.applied);
             }
-            Ok(Request::Cache(CacheRequest::CacheShow(it))) => {
-                let shown = self.show_entry(replica, step.now, it.key);
+            Ok(Request::Cache(CacheRequest::CacheShow(show))) => {
+                let shown = self.show_entry(replica, step.now, show.key);
                 step.responder().reply(caller, CacheState::KIND, |b| shown.encode(b));
             }
-            Ok(Request::Cache(CacheRequest::CacheAskOwner(it))) => {
-                self.questions.ask(&mut self.directory, replica, step, caller, it.key);
+            Ok(Request::Cache(CacheRequest::CacheAskOwner(question))) => {
+                self.questions.ask(&mut self.directory, replica, step, caller, question.key);
             }
-            Ok(Request::Cache(CacheRequest::CacheReport(it))) => {
-                self.questions.on_report(replica, step, &it);
+            Ok(Request::Cache(CacheRequest::CacheReport(report))) => {
+                self.questions.on_report(replica, step, &report);
                 step.responder().done(caller, 0, replica.applied);
             }
             _ => unreachable!("the request was validated, and is of one of these kinds"),
@@ -360,14 +379,15 @@ impl NearCaches {
     fn show_entry(&self, replica: &Replica, now: Time, key: &[u8]) -> CacheState {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX).max(1);
         let mut shown = replica.state.machine().show_entry(key, replica.raft.clock(now));
+
         if let Some(record) = self.directory.keys.get(key) {
             shown.copies = u32::try_from(record.holders.len()).expect("near caches are limited");
-            shown.agent = record
-                .holders
-                .first()
-                .map_or(shown.agent, |near_cache| near_cache_number(near_cache.0));
+            if let Some(holder) = record.holders.first() {
+                shown.agent = near_cache_number(holder.0);
+            }
             shown.waited_ms = record.since.map_or(0, |since| ms(now.since(since)));
         }
+
         let closed =
             self.directory.closed_until.filter(|_| !self.is_uncacheable(replica, now, key));
         shown.closed_ms = closed.map_or(0, |until| ms(until.since(now)));
@@ -385,28 +405,33 @@ impl NearCaches {
         poll: &CacheFollow,
     ) {
         let id = SessionId(poll.agent);
+        let now = step.now;
+
         // Grant a lease only after the log records it, so that every later leader waits for the
         // lease to end.
-        let is_backed = replica.state.machine().copies_until()
-            >= replica.raft.clock(step.now) + LEASE
-            && self.directory.lease_holders.lists(replica.state.machine().near_caches(), id);
-        let now = step.now;
+        let machine = replica.state.machine();
+        let is_backed = machine.copies_until() >= replica.raft.clock(now) + LEASE
+            && self.directory.lease_holders.lists(machine.near_caches(), id);
         let near_cache = self.directory.near_caches.get_mut(&id);
         let near_cache = near_cache
             .filter(|near_cache| near_cache.epoch == poll.epoch && near_cache.may_renew(now));
         let Some(near_cache) = near_cache.filter(|_| is_backed) else {
             return answer_follow(replica, step, caller, 0, 0, &[]);
         };
+
         let pending_poll = PendingPoll { caller, answer_at: step.now + millis(poll.wait_ms) };
         let before = near_cache.pending_poll.replace(pending_poll);
+
         // Answer the poll at once if there are invalidations or recalls to send, or if the near
         // cache held an earlier leader's lease and must be told of the leader change.
-        if !(near_cache.invalidations.is_empty() && near_cache.recalls.is_empty())
-            || self.directory.lease_holders.must_notify(id)
-        {
+        let has_news = !near_cache.invalidations.is_empty() || !near_cache.recalls.is_empty();
+        let is_due = has_news || self.directory.lease_holders.must_notify(id);
+        if is_due {
             self.directory.to_notify.push_back(id);
         }
         self.directory.reset_timer(id);
+
+        // A near cache has one pending poll at a time, so the replaced poll ends without a lease.
         if let Some(before) = before {
             answer_follow(replica, step, before.caller, 0, 0, &[]);
         }
@@ -425,6 +450,7 @@ impl NearCaches {
         if self.directory.wake_at() <= step.now {
             self.answer_due_polls(cx.replica, step);
         }
+
         // Polls normally update the logged list of lease holders. Update it here too, because no
         // poll arrives after the last near cache has left.
         if self.directory.lease_holders.is_outdated() {
@@ -474,13 +500,14 @@ impl NearCaches {
     ) -> bool {
         assert!(ask.kind == CacheLookup::KIND, "a parked request is decoded as a lookup");
         assert!(self.parked.len() <= PARKED_MAX, "parked lookups are bounded");
+
         let fill = fill_of(ask);
         let until = now + PARKED_FOR_MAX;
         let parks = self.directory.is_being_written(fill.key, replica.applied)
             && until < deadline
             && self.parked.len() < PARKED_MAX
             && !self.write_hot.has(fill.key)
-            && replica.state.machine().sharing(fill.key).0 != NearCacheMode::Uncopied;
+            && !forbids_near_caching(&replica.state, fill.key);
         if parks {
             self.parked.push(Parked { caller, deadline, until, body: ask.body.into() });
         }
@@ -493,20 +520,38 @@ impl NearCaches {
     #[cold]
     fn serve_parked(&mut self, replica: &Replica, step: &mut Step<'_>) {
         let mut parked = core::mem::take(&mut self.parked);
-        parked.retain(|it| {
-            let ask = ReadAsk { kind: CacheLookup::KIND, body: &it.body };
-            if step.now < it.until && self.directory.is_being_written(ask.key(), replica.applied) {
-                return true;
+        parked.retain(|lookup| {
+            let ask = ReadAsk { kind: CacheLookup::KIND, body: &lookup.body };
+            let keeps_waiting = step.now < lookup.until
+                && self.directory.is_being_written(ask.key(), replica.applied);
+            if !keeps_waiting {
+                self.answer_parked(replica, step, lookup, ask);
             }
-            if hides_cached_key(step.now, &mut self.directory, &replica.state, ask)
-                || self.serve_fill(replica, step, None, ask, it.caller, it.deadline) != Served::Yes
-            {
-                step.responder().error(it.caller, Code::Busy, Hint::retry(1));
-            }
-            false
+            keeps_waiting
         });
+
         assert!(self.parked.is_empty(), "serving a lookup parks none");
         self.parked = parked;
+    }
+
+    /// Answers a delayed lookup, or refuses it as busy if it cannot be answered now.
+    fn answer_parked(
+        &mut self,
+        replica: &Replica,
+        step: &mut Step<'_>,
+        lookup: &Parked,
+        ask: ReadAsk<'_>,
+    ) {
+        let Parked { caller, deadline, .. } = *lookup;
+        let is_hidden = hides_cached_key(step.now, &mut self.directory, &replica.state, ask);
+        if is_hidden {
+            return step.responder().error(caller, Code::Busy, Hint::retry(1));
+        }
+
+        let served = self.serve_fill(replica, step, None, ask, caller, deadline);
+        if served != Served::Yes {
+            step.responder().error(caller, Code::Busy, Hint::retry(1));
+        }
     }
 
     /// Answers a near cache's read, and allows it to cache the value if that is safe and
@@ -521,11 +566,13 @@ impl NearCaches {
         deadline: Time,
     ) -> Served {
         let at = replica.read_at(step.now);
-        let (fill, machine) = (fill_of(ask), replica.state.machine());
-        let ends = machine.entry_deadline(fill.key);
+        let fill = fill_of(ask);
+        let ends = replica.state.machine().entry_deadline(fill.key);
         if step.now >= deadline || (ends.is_none() && ask.kind == CacheFill::KIND) {
             return read(&replica.state, at, step, caller, probe, ask, deadline);
         }
+
+        // Only a value, or a key's absence in a lookup, can be cached. The rest are ordinary reads.
         let (content, version, value, ends) = match (replica.state.read(probe, ask, at), ends) {
             (View::Entry { version, value }, Some(ends))
                 if step.responder().admits_reply(caller, value.len()) =>
@@ -537,16 +584,19 @@ impl NearCaches {
             }
             _ => return read(&replica.state, at, step, caller, probe, ask, deadline),
         };
+
         let keep_ms = match ends {
             Elapsed::MAX => u64::MAX,
             ends => ends.0.saturating_sub(at.clock.0) / 1_000_000,
         };
+
         let is_write_hot = self.write_hot.on_asked(fill.key);
         self.directory.counts.withheld += u64::from(is_write_hot);
-        let is_kept = !is_write_hot
-            && machine.sharing(fill.key).0 != NearCacheMode::Uncopied
-            && keep_ms > 0
-            && self.directory.grant(step.now, &fill, content, replica.applied);
+        let is_cacheable =
+            !is_write_hot && !forbids_near_caching(&replica.state, fill.key) && keep_ms > 0;
+        let is_kept =
+            is_cacheable && self.directory.grant(step.now, &fill, content, replica.applied);
+
         step.responder().cacheable_entry(caller, version, if is_kept { keep_ms } else { 0 }, value);
         Served::Yes
     }
@@ -563,6 +613,13 @@ fn fill_of(ask: ReadAsk<'_>) -> CacheFill<'_> {
         _ => CacheFill::decode(ask.body),
     };
     fill.expect("it was validated when it arrived")
+}
+
+/// True if the key's namespace forbids near caching in the applied state.
+#[inline]
+fn forbids_near_caching(state: &State, key: &[u8]) -> bool {
+    let (mode, _) = state.machine().sharing(key);
+    mode == NearCacheMode::Uncopied
 }
 
 fn answer_follow(
@@ -590,8 +647,13 @@ pub fn hides_cached_key(
     ask: ReadAsk<'_>,
 ) -> bool {
     let keys = ask.keys().into_iter().chain([ask.key()]);
-    // Do not short-circuit, so that all invalidations and recalls start at once.
-    keys.filter(|key| !key.is_empty() && hides(now, directory, state, key)).count() > 0
+
+    // Do not stop at the first hidden key, so that all invalidations and recalls start at once.
+    let mut hides_any = false;
+    for key in keys.filter(|key| !key.is_empty()) {
+        hides_any |= hides(now, directory, state, key);
+    }
+    hides_any
 }
 
 fn hides(now: Time, directory: &mut Directory, state: &State, key: &[u8]) -> bool {
@@ -599,10 +661,15 @@ fn hides(now: Time, directory: &mut Directory, state: &State, key: &[u8]) -> boo
         directory.recall(owner, key);
         return false;
     }
+
     let may_be_cached = directory.closed_until.is_some() || directory.has_value(key);
     if !may_be_cached {
         return false;
     }
+
     let is_gone = state.machine().entry_deadline(key).is_none_or(|ends| ends <= state.clock());
-    is_gone && directory.invalidate(now, key).is_some()
+    if !is_gone {
+        return false;
+    }
+    directory.invalidate(now, key).is_some()
 }

@@ -19,11 +19,17 @@ const EXCESS_MAX: u8 = 10;
 /// A fixed-size table of recently written keys. For each key it counts the writes minus the reads
 /// by near caches.
 pub struct WriteHot {
-    /// A table indexed by key hash. Each slot has 16 bits of the hash of the key that uses it, and
-    /// that key's count of writes minus reads. Empty until a key is written while near caches
-    /// exist.
-    slots: Vec<(u16, u8)>,
+    /// A table indexed by key hash. Empty until a key is written while near caches exist.
+    slots: Vec<Slot>,
     secret: Secret,
+}
+
+#[derive(Clone, Copy)]
+struct Slot {
+    /// 16 bits of the hash of the key that uses the slot.
+    tag: u16,
+    /// That key's count of writes minus reads.
+    excess: u8,
 }
 
 impl WriteHot {
@@ -35,28 +41,30 @@ impl WriteHot {
     /// Returns true if a key is write-hot: it has recently been written more often than near caches
     /// have read it.
     pub fn has(&self, key: &[u8]) -> bool {
-        let (slot, part) = self.slot(key);
-        self.slots.get(slot).is_some_and(|(of, excess)| *of == part && *excess >= EXCESS_MIN)
+        let (at, tag) = self.slot(key);
+        self.slots.get(at).is_some_and(|slot| slot.tag == tag && slot.excess >= EXCESS_MIN)
     }
 
     /// Counts a write of a key.
     pub fn on_written(&mut self, key: &[u8]) {
-        self.slots.resize(SLOTS, (0, 0));
-        let (slot, part) = self.slot(key);
-        let (of, excess) = self.slots[slot];
-        assert!(excess <= EXCESS_MAX, "a few reads make up for any number of writes");
-        self.slots[slot] = (part, if of == part { EXCESS_MAX.min(excess + 1) } else { 1 });
+        self.slots.resize(SLOTS, Slot { tag: 0, excess: 0 });
+        let (at, tag) = self.slot(key);
+        let slot = &mut self.slots[at];
+        assert!(slot.excess <= EXCESS_MAX, "a few reads make up for any number of writes");
+
+        let excess = if slot.tag == tag { EXCESS_MAX.min(slot.excess + 1) } else { 1 };
+        *slot = Slot { tag, excess };
     }
 
     /// Counts a near cache's read of a key. Returns true if the key is still write-hot, meaning
     /// that its writes exceed its reads by at least `EXCESS_MIN`.
     pub fn on_asked(&mut self, key: &[u8]) -> bool {
-        let (slot, part) = self.slot(key);
-        let Some((_, excess)) = self.slots.get_mut(slot).filter(|(of, _)| *of == part) else {
+        let (at, tag) = self.slot(key);
+        let Some(slot) = self.slots.get_mut(at).filter(|slot| slot.tag == tag) else {
             return false;
         };
-        *excess = excess.saturating_sub(1);
-        *excess >= EXCESS_MIN
+        slot.excess = slot.excess.saturating_sub(1);
+        slot.excess >= EXCESS_MIN
     }
 
     fn slot(&self, key: &[u8]) -> (usize, u16) {
