@@ -9,28 +9,35 @@ use alloc::vec::Vec;
 /// Outgoing peer frames that wait for a WAL sync, ordered by WAL position.
 #[derive(Default)]
 pub struct Held {
-    frames: VecDeque<(Position, NodeId, Vec<u8>)>,
+    frames: VecDeque<HeldFrame>,
+}
+
+struct HeldFrame {
+    /// The position up to which the WAL must be synced.
+    after: Position,
+    to: NodeId,
+    frame: Vec<u8>,
 }
 
 impl Held {
     /// Holds back a frame for node `to` until the WAL is synced up to position `after`.
     pub fn hold(&mut self, after: Position, to: NodeId, frame: Vec<u8>) {
-        if let Some((last, _, _)) = self.frames.back() {
-            assert!(*last <= after, "WAL positions only grow");
+        if let Some(last) = self.frames.back() {
+            assert!(last.after <= after, "WAL positions only grow");
         }
-        self.frames.push_back((after, to, frame));
+        self.frames.push_back(HeldFrame { after, to, frame });
     }
 
     /// Sends the frames that were held back until a WAL sync, now that the WAL is durable up to
     /// `synced`.
     pub fn release(&mut self, synced: Position, peers: &mut PeerOutbox) {
-        while let Some((after, to, frame)) = self.frames.pop_front() {
-            if after > synced {
-                self.frames.push_front((after, to, frame));
+        while let Some(held) = self.frames.pop_front() {
+            if held.after > synced {
+                self.frames.push_front(held);
                 return;
             }
-            assert!(!frame.is_empty(), "a frame has a header");
-            peers.to(to.0).extend_from_slice(&frame);
+            assert!(!held.frame.is_empty(), "a frame has a header");
+            peers.to(held.to.0).extend_from_slice(&held.frame);
         }
     }
 }

@@ -60,6 +60,7 @@ impl Shard {
         {
             return false;
         }
+
         let time = self.replica.raft.clock(step.now);
         let proposed = self.replica.raft.propose(kind::OUTBOX_SEND, 0, time, &payload).is_ok();
         if proposed {
@@ -70,7 +71,8 @@ impl Shard {
 
     /// Sends a probe to another shard's leader. False if it was not sent.
     pub fn probe(&mut self, step: &mut Step<'_>, to: GroupId, bytes: &[u8]) -> bool {
-        self.leading().is_some_and(|mut cx| cx.probe(step, to, bytes))
+        let Some(mut cx) = self.leading() else { return false };
+        cx.probe(step, to, bytes)
     }
 
     /// Takes the cross-shard messages that the state machine has accepted since the last call.

@@ -166,9 +166,11 @@ impl Shard {
         proposal: &Proposal<'_>,
         request: &Request<'_>,
     ) {
-        if self.driver.is_some() && self.throttles(step, proposal) {
+        let is_throttled = self.driver.is_some() && self.throttles(step, proposal);
+        if is_throttled {
             return;
         }
+
         match &mut self.leader {
             Some(leader) => leader.on_write(&mut self.replica, step, proposal, request),
             None => self.replica.refuse(step, proposal.caller),
@@ -181,10 +183,13 @@ impl Shard {
         if let Request::Cache(CacheRequest::CacheRead(read)) = request
             && !self.is_unloaded()
             && self.replica.is_at(query.level)
-            && self.replica.read_as_applied(step, query.caller, read, query.ask)
         {
-            return;
+            let is_answered = self.replica.read_as_applied(step, query.caller, read, query.ask);
+            if is_answered {
+                return;
+            }
         }
+
         match &mut self.leader {
             Some(leader) => leader.on_read(&mut self.replica, step, query, request),
             None => self.replica.refuse(step, query.caller),
@@ -194,7 +199,8 @@ impl Shard {
     /// Handles a session's heartbeat. True if the session is certain to live for a whole TTL from
     /// now.
     pub fn on_heartbeat(&mut self, now: Time, session: SessionId) -> bool {
-        self.leading().is_some_and(|mut cx| cx.on_heartbeat(now, session))
+        let Some(mut cx) = self.leading() else { return false };
+        cx.on_heartbeat(now, session)
     }
 
     /// Starts a leadership transfer that an operator asked for.
@@ -288,6 +294,8 @@ impl Shard {
     pub fn on_resumed(&mut self, step: &mut Step<'_>, since: Time) {
         let bytes = step.shared.proposed + NOOP_BYTES_MAX + ENTRY_ROOM_BYTES;
         let has_room = step.shared.wal.has_internal_room(bytes);
+
+        // Raft may append a no-op entry, whose room must then be reserved.
         let before = self.raft().last_index();
         self.replica.raft.on_resumed(step.now, since, has_room);
         if self.raft().last_index() > before {
@@ -327,7 +335,8 @@ impl Shard {
     fn change_role(&mut self, step: &mut Step<'_>) {
         self.replica.balance.begin(step.now);
         self.depose(step);
-        (self.led, self.driver) = (self.term_led(), None);
+        self.led = self.term_led();
+        self.driver = None;
         self.replica.has_caught_up |= self.led.is_some();
         self.lead(step);
     }
@@ -379,7 +388,9 @@ impl Shard {
     /// Proposes a meta shard entry that records a node's profile, a finished split, or a redirected
     /// replica move. A refused proposal is ignored, because the report that caused it is repeated.
     pub(crate) fn propose_report(&mut self, step: &mut Step<'_>, kind: wire::Kind, payload: &[u8]) {
-        self.leading().and_then(|mut cx| cx.propose_own(step, kind, payload));
+        if let Some(mut cx) = self.leading() {
+            cx.propose_own(step, kind, payload);
+        }
     }
 
     /// Sends the shard's budget report to the meta shard's leader.
@@ -441,8 +452,14 @@ impl Shard {
     /// Handles a probe from another shard's leader.
     pub fn on_probe(&mut self, step: &mut Step<'_>, probe: &wire::peer::Probe<'_>) {
         let Some(leader) = &mut self.leader else { return };
-        let (cx, from) = (&mut leader.base.with(&mut self.replica), GroupId(probe.from));
-        if cx.allows_cross_shard() && !leader.services.on_probe(cx, step, from, probe.bytes) {
+        let cx = &mut leader.base.with(&mut self.replica);
+        if !cx.allows_cross_shard() {
+            return;
+        }
+
+        let from = GroupId(probe.from);
+        let is_recognized = leader.services.on_probe(cx, step, from, probe.bytes);
+        if !is_recognized {
             #[cfg(any(test, feature = "simulator"))]
             self.probes.push((from, probe.bytes.into()));
         }
@@ -454,6 +471,8 @@ impl Shard {
     /// replies to clients.
     pub fn end_turn(&mut self, step: &mut Step<'_>) {
         assert!(self.led.is_some() == self.raft().is_leader(), "the role was followed");
+
+        // Add the leader's own entries, so that they are flushed with the clients' writes.
         if let Some(leader) = &mut self.leader {
             leader.before_flush(&mut self.replica, step);
         }
@@ -462,29 +481,37 @@ impl Shard {
         }
         self.replica.raft.flush(step.now, &mut step.shared.out);
         self.process_output(step);
+
         if let Some(leader) = &mut self.leader {
             leader.serve_deferred(&mut self.replica, step);
         }
+
+        // A split must be advanced before any request is answered from the new state.
         let commit = self.replica.raft.commit();
         if self.replica.applied < commit && !self.replica.is_unloaded() {
             self.apply_to(step, commit);
         }
         self.update_split(step);
+
         let replica = &mut self.replica;
         replica.note_applied(step);
         if let Some(leader) = &mut self.leader {
             leader.after_apply(replica, step);
         }
+
         replica.advance_backup(step);
         match &mut self.leader {
             _ if !replica.pages.is_used => {}
             Some(leader) => leader.services.maintain_pages(&mut leader.base.with(replica), step),
             None => replica.maintain_pages(step, &[]),
         }
+
         replica.on_recorded(step, step.shared.wal.synced());
         if replica.snapshots.is_in_transit() {
             replica.snapshots.retain_only(replica.raft.offered(), replica.raft.receiving());
         }
+
+        // A replica whose state has diverged must not lead.
         if replica.has_diverged() != replica.raft.is_barred() {
             replica.raft.set_barred(replica.has_diverged(), &mut step.shared.out);
             self.process_output(step);
@@ -493,8 +520,10 @@ impl Shard {
 
     fn apply_to(&mut self, step: &mut Step<'_>, commit: Index) {
         assert!(step.shared.wakes.is_empty(), "the callers that an entry woke were answered");
-        let (replica, mut leader) = (&mut self.replica, self.leader.as_deref_mut());
+        let replica = &mut self.replica;
+        let mut leader = self.leader.as_deref_mut();
         let (expired, deadlocks) = replica.state.event_counts();
+
         while replica.applied < commit {
             match &mut leader {
                 Some(leader) => leader.apply_next(replica, step, commit),
@@ -503,6 +532,7 @@ impl Shard {
             step.shared.wakes.clear();
         }
         assert_eq!(replica.applied, commit, "all of it is applied");
+
         replica.take_page_updates();
         replica.due = replica.state.next_deadline();
 
@@ -513,6 +543,7 @@ impl Shard {
                 step.effects.notes.push(Note::Deadlocks { group: replica.group });
             }
         }
+
         let sessions = expired_now - expired;
         if sessions > 0 {
             step.effects.notes.push(Note::SessionsExpired { group: replica.group, sessions });
@@ -551,8 +582,11 @@ impl Shard {
         let replica = &self.replica;
         let mut at = replica.moves.wake_at(&replica.raft);
         if self.is_splitting() {
-            at = self.split_wake_at().min(if self.holds_members() { Time::MAX } else { at });
+            // While membership changes are forbidden, their timer does not count.
+            let moves_at = if self.holds_members() { Time::MAX } else { at };
+            at = self.split_wake_at().min(moves_at);
         }
+
         let at = at.min(replica.backup_ends_at()).min(replica.pages.wake_at());
         self.leader.as_ref().map_or(at, |leader| at.min(leader.wake_at(replica)))
     }

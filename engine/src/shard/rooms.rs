@@ -50,11 +50,16 @@ impl Rooms {
         let room = self.own;
         self.written_bytes = 0;
         self.awaited.take_if(|(_, at)| now.since(*at) > AWAITED_FOR);
+
+        // Shrink the cache each time that resident memory has been critical for `SHRINK_AFTER`.
         self.critical_since = room.is_critical().then(|| self.critical_since.unwrap_or(now));
         self.shrunk.take_if(|(_, until)| now >= *until);
-        if self.critical_since.take_if(|since| now.since(*since) >= SHRINK_AFTER).is_some() {
+        if self.critical_since.is_some_and(|since| now.since(since) >= SHRINK_AFTER) {
+            self.critical_since = None;
             self.shrunk = Some((room.used.cache - room.used.cache / 8, now + SHRUNK_FOR));
         }
+
+        // A split is stalled if it waits for memory, and no compaction is freeing any.
         let is_stalled = room.used.awaited > 0 && room.used.compacting == 0;
         self.reclaim_at = is_stalled.then(|| self.reclaim_at.unwrap_or(now + RECLAIM_AFTER));
     }
@@ -114,7 +119,9 @@ impl Rooms {
     /// majority.
     pub fn on_down(&mut self, node: NodeId) {
         if let Some(report) = self.reports.get_mut(&node) {
-            (report.shortage, report.is_critical, report.taken_bytes) = (0, 0, 0);
+            report.shortage = 0;
+            report.is_critical = 0;
+            report.taken_bytes = 0;
         }
     }
 }

@@ -201,7 +201,9 @@ impl Step<'_> {
         assert!(receipts.iter().len() > 0, "something was asked for");
         let Shared { conns, scratch: rows, .. } = &mut *self.shared;
         rows.clear();
-        receipts.iter().for_each(|receipt| receipt.write(rows));
+        for receipt in receipts.iter() {
+            receipt.write(rows);
+        }
         Responder::new(conns, &mut self.effects.clients)
             .reply(to, QueueRows::KIND, |b| QueueRows { cursor: 0, rows }.encode(b));
     }

@@ -60,8 +60,15 @@ impl Caller {
     /// Creates a caller that holds no flow control credit, and whose reply is excluded from
     /// metrics.
     pub fn of(conn: ConnId, request: u64) -> Caller {
-        let (kind, since, timing_state) = (Kind(u16::MAX), Time::ZERO, TimingState::Untimed);
-        Caller { conn, request, bytes: 0, flags: CallerFlags::NONE, kind, since, timing_state }
+        Caller {
+            conn,
+            request,
+            bytes: 0,
+            flags: CallerFlags::NONE,
+            kind: Kind(u16::MAX),
+            since: Time::ZERO,
+            timing_state: TimingState::Untimed,
+        }
     }
 }
 

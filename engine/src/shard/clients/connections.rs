@@ -162,10 +162,12 @@ impl Conns {
             tenant: TenantId::ANONYMOUS,
             client: None,
         };
+
         let at = id.index as usize;
         if at >= self.conns.len() {
             self.conns.resize(at + 1, closed.clone());
         }
+
         assert!(self.conns[at].open == Open::Closed, "a connection's place is used once at a time");
         self.conns[at] = Conn { generation: id.generation, open: Open::Open, ..closed };
         self.open += 1;
@@ -287,17 +289,22 @@ impl Conns {
     /// Requests that release something may also use reserved credit. Otherwise a client could
     /// deadlock, with all of its credit taken by acquires that wait for its own release.
     pub fn admit(&mut self, from: Caller, facts: Option<&Facts>) -> bool {
-        self.admit_for(from, facts).0
+        let (is_admitted, _) = self.admit_for(from, facts);
+        is_admitted
     }
 
     /// As [`Conns::admit`], and also returns the connection's tenant.
     #[inline]
     pub fn admit_for(&mut self, from: Caller, facts: Option<&Facts>) -> (bool, TenantId) {
         let Some(conn) = self.get(from.conn) else { return (false, TenantId::ANONYMOUS) };
-        let (tenant, unanswered) = (conn.tenant, conn.unanswered_of(from));
+        let tenant = conn.tenant;
+
+        // A refused request takes credit too, because its error reply gives the credit back.
+        let unanswered = conn.unanswered_of(from);
         unanswered.frames += 1;
         unanswered.bytes += u64::from(from.bytes);
-        let (frames, bytes) = match facts {
+
+        let (frames_max, bytes_max) = match facts {
             Some(facts)
                 if from.has(CallerFlags::LONG_WAIT)
                     && wire::message::renews_lease(facts.kind()) =>
@@ -310,16 +317,18 @@ impl Conns {
             }
             _ => (CREDIT_FRAMES, CREDIT_BYTES),
         };
-        (unanswered.frames <= frames && unanswered.bytes <= u64::from(bytes), tenant)
+        (unanswered.frames <= frames_max && unanswered.bytes <= u64::from(bytes_max), tenant)
     }
 
     /// Gives back the flow-control credit of a request that is being answered. Returns false if the
     /// connection has closed.
     pub fn return_credit(&mut self, from: Caller) -> bool {
         let Some(conn) = self.get(from.conn) else { return false };
-        let (bytes, unanswered) = (u64::from(from.bytes), conn.unanswered_of(from));
+        let bytes = u64::from(from.bytes);
+        let unanswered = conn.unanswered_of(from);
         assert!(unanswered.frames > 0, "a frame is answered once");
         assert!(unanswered.bytes >= bytes, "an answer gives back what its frame took");
+
         unanswered.frames -= 1;
         unanswered.bytes -= bytes;
         true
@@ -345,7 +354,9 @@ impl Conns {
     /// Records that a client has read its pending output. Returns false if the connection has
     /// closed.
     pub fn on_drained(&mut self, id: ConnId) -> bool {
-        self.get(id).map(|conn| conn.is_full = false).is_some()
+        let Some(conn) = self.get(id) else { return false };
+        conn.is_full = false;
+        true
     }
 
     /// Records whether the unsent output of all connections together is over its limit.
@@ -373,12 +384,14 @@ impl Conns {
         if bytes <= ANSWER_SMALL_BYTES_MAX {
             return true;
         }
+
         let over_budget = self.is_congested || self.answered >= ANSWERS_TURN_BYTES_MAX;
         // A reply to a closed connection is dropped, so it need not be deferred.
         let Some(conn) = self.get(to) else { return true };
         if over_budget || conn.is_full || waiting >= ANSWERS_CLIENT_BYTES_MAX {
             return false;
         }
+
         self.answered += bytes;
         true
     }

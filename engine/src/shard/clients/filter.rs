@@ -66,13 +66,17 @@ impl Filter<'_> {
     }
 
     fn reply(&self, asked: Kind, body: &[u8]) -> Result<Vec<u8>, WireError> {
-        let (mut out, mut kept) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut kept = Vec::new();
         let rows = &mut kept;
+
         match asked {
             LockList::KIND | LockListOwned::KIND => {
                 let page = LockRows::decode(body)?;
                 let all = locks::read_rows(page.rows)?;
-                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.name)) {
+                    row.write(rows);
+                }
                 LockRows { rows, ..page }.encode(&mut out);
             }
             LockJournal::KIND => {
@@ -83,34 +87,45 @@ impl Filter<'_> {
             QueueList::KIND => {
                 let page = QueueRows::decode(body)?;
                 let all = QueueState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
-                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.name)) {
+                    row.write(rows);
+                }
                 QueueRows { rows, ..page }.encode(&mut out);
             }
             SubscriptionList::KIND => {
                 let page = QueueRows::decode(body)?;
                 let all = SubscriptionState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
-                all.iter().filter(|it| self.shows(it.state.name)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.state.name)) {
+                    row.write(rows);
+                }
                 QueueRows { rows, ..page }.encode(&mut out);
             }
             CacheList::KIND => {
                 let page = CacheRows::decode(body)?;
                 let all = cache::read_rows(page.rows)?;
-                all.iter().filter(|it| self.shows(it.key)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.key)) {
+                    row.write(rows);
+                }
                 CacheRows { rows, ..page }.encode(&mut out);
             }
             CacheWatch::KIND => {
                 let page = CacheChanges::decode(body)?;
                 let all = cache::read_changes(page.rows)?;
-                all.iter().filter(|it| self.shows(it.key)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.key)) {
+                    row.write(rows);
+                }
                 CacheChanges { rows, ..page }.encode(&mut out);
             }
             CacheNamespaces::KIND | CacheNeverEvicting::KIND => {
                 let all = namespaces::read_rows(CachePolicies::decode(body)?.rows)?;
-                all.iter().filter(|it| self.shows_namespace(it.name)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows_namespace(row.name)) {
+                    row.write(rows);
+                }
                 CachePolicies { rows }.encode(&mut out);
             }
             _ => unreachable!("only listings are filtered"),
         }
+
         assert!(out.len() <= body.len(), "filtering adds nothing");
         Ok(out)
     }
@@ -119,15 +134,23 @@ impl Filter<'_> {
         match all {
             // No filtering is needed: the request named this lock, so the caller's rights to it
             // have been checked.
-            Rows::Stays(all) => all.iter().for_each(|it| it.write(rows)),
+            Rows::Stays(all) => {
+                for row in &all {
+                    row.write(rows);
+                }
+            }
             // The lock names in these rows may be truncated. Filtering by a truncated name reveals
             // nothing forbidden, because rights are granted by prefix: a caller that may see the
             // truncated name may also see the full name.
             Rows::Busy(all) => {
-                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.name)) {
+                    row.write(rows);
+                }
             }
             Rows::Forced(all) => {
-                all.iter().filter(|it| self.shows(it.name)).for_each(|it| it.write(rows));
+                for row in all.iter().filter(|row| self.shows(row.name)) {
+                    row.write(rows);
+                }
             }
             Rows::Broken(all) => {
                 for Deadlock { ended_ms, circle: cycle } in all {

@@ -97,6 +97,7 @@ impl Followers {
                 *counts.entry(label).or_default() += 1;
             }
         }
+
         let row = |((name, address), connections): (&(String, String), u32)| FixedClient {
             name: name.clone(),
             address: address.clone(),

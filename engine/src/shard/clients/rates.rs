@@ -107,6 +107,7 @@ impl Rates {
             self.reserve.check(now).map_err(Exceeded::Requests)?;
             self.reserve.take(now, 1);
         }
+
         let counts_bytes = self.bytes.price > 0;
         if counts_bytes {
             self.bytes.take(now, bytes.into());
@@ -124,7 +125,7 @@ impl Rates {
                 CacheRequest::CacheFetch(CacheFetch { more, .. })
                 | CacheRequest::CacheFetchIn(CacheFetchIn { more, .. }),
             ) => read_keys(more).map_or(0, |keys| keys.len()),
-            Request::Cache(it) => match it.operations() {
+            Request::Cache(request) => match request.operations() {
                 Some(ops) => Keyed::each(ops).skip(1).count(),
                 None => return,
             },
@@ -155,10 +156,10 @@ fn renews(kind: Kind) -> bool {
         Heartbeat::KIND
             | OwnerRenew::KIND
             | LockHandOver::KIND
-| LockCancelAs::KIND
-// `LockWatch` counts as a renewal, because a gateway uses it to confirm that a renewed lock is
-// still held.
-| LockWatch::KIND
+            | LockCancelAs::KIND
+            // `LockWatch` counts as a renewal, because a gateway uses it to confirm that a renewed
+            // lock is still held.
+            | LockWatch::KIND
             | CacheFollow::KIND
             | CacheAnnounce::KIND
             | CacheWriteBack::KIND

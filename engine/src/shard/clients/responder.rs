@@ -93,12 +93,15 @@ impl<'a> Responder<'a> {
         refusal: Option<Code>,
         body: impl FnOnce(&mut Vec<u8>),
     ) {
-        if !self.conns.return_credit(to) {
+        let is_open = self.conns.return_credit(to);
+        if !is_open {
             self.conns.observe(to, refusal, 0);
             return self.conns.timings.on_abandoned(to);
         }
+
         self.conns.latencies.count(&to);
         self.conns.timings.on_answered(self.conns.latencies.now, to, refusal);
+
         let out = self.outbox.to(to.conn.index);
         let start = out.len();
         wire::frame(out, &Header::new(kind, to.request), body);
@@ -124,10 +127,12 @@ impl<'a> Responder<'a> {
         if !self.conns.reads_details(to.conn) {
             return self.error(to, code, Hint::NONE);
         }
+
         let mut bytes = Vec::new();
         let shown = filter::detail(&self.conns.tenant_of(to.conn).rights, detail);
         shown.as_ref().unwrap_or(detail).encode(&mut bytes);
         assert!(bytes.len() <= DETAIL_BYTES_MAX, "a detail is short");
+
         let Error { retry_ms, node, engine, text, .. } = refusal(code, Hint::NONE);
         let number = self.conns.code_for(to, code).number();
         let error = DetailedError { code: number, retry_ms, node, engine, text, detail: &bytes };
@@ -195,11 +200,16 @@ impl<'a> Responder<'a> {
             entries.iter().all(|(version, _)| *version <= mark),
             "no version exceeds the watermark"
         );
-        if !self.admits_reply(to, entries.iter().map(|(_, value)| value.len()).sum()) {
+        let bytes = entries.iter().map(|(_, value)| value.len()).sum();
+        let is_admitted = self.admits_reply(to, bytes);
+        if !is_admitted {
             return false;
         }
+
         let mut rows = Vec::new();
-        entries.iter().for_each(|(version, value)| put_value(&mut rows, *version, value));
+        for (version, value) in entries {
+            put_value(&mut rows, *version, value);
+        }
         self.reply(to, CacheLines::KIND, |b| CacheLines { mark, rows: &rows }.encode(b));
         true
     }
@@ -209,11 +219,15 @@ impl<'a> Responder<'a> {
     pub fn fetched(&mut self, to: Caller, mark: u64, entries: &[Fetched<'_>]) -> bool {
         assert!(entries.iter().all(|it| it.version <= mark), "no version exceeds the watermark");
         let bytes = entries.iter().map(Fetched::encoded_bytes).sum();
-        if !self.admits_reply(to, bytes) {
+        let is_admitted = self.admits_reply(to, bytes);
+        if !is_admitted {
             return false;
         }
+
         let mut rows = Vec::with_capacity(bytes);
-        entries.iter().for_each(|entry| entry.write(&mut rows));
+        for entry in entries {
+            entry.write(&mut rows);
+        }
         self.reply(to, CacheLines::KIND, |b| CacheLines { mark, rows: &rows }.encode(b));
         true
     }
@@ -246,8 +260,8 @@ impl Responder<'_> {
 
     fn error_with(&mut self, to: Caller, code: Code, hint: Hint, text: &str) {
         assert!(text.len() <= ERROR_TEXT_BYTES_MAX, "an error's text is short");
-        let (number, text) = (self.conns.code_for(to, code).number(), text.as_bytes());
-        let error = Error { code: number, text, ..refusal(code, hint) };
+        let number = self.conns.code_for(to, code).number();
+        let error = Error { code: number, text: text.as_bytes(), ..refusal(code, hint) };
         self.answer(to, Error::KIND, Some(code), |b| error.encode(b));
     }
 
@@ -256,6 +270,7 @@ impl Responder<'_> {
     #[inline(never)]
     pub fn over_quota(&mut self, to: Caller, limit: Limit, retry_ms: u32) {
         assert!(retry_ms > 0, "the client is told when to try again");
+
         let counts = &mut self.conns.access.counts.quota_refusals;
         let (count, text) = match limit {
             Limit::Connections => (&mut counts.connections, "at the quota of connections"),
@@ -265,6 +280,7 @@ impl Responder<'_> {
             Limit::Waiters => (&mut counts.waiters, wire::auth::AT_WAITER_QUOTA),
         };
         *count += 1;
+
         self.error_with(to, Code::Busy, Hint::retry(retry_ms), text);
     }
 
@@ -306,6 +322,7 @@ impl Responder<'_> {
             Denial::Anonymous => "the policy".into(),
             Denial::Invalid => return self.error(to, denial.code(), Hint::NONE),
         };
+
         self.note_denial(to, target, denial.code());
         self.explain(to, denial.code(), &denial.to_string());
     }

@@ -83,6 +83,7 @@ impl Timings {
             observed.slow_after != Some(Duration::ZERO),
             "the threshold for slow requests is positive"
         );
+
         let never = Time::MAX.since(Time::ZERO);
         Timings {
             slow_after_ns: (Time::ZERO + observed.slow_after.unwrap_or(never)).0,
@@ -153,7 +154,7 @@ impl Timings {
     /// Drops the timing records of a closed connection's requests.
     pub fn on_closed(&mut self, conn: ConnId) {
         if !self.rows.is_empty() {
-            self.rows.retain(|row| row.request_key.0 != conn);
+            self.rows.retain(|Tracked { request_key: (of, _), .. }| *of != conn);
         }
     }
 
@@ -182,6 +183,7 @@ impl Timings {
         assert!(caller.since <= now, "a request is whole after it began");
         assert!(caller.timing_state == TimingState::Arrived, "a request arrives once");
         let Some(facts) = timed(&caller) else { return TimingState::Untimed };
+
         let trace = match self.traced {
             Traced::None => Trace::None,
             _ if *id != [0; 16] => Trace::Given(*id),
@@ -191,6 +193,7 @@ impl Timings {
         if trace == Trace::None && (caller.since == now || !self.detects_slow()) {
             return TimingState::Arrived;
         }
+
         let mut timing = Timing::new(facts, caller.since, now);
         timing.trace = trace;
         self.put_row(caller, timing)
@@ -243,21 +246,25 @@ impl Timings {
         if caller.timing_state != TimingState::Tracked {
             return None;
         }
+
         let request_key = (caller.conn, caller.request);
         let found = self
             .rows
             .find_entry(hash(&self.secret, request_key), |row| row.request_key == request_key);
-        Some(found.ok()?.remove().0.timing)
+        let (row, _) = found.ok()?.remove();
+        Some(row.timing)
     }
 
     /// Inserts a request's row. If two open requests of a connection have the same id, the second
     /// is not timed.
     fn put_row(&mut self, caller: Caller, timing: Timing) -> TimingState {
-        let (secret, request_key) = (self.secret, (caller.conn, caller.request));
+        let secret = self.secret;
+        let request_key = (caller.conn, caller.request);
         let key = hash(&secret, request_key);
         if self.rows.find(key, |row| row.request_key == request_key).is_some() {
             return TimingState::Untimed;
         }
+
         self.rows.insert_unique(key, Tracked { request_key, timing }, |row| {
             hash(&secret, row.request_key)
         });

@@ -54,6 +54,7 @@ impl AuditTrail {
             "another request with the same id must not end it"
         );
         let Some(event) = self.unanswered.remove(&(caller.conn, caller.request)) else { return };
+
         let outcome = match refusal {
             None => Outcome::Done,
             Some(Code::Busy | Code::NotLeader) => return,

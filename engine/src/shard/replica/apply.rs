@@ -25,11 +25,15 @@ impl Replica {
         commit: Index,
         mut each: impl FnMut(Option<&Request<'_>>, Completion),
     ) {
-        let (log, kinds, first) = (self.raft.log(), step.shared.kinds, self.applied.next());
+        let log = self.raft.log();
+        let kinds = step.shared.kinds;
+        let first = self.applied.next();
         let entry_at = |index| {
             log.entry(index).expect("a committed entry stays in memory until it is applied")
         };
         let wakes = &mut step.shared.wakes;
+
+        // Collect the next calls that share one time, and apply them together.
         if let State::Data(machine) = &mut self.state {
             let mut calls = ArrayVec::<LoggedCall<'_>, { CALLS_ENOUGH + RUN_CALLS_MAX }>::new();
             while self.applied < commit && calls.len() < CALLS_ENOUGH {
@@ -39,6 +43,7 @@ impl Replica {
                 if calls.last().is_some_and(|last| last.time != time) {
                     break;
                 }
+
                 let mut add = |request| calls.push(LoggedCall { index, time, request });
                 if kind == kind::RUN {
                     run::calls(entry.payload).for_each(add);
@@ -51,18 +56,22 @@ impl Replica {
                 }
                 self.applied = index;
             }
+
             if self.applied >= first {
-                return machine.apply_calls(&calls, &mut self.warm, wakes, |it, result| {
-                    each(Some(it), result)
+                return machine.apply_calls(&calls, &mut self.warm, wakes, |request, result| {
+                    each(Some(request), result)
                 });
             }
         }
+
+        // Any other entry is applied by itself.
         let entry = entry_at(first);
         let EntryHeader { index, time, kind, .. } = entry.header;
         assert_eq!(index, first, "entries are applied in order");
         self.applied = index;
         let applied = self.state.apply(index, time, kinds.read(kind), entry.payload, wakes);
         each(None, Completion { index, applied, wakes: wakes.len() });
+
         if kind == kind::STATE_CHECK && !self.is_forming() {
             self.begin_check(step);
         }

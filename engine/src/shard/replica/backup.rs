@@ -135,10 +135,15 @@ impl Replica {
             }
             None => {}
         }
-        let Some(until) = self.read_barrier(step).filter(|_| !self.state.is_paused()) else {
+
+        let barrier = self.read_barrier(step);
+        let Some(until) = barrier.filter(|_| !self.state.is_paused()) else {
             return self.refuse(step, caller);
         };
-        let (needed, free) = (self.footprint().state(), step.shared.rooms.own.host.memory_free);
+
+        // The whole snapshot will be in memory.
+        let needed = self.footprint().state();
+        let free = step.shared.rooms.own.host.memory_free;
         if needed > free {
             let text = alloc::format!(
                 "a backup of {} needs {} MiB of memory, and its leader has {} MiB free. Retry, lower the cache size, or raise --memory",
@@ -148,6 +153,7 @@ impl Replica {
             );
             return step.responder().busy(caller, &text);
         }
+
         assert!(self.backup.is_none(), "a group has one backup at a time");
         self.backup = Some(Backup {
             id,
@@ -170,17 +176,21 @@ impl Replica {
             return step.responder().error(caller, Code::BackupGone, Hint::NONE);
         };
         *touched = step.now;
+
+        // An offset before the snapshot lies in a page file, which may have to be read from disk.
         let Some(within) = offset.checked_sub(files.total()) else {
             if let Some((before, _)) = files.asked.replace((caller, offset)) {
                 step.responder().error(before, Code::Busy, Hint::retry(5));
             }
             return self.advance_backup_pages(step);
         };
+
         let Some(bytes) = snapshot.piece_at(within) else {
             return step.responder().error(caller, Code::BadMessage, Hint::NONE);
         };
         let is_last = within + bytes.len() as u64 == snapshot.total();
         assert!(within + bytes.len() as u64 <= snapshot.total(), "a piece lies in its snapshot");
+
         let piece = BackupPiece { offset, bytes };
         step.responder().reply(caller, BackupPiece::KIND, |b| piece.encode(b));
         if is_last {
@@ -224,12 +234,14 @@ impl Replica {
         let BackupState::Making { caller, from } = backup.state else {
             return self.snapshots.discard(snapshot);
         };
-        if snapshot.point().0 < from {
+        if snapshot.index() < from {
             // Discard a snapshot that was begun for an earlier backup, because it is too old for
             // this one. The state remains `Making`, so a new snapshot will be started.
             return self.snapshots.discard(snapshot);
         }
-        let ((index, _), bytes) = (snapshot.point(), snapshot.total());
+
+        let index = snapshot.index();
+        let bytes = snapshot.total();
         step.effects.notes.push(Note::BackupMade { group: self.group, index, bytes });
         backup.state = BackupState::AwaitingFiles { caller, snapshot, pages };
         self.advance_backup_pages(step);
@@ -240,6 +252,7 @@ impl Replica {
     /// piece has been read.
     pub(in crate::shard) fn advance_backup_pages(&mut self, step: &mut Step<'_>) {
         let Some(Backup { state, files, .. }) = &mut self.backup else { return };
+
         if let BackupState::AwaitingFiles { caller, pages, .. } = state {
             for &page in &pages[files.ends.len()..] {
                 match self.pages.file_bytes(page) {
@@ -248,6 +261,8 @@ impl Replica {
                     None => return self.end_backup(step),
                 }
             }
+
+            // A placeholder state allows the snapshot to be moved out.
             let meanwhile = BackupState::Making { caller: *caller, from: Index::ZERO };
             if let BackupState::AwaitingFiles { caller, snapshot, .. } =
                 core::mem::replace(state, meanwhile)
@@ -256,11 +271,13 @@ impl Replica {
                 *state = BackupState::Ready { snapshot, touched: step.now };
             }
         }
+
         let Some((caller, offset)) = files.asked else { return };
         let (page, left) = files.at(offset).expect("it lies before the snapshot");
         let Some((_, file)) = files.open.as_ref().filter(|(open, _)| *open == page) else {
             return self.pages.read(step, self.group, page, FileWork::Lend);
         };
+
         let Some(from) = file.len().checked_sub(left) else { return self.end_backup(step) };
         assert!(left > 0, "a backup goes on with each piece");
         let piece =
@@ -273,7 +290,8 @@ impl Replica {
     /// for a piece of that file.
     pub(in crate::shard) fn back_up_file(&mut self, page: u64, file: &[u8]) {
         if let Some(Backup { files, .. }) = &mut self.backup
-            && files.asked.and_then(|(_, offset)| files.at(offset)).is_some_and(|at| at.0 == page)
+            && let Some((_, offset)) = files.asked
+            && files.at(offset).is_some_and(|(asked, _)| asked == page)
         {
             files.open = Some((page, file.to_vec()));
         }

@@ -77,17 +77,26 @@ pub struct Balance {
     after: Duration,
     /// The number of leadership transfers that this replica has started for balancing.
     transfers: u32,
-    /// The time at which the preferred leader began to keep up with the log, and the time at which
-    /// it was last seen able to lead.
-    kept_up: Option<(Time, Time)>,
-    /// This replica's durable log index, and the time since which that index has been stalled.
-    durable: (Index, Time),
+    kept_up: Option<KeptUp>,
+    /// This replica's durable log index.
+    durable: Index,
+    /// The time since which `durable` has been stalled.
+    stalled_since: Time,
     /// The time of this replica's election, or of the last leadership transfer that a client
     /// requested.
     led_since: Time,
-    /// The time of the last leadership transfer caused by this node's connection limit, and the
-    /// pause before the next such transfer.
-    offload: (Time, Duration),
+    /// The time of the last leadership transfer caused by this node's connection limit.
+    offloaded_at: Time,
+    /// The pause before the next such transfer.
+    offload_pause: Duration,
+}
+
+/// The period for which the preferred leader has kept up with the log.
+#[derive(Clone, Copy, Debug)]
+struct KeptUp {
+    since: Time,
+    /// The time at which it was last seen able to lead.
+    seen_at: Time,
 }
 
 impl Balance {
@@ -99,9 +108,11 @@ impl Balance {
             after: after + STAGGER * (group % STAGGERED),
             transfers: 0,
             kept_up: None,
-            durable: (Index::ZERO, Time::ZERO),
+            durable: Index::ZERO,
+            stalled_since: Time::ZERO,
             led_since: Time::ZERO,
-            offload: (Time::ZERO, Duration::ZERO),
+            offloaded_at: Time::ZERO,
+            offload_pause: Duration::ZERO,
         }
     }
 
@@ -109,7 +120,8 @@ impl Balance {
     pub fn prefer(&mut self, preferred: NodeId) {
         if preferred != self.preferred {
             self.preferred = preferred;
-            (self.kept_up, self.transfers) = (None, 0);
+            self.kept_up = None;
+            self.transfers = 0;
         }
     }
 
@@ -170,20 +182,22 @@ impl Balance {
         let tie_breaker = |node: NodeId| {
             xxhash_rust::xxh64::xxh64(&wire::bytes::u32_bytes(node.0), raft.group().0.into())
         };
-        heard.max_by_key(|it| {
+
+        heard.max_by_key(|&node| {
             (
-                Some(*it) != failed,
-                peers.has_room(now, *it),
-                self.is_able(now, raft, *it, suspected),
-                *it == self.preferred,
-                tie_breaker(*it),
+                Some(node) != failed,
+                peers.has_room(now, node),
+                self.is_able(now, raft, node, suspected),
+                node == self.preferred,
+                tie_breaker(node),
             )
         })
     }
 
     fn clear(&mut self) {
         self.kept_up = None;
-        self.durable = (Index::ZERO, Time::ZERO);
+        self.durable = Index::ZERO;
+        self.stalled_since = Time::ZERO;
     }
 
     /// Returns the node to which the leader should transfer leadership now, if any. A node
@@ -199,13 +213,18 @@ impl Balance {
         if raft.is_transferring() {
             return None;
         }
+
         let able = |it: &&Progress| !suspected.contains(&it.node);
         let has_room = |it: &&Progress| able(it) && peers.has_room(now, it.node);
         let mut to = self.away_from_disk(now, raft, able, has_room);
         if peers.is_exhausted && to.is_none() {
             to = self.away_from_clients(now, raft, peers);
         }
-        let to = to.or_else(|| self.back_to_preferred(now, node, raft, has_room))?;
+        if to.is_none() {
+            to = self.back_to_preferred(now, node, raft, has_room);
+        }
+
+        let to = to?;
         assert!(to != node, "nobody hands over to itself");
         assert!(!suspected.contains(&to), "the target is not suspected to be down");
         self.clear();
@@ -223,29 +242,36 @@ impl Balance {
         if self.preferred == node {
             return None;
         }
+
         let mut able = raft.successors(now, LAG_BYTES_MAX).filter(able);
         if !able.any(|it| it.node == self.preferred) {
-            self.kept_up = self.kept_up.filter(|(_, able)| now.since(*able) < LAPSE);
+            self.kept_up = self.kept_up.filter(|kept_up| now.since(kept_up.seen_at) < LAPSE);
             return None;
         }
-        let since = self.kept_up.map_or(now, |(since, _)| since);
-        self.kept_up = Some((since, now));
+
+        let since = self.kept_up.map_or(now, |kept_up| kept_up.since);
+        self.kept_up = Some(KeptUp { since, seen_at: now });
         let wait = self.after * (1 << self.transfers.min(DOUBLINGS_MAX));
         (now >= since + wait).then_some(self.preferred)
     }
 
     #[cold]
     fn away_from_clients(&mut self, now: Time, raft: &Raft, peers: &Peers) -> Option<NodeId> {
-        let (passed, pause) = (now.since(self.offload.0), self.offload.1);
+        let passed = now.since(self.offloaded_at);
+        let pause = self.offload_pause;
         if passed < pause {
             return None;
         }
+
         let to = self.best_transferee(now, raft, None, peers)?;
         if !peers.has_room(now, to) || !self.is_able(now, raft, to, &peers.suspected) {
             return None;
         }
+
+        // Double the pause, or start over if the last such transfer was long ago.
         let next = if passed < OFFLOAD_PAUSE_MAX * 2 { pause * 2 } else { Duration::ZERO };
-        self.offload = (now, next.clamp(OFFLOAD_PAUSE_MIN, OFFLOAD_PAUSE_MAX));
+        self.offloaded_at = now;
+        self.offload_pause = next.clamp(OFFLOAD_PAUSE_MIN, OFFLOAD_PAUSE_MAX);
         Some(to)
     }
 
@@ -257,13 +283,15 @@ impl Balance {
         has_room: impl Fn(&&Progress) -> bool,
     ) -> Option<NodeId> {
         let durable = raft.durable();
-        if durable >= raft.commit() || durable != self.durable.0 {
-            self.durable = (durable, now);
+        if durable >= raft.commit() || durable != self.durable {
+            self.durable = durable;
+            self.stalled_since = now;
             return None;
         }
-        if now.since(self.durable.1) < DISK_STALLED_AFTER {
+        if now.since(self.stalled_since) < DISK_STALLED_AFTER {
             return None;
         }
+
         let able = raft.successors(now, LAG_BYTES_MAX).filter(able);
         able.max_by_key(|it| (has_room(it), it.matched)).map(|it| it.node)
     }

@@ -107,20 +107,26 @@ impl Checks {
         self.reports.retain(|node, report| {
             members.iter().any(|it| it.node == *node && it.incarnation == report.incarnation)
         });
+
         let Some(member) = members.iter().find(|it| it.node == node) else { return Vec::new() };
         let differs = self.reports.get(&node).is_some_and(|it| it.differs);
         self.reports.insert(node, Report { incarnation: member.incarnation, index, hash, differs });
         assert!(self.reports.len() <= members.len(), "only the hashes of members are kept");
+
         let reported = self.reports.values().filter(|it| it.index == index).count();
         let majority = self.majority(members, index);
-        if reported < 2 || majority.is_none() && reported < members.len() {
+        if reported < 2 || (majority.is_none() && reported < members.len()) {
             return Vec::new();
         }
+
         self.compared = self.compared.max(index);
         let mut found = Vec::new();
         for (node, report) in self.reports.iter_mut().filter(|(_, it)| it.index == index) {
-            let differed = core::mem::replace(&mut report.differs, Some(report.hash) != majority);
-            found.extend((report.differs && !differed).then_some(*node));
+            let differs = Some(report.hash) != majority;
+            if differs && !report.differs {
+                found.push(*node);
+            }
+            report.differs = differs;
         }
         found
     }
@@ -153,8 +159,12 @@ impl Replica {
         assert!(step.now >= self.checks.due_at(), "a check is not planned early");
         let period = step.shared.check_every;
         let is_first = self.checks.due_at.is_none();
-        let early = if is_first { self.group.0 % STAGGER_STEPS } else { 0 };
-        self.checks.due_at = Some(step.now + (period - period / (2 * STAGGER_STEPS) * early));
+
+        // Stagger the shards' first checks over the second half of the period.
+        let steps_early = if is_first { self.group.0 % STAGGER_STEPS } else { 0 };
+        let early = period / (2 * STAGGER_STEPS) * steps_early;
+        self.checks.due_at = Some(step.now + (period - early));
+
         !is_first && self.raft.configuration().members().len() > 1
     }
 
@@ -180,7 +190,10 @@ impl Replica {
     /// begin while a hash is in progress.
     pub(super) fn discard_check(&mut self) {
         if let Some((_, mut digest)) = self.checks.running.take() {
-            while self.state.machine_mut().digest_slice(&mut digest, Slice::WHOLE).is_none() {}
+            let mut hash = None;
+            while hash.is_none() {
+                hash = self.state.machine_mut().digest_slice(&mut digest, Slice::WHOLE);
+            }
         }
     }
 
@@ -200,6 +213,7 @@ impl Replica {
         if !self.is_member(self.node, &report) {
             return;
         }
+
         let header = Header { shard: self.group.0, ..Header::new(StateHash::KIND, 0) };
         for member in self.raft.configuration().members().iter().filter(|it| it.node != self.node) {
             wire::frame(step.effects.peers.to(member.node.0), &header, |b| report.encode(b));
@@ -212,7 +226,9 @@ impl Replica {
         if !self.is_member(from, report) {
             return;
         }
-        let (members, index) = (self.raft.configuration().members(), Index(report.index));
+
+        let members = self.raft.configuration().members();
+        let index = Index(report.index);
         for node in self.checks.record(members, from, index, report.hash) {
             step.effects.notes.push(Note::StateDiffers { group: self.group, node, index });
         }

@@ -32,11 +32,13 @@ pub fn encode(group: GroupId, body: &Body, log: &Log, piece: &[u8], out: &mut Ve
     let mut frame = |kind, body: &dyn Fn(&mut Vec<u8>)| {
         wire::frame(out, &header(kind), body);
     };
+
     match body {
         Body::Vote(m) => frame(Vote::KIND, &|b| m.encode(b)),
         Body::VoteReply(m) => frame(VoteReply::KIND, &|b| m.encode(b)),
         Body::Append(range) => {
-            let (start, append) = (wire::begin(out, &header(Append::KIND)), range.message(log));
+            let start = wire::begin(out, &header(Append::KIND));
+            let append = range.message(log);
             append.encode(out);
             wire::frames::finish_with(out, start, |sum, body| {
                 let (entries, fixed) = body.split_at(append.entries.len());

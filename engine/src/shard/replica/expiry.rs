@@ -27,6 +27,8 @@ impl Replica {
             if log.term_at(index).is_some_and(|there| there <= term) {
                 return true;
             }
+
+            // These kinds of entries do not show that their leader has served requests.
             let kind = log.entry(index).map(|entry| entry.header.kind);
             if !matches!(kind, Some(kind::NOOP | kind::MEMBERS | kind::OUTAGE)) {
                 break;

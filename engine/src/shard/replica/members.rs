@@ -50,22 +50,15 @@ impl Replica {
     /// a member.
     pub(in crate::shard) fn reconcile_members(&mut self, step: &mut Step<'_>) {
         if !self.raft.is_leader() {
-            if self.moves.is_orphan_check_due(step.now, &self.raft) {
-                let orphan =
-                    Stray { term: self.raft.term().0, incarnation: self.raft.incarnation().0 };
-                let header = Header { shard: self.group.0, ..Header::new(Stray::KIND, 0) };
-                for peer in &step.shared.peers.linked {
-                    let out = step.effects.peers.to(peer.0);
-                    wire::frame(out, &header, |b| orphan.encode(b));
-                }
-            }
-            return;
+            return self.ask_if_orphaned(step);
         }
+
         let next =
             self.moves.next(step.now, &self.raft, &step.shared.peers.linked, step.shared.may_add);
         let Some(change) = next else { return };
         // A refused change is tried again later.
         let Ok(index) = self.on_change(step, change) else { return };
+
         let group = self.group;
         if let MemberChange::AddLearner { node, incarnation } = change {
             step.shared.may_add = false;
@@ -75,7 +68,24 @@ impl Replica {
             let header = Header { shard: group.0, ..Header::new(Join::KIND, 0) };
             wire::frame(step.effects.peers.to(node.0), &header, |b| join.encode(b));
         }
+
         step.effects.notes.push(Note::ChangeAnswered { group, change, answer: Ok(index) });
+    }
+
+    /// Asks all linked peers whether this replica is still a member, if it has long had no leader.
+    #[inline]
+    fn ask_if_orphaned(&mut self, step: &mut Step<'_>) {
+        let is_due = self.moves.is_orphan_check_due(step.now, &self.raft);
+        if !is_due {
+            return;
+        }
+
+        let orphan = Stray { term: self.raft.term().0, incarnation: self.raft.incarnation().0 };
+        let header = Header { shard: self.group.0, ..Header::new(Stray::KIND, 0) };
+        for peer in &step.shared.peers.linked {
+            let out = step.effects.peers.to(peer.0);
+            wire::frame(out, &header, |b| orphan.encode(b));
+        }
     }
 
     /// Handles a node's report that it has no replica of this shard.
@@ -96,6 +106,7 @@ impl Replica {
         if !step.shared.wal.has_internal_room(room) {
             return Err(ChangeError::Busy);
         }
+
         let index = self.raft.change(change)?;
         assert!(index > self.applied, "what is proposed is still to be applied");
         step.take_room(MEMBERS_BYTES_MAX);

@@ -115,11 +115,14 @@ impl Replica {
     ) -> Replica {
         let mut raft = raft;
         let applied = raft.applied();
-        assert!(applied >= snapshot.0, "the state includes the snapshot");
+        let (snapshot_index, _) = snapshot;
+        assert!(applied >= snapshot_index, "the state includes the snapshot");
         assert!(raft.commit() >= applied, "only what is committed is in it");
+
         // Advance Raft's clock to the state machine's clock. After a snapshot, the log may have no
         // entry from which Raft could take the time.
         raft.raise_time(state.clock());
+
         Replica {
             group: raft.group(),
             node,
@@ -192,6 +195,7 @@ impl Replica {
             awaited: self.awaited_memory(),
             ..Footprint::default()
         };
+
         // Until its split has ended, the new shard is a copy of the old one, for which the split's
         // check has found room.
         let is_copy = machine.phase() != machine::Phase::Serving
@@ -200,6 +204,7 @@ impl Replica {
             let copy = if self.is_unloaded { 0 } else { state.state() };
             return Footprint { snapshots: rest.snapshots + copy, ..rest };
         }
+
         let compacts = machine.is_compacting() || machine.phase() != machine::Phase::Serving;
         state + Footprint { compacting: if compacts { state.cache } else { 0 }, ..rest }
     }
@@ -229,12 +234,14 @@ impl Replica {
     /// Passes a peer's message to Raft.
     #[inline]
     pub(super) fn on_message(&mut self, step: &mut Step<'_>, from: NodeId, message: Message<'_>) {
-        if (self.is_unloaded || matches!(message, Message::Snapshot(_)))
-            && self.defers(step, &message)
-        {
+        let may_defer = self.is_unloaded || matches!(message, Message::Snapshot(_));
+        let is_deferred = may_defer && self.defers(step, &message);
+        if is_deferred {
             return;
         }
+
         self.raft.on_message(step.now, from, message, &mut step.shared.out);
+
         if !self.has_caught_up
             && let Message::Append(append) = message
         {
@@ -247,7 +254,9 @@ impl Replica {
                 && append.term == self.raft.term().0
                 && self.raft.log().term_at(commit) == Some(self.raft.term());
         }
-        if let (Some(install), Message::Snapshot(piece)) = (step.shared.out.install.take(), message)
+
+        if let Some(install) = step.shared.out.install.take()
+            && let Message::Snapshot(piece) = message
         {
             self.on_piece(&install, piece.bytes);
         }
@@ -262,6 +271,7 @@ impl Replica {
     #[inline]
     pub(super) fn note_applied(&mut self, step: &mut Step<'_>) {
         self.raft.on_applied(self.applied.min(self.raft.commit()));
+
         let index = self.raft.log().configuration_index();
         if index != self.members_at && index <= self.applied {
             self.members_at = index;

@@ -104,28 +104,37 @@ impl Moves {
             return None;
         }
         self.not_before = now + STEP_EVERY;
+
         let members = raft.configuration();
         if let Some(gone) = raft.progress().iter().find(|follower| follower.is_absent()) {
             return members.member(gone.node).map(remove);
         }
+
+        // Observers stay learners. Any other learner is removed or promoted.
         let learners = members.members().iter().filter(|m| m.suffrage == Suffrage::Learner);
         let mut learners = learners.filter(|learner| !self.stays_learner(learner));
         if let Some(learner) = learners.clone().find(|learner| !self.wants(learner)) {
             return Some(remove(learner));
         }
+
         // Remove unreachable nodes first, and the leader last.
         let order = |it: &&Member| (raft.leader() == Some(it.node), linked.contains(&it.node));
         let surplus = members.voters().filter(|voter| !self.wants(voter)).min_by_key(order);
+
+        // A group with `VOTERS_MAX` voters has no room for a promotion until one is removed.
         if let Some(Member { node, incarnation, .. }) = learners.next().copied() {
             let in_the_way = surplus.filter(|_| members.voters().count() >= VOTERS_MAX);
             return Some(in_the_way.map_or(MemberChange::Promote { node, incarnation }, remove));
         }
+
+        // Otherwise an unwanted voter stays until every wanted voter is a member.
         let is_missing = |node: &&NodeId| members.member(**node).is_none();
         if let Some(voter) = surplus
             && !self.wanted.iter().any(|node| is_missing(&node))
         {
             return Some(remove(voter));
         }
+
         let mut missing = self.wanted.iter().chain(&self.observers).filter(is_missing);
         let node = *missing.find(|node| may_add && linked.contains(node))?;
         Some(MemberChange::AddLearner { node, incarnation: incarnation(raft, node) })
@@ -149,6 +158,7 @@ impl Moves {
             self.leaderless_since = None;
             return false;
         }
+
         let since = *self.leaderless_since.get_or_insert(now);
         let asks = now >= since + ORPHAN_AFTER;
         if asks {
@@ -201,12 +211,13 @@ fn remove(member: &Member) -> MemberChange {
 /// no other entry has the same index and term.
 fn incarnation(raft: &Raft, node: NodeId) -> Incarnation {
     assert!(raft.configuration().member(node).is_none(), "a node has one replica of a group");
-    let (term, entry) = (raft.term().0, raft.last_index().0);
-    let parts = [u64::from(raft.group().0), term, entry, u64::from(node.0)];
+
+    let parts = [u64::from(raft.group().0), raft.term().0, raft.last_index().0, u64::from(node.0)];
     let mut bytes = [0; 32];
     for (at, part) in parts.iter().enumerate() {
         put_u64_at(&mut bytes, 8 * at, *part);
     }
+
     let mut incarnation = [0; 16];
     for half in 0..2 {
         put_u64_at(&mut incarnation, 8 * half, xxhash_rust::xxh64::xxh64(&bytes, half as u64));

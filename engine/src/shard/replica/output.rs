@@ -25,6 +25,7 @@ impl Replica {
     fn carry_out(&mut self, step: &mut Step<'_>) {
         let mut out = core::mem::take(&mut step.shared.out);
         assert!(out.install.is_none(), "the snapshot piece was taken with its message");
+
         if !out.persist.is_empty() {
             let mut position = Position::ZERO;
             for persist in out.persist.drain(..) {
@@ -33,21 +34,26 @@ impl Replica {
             assert!(position > step.shared.wal.synced(), "what was just appended is not synced");
             self.raft.on_appended(position);
         }
+
         self.send(step, &out.messages);
         out.messages.clear();
+
         for event in out.events.drain(..) {
             if let Event::Conflict { leader } = event {
                 step.effects.files.push(FileJob::SaveConflict { group: self.group, leader });
             }
+
             let note = Note::of_raft(self.group, event);
             // During a split, do not report "no leader" for a replica of the new (child) shard that
             // is still copying its parent. The child may already have a leader on another node,
             // which this engine learns of from its peers. Reporting "no leader" would make this
             // node's other engines forget that leader.
-            if !(matches!(note, Note::Leader { leader: None, .. }) && self.is_forming()) {
+            let is_leaderless = matches!(note, Note::Leader { leader: None, .. });
+            if !(is_leaderless && self.is_forming()) {
                 step.effects.notes.push(note);
             }
         }
+
         let wanted = out.snapshot_wanted.take();
         step.shared.out = out;
         if wanted.is_some() {
@@ -58,8 +64,11 @@ impl Replica {
     /// Sends Raft messages to peers. Followers that keep up get identical appends, so a repeated
     /// message is copied instead of encoded and checksummed again.
     fn send(&self, step: &mut Step<'_>, messages: &[Outgoing]) {
-        let (appended, synced) = (step.shared.wal.appended(), step.shared.wal.synced());
+        let appended = step.shared.wal.appended();
+        let synced = step.shared.wal.synced();
         let peers = &mut step.effects.peers;
+
+        // The last message that was encoded for sending now, and the size of its frame.
         let mut previous: Option<(&Outgoing, usize)> = None;
         for message in messages {
             if message.hold == Hold::AfterSync && appended > synced {
@@ -74,11 +83,8 @@ impl Replica {
             } else if let Body::Snapshot(piece) = message.body
                 && !self.snapshots.is_in_memory()
             {
-                step.effects.reads.push(SnapshotRead::Piece(PieceRead {
-                    group: self.group,
-                    to: message.to,
-                    piece,
-                }));
+                let read = PieceRead { group: self.group, to: message.to, piece };
+                step.effects.reads.push(SnapshotRead::Piece(read));
             } else {
                 let buffer = peers.to(message.to.0);
                 let start = buffer.len();

@@ -34,7 +34,8 @@ impl Replica {
     /// Returns a predicate that tells whether a read barrier has been passed as of this call.
     #[inline]
     pub(in crate::shard) fn passed(&self) -> impl Fn(ReadBarrier) -> bool + use<> {
-        let (applied, commit) = (self.applied, self.raft.commit());
+        let applied = self.applied;
+        let commit = self.raft.commit();
         let confirmed_at = self.raft.confirmed_at();
         move |until| match until {
             ReadBarrier::Confirmed(at) => applied >= commit && confirmed_at >= Some(at),
@@ -69,14 +70,16 @@ impl Replica {
         read: &CacheRead<'_>,
         ask: ReadAsk<'_>,
     ) -> bool {
-        if read.at_least == 0
-            || self.is_forming()
-            || self.has_diverged()
-            || self.state.machine().mark() < read.at_least
-            || self.state.machine().has_expiring_keys() && self.lacks_an_outage(step)
-        {
+        if read.at_least == 0 || self.is_forming() || self.has_diverged() {
             return false;
         }
+        if self.state.machine().mark() < read.at_least {
+            return false;
+        }
+        if self.state.machine().has_expiring_keys() && self.lacks_an_outage(step) {
+            return false;
+        }
+
         match self.state.read(None, ask, self.read_at(step.now)) {
             View::Entries { mark, entries } => step.responder().entries(caller, mark, &entries),
             _ => false,

@@ -53,12 +53,14 @@ impl History<'_> {
     pub fn conflicts_with(&self, other: &History<'_>) -> bool {
         let (older, newer) = if self.last <= other.last { (self, other) } else { (other, self) };
         let terms = older.term_at(older.commit).zip(newer.term_at(older.commit));
-        older.commit > newer.last.1 || terms.is_some_and(|(older, newer)| older != newer)
+        let (_, newer_last) = newer.last;
+        older.commit > newer_last || terms.is_some_and(|(older, newer)| older != newer)
     }
 
     fn term_at(&self, index: Index) -> Option<Term> {
         let known = self.terms.iter().rfind(|(first, _)| *first <= index).map(|(_, term)| *term);
-        if index == self.last.1 { Some(self.last.0) } else { known }
+        let (last_term, last_index) = self.last;
+        if index == last_index { Some(last_term) } else { known }
     }
 }
 
@@ -73,10 +75,19 @@ impl Salvaged {
         let mut snapshot = Vec::new();
         Configuration::of_voters([(node, Incarnation::NONE)].into_iter()).encode(&mut snapshot);
         state(&mut snapshot);
+
         // Report index 1 and term 1, so that a replica from any other node counts as newer.
-        let (index, term, commit) = (Index(1), Term(1), Index::ZERO);
-        let (terms, members, sealed) = Default::default();
-        Salvaged { group, term, index, index_term: term, commit, terms, members, snapshot, sealed }
+        Salvaged {
+            group,
+            term: Term(1),
+            index: Index(1),
+            index_term: Term(1),
+            commit: Index::ZERO,
+            terms: Vec::new(),
+            members: Vec::new(),
+            snapshot,
+            sealed: BTreeMap::new(),
+        }
     }
 
     /// This replica's history.
@@ -90,11 +101,13 @@ impl Replica {
     /// Applies all entries, committed or not, and returns the result. Returns `None` if the replica
     /// has neither a log nor a snapshot. The replica must not be used afterwards.
     pub fn salvage(&mut self) -> Option<Salvaged> {
-        let (index, mut wakes) = (self.raft.last_index(), Vec::new());
+        let index = self.raft.last_index();
         if index == Index::ZERO {
             return None;
         }
+
         self.discard_check();
+        let mut wakes = Vec::new();
         while self.applied < index {
             let next = self.applied.next();
             let entry = self.raft.log().entry(next).expect("what is not applied is in the log");
@@ -103,20 +116,25 @@ impl Replica {
             wakes.clear();
         }
         assert_eq!(self.applied, index, "all that it has is in the state");
-        let known = self.raft.configuration();
-        let only_self = [(self.node, self.raft.incarnation())].into_iter();
+
         // A replica that was still catching up may not know the members yet. It then lists itself
         // as the only voter.
+        let known = self.raft.configuration();
+        let only_self = [(self.node, self.raft.incarnation())].into_iter();
         let unknown = *known == Configuration::UNKNOWN;
         let members = if unknown { Configuration::of_voters(only_self) } else { known.clone() };
+
         self.take_page_updates();
-        let (mut snapshot, level) = (Vec::new(), self.state.level());
+        let level = self.state.level();
         let pages = self.state.bodies().into_iter().flat_map(|bodies| bodies.pages_from(0));
         let file =
             |page| Some((page, self.pages.get(page)?.to_file((self.group, page), level, None)));
         let sealed = pages.filter_map(file).collect();
+
+        let mut snapshot = Vec::new();
         members.encode(&mut snapshot);
         self.state.snapshot_whole(&mut snapshot);
+
         Some(Salvaged {
             group: self.group,
             term: self.raft.term(),

@@ -159,7 +159,8 @@ impl Snapshots {
     /// Returns the last index that the durable snapshot covers. WAL entries up to this index are no
     /// longer needed.
     pub fn durable(&self) -> Index {
-        self.durable.0
+        let (index, _) = self.durable;
+        index
     }
 
     /// True if a snapshot that will be stored on disk is being built, restored, written to its
@@ -192,7 +193,8 @@ impl Snapshots {
 
     /// True if a snapshot is being made, restored or freed, all of which happen in slices.
     pub fn has_work(&self) -> bool {
-        let (making, installing) = (self.making.is_some(), self.installing.is_some());
+        let making = self.making.is_some();
+        let installing = self.installing.is_some();
         let discarded = !self.replaced.is_empty() || !self.discarded.is_empty();
         making || self.wanted || installing || discarded
     }
@@ -236,19 +238,25 @@ impl Snapshots {
 
     fn make(&mut self, goal: Goal) {
         assert!(self.making.is_none(), "one snapshot is made at a time");
-        let (pieces, piece) = (Vec::new(), Vec::new());
-        self.making =
-            Some(Making { goal, point: None, pieces, piece, before: 0, pages: Vec::new() });
+        self.making = Some(Making {
+            goal,
+            point: None,
+            pieces: Vec::new(),
+            piece: Vec::new(),
+            before: 0,
+            pages: Vec::new(),
+        });
     }
 
     /// Frees a bounded portion of the discarded snapshot pieces and state machines.
     fn free(&mut self, slice: Slice) {
         if !self.discarded.is_empty() {
             self.discarded.truncate(self.discarded.len().saturating_sub(PIECES_FREED));
-        } else if let Some(state) = self.replaced.last_mut()
-            && state.free_slice(slice) == SliceProgress::Done
-        {
-            self.replaced.pop();
+        } else if let Some(state) = self.replaced.last_mut() {
+            let progress = state.free_slice(slice);
+            if progress == SliceProgress::Done {
+                self.replaced.pop();
+            }
         }
     }
 }
@@ -257,20 +265,22 @@ impl Making {
     /// Removes the complete pieces from the buffer `piece`, and returns each with its offset in the
     /// snapshot. If `progress` is `Done`, also returns the final piece, which may be shorter.
     fn cut(&mut self, progress: SliceProgress) -> Vec<(u64, Vec<u8>)> {
+        // Leave the last byte in the buffer, so that the final piece is never empty.
         let rest = (self.piece.len().saturating_sub(1) / PIECE) * PIECE;
+
         // Copy the pieces, because a large row can make the buffer take twice the memory that a
         // piece needs.
-        let mut cut = Vec::from_iter(self.piece[..rest].chunks(PIECE).map(<[u8]>::to_vec));
+        let mut cut = Vec::from_iter(self.piece[..rest].chunks(PIECE).map(|it| (0, it.to_vec())));
         self.piece.drain(..rest);
         if progress == SliceProgress::Done {
-            cut.push(core::mem::take(&mut self.piece));
+            cut.push((0, core::mem::take(&mut self.piece)));
         }
-        let placed = cut.into_iter().map(|piece| {
-            let at = self.before;
+
+        for (offset, piece) in &mut cut {
+            *offset = self.before;
             self.before += piece.len() as u64;
-            (at, piece)
-        });
-        placed.collect()
+        }
+        cut
     }
 }
 
@@ -278,6 +288,12 @@ impl OutgoingSnapshot {
     /// The last entry that the snapshot includes.
     pub(in crate::shard) fn point(&self) -> Point {
         self.point
+    }
+
+    /// The index of the last entry that the snapshot includes.
+    pub(in crate::shard) fn index(&self) -> Index {
+        let (index, _) = self.point;
+        index
     }
 
     /// The snapshot's size, in bytes.
@@ -295,17 +311,22 @@ impl OutgoingSnapshot {
     /// Frees the pieces before the one that contains `offset`.
     pub(in crate::shard) fn free_before(&mut self, offset: u64) {
         let before = self.pieces.iter_mut().take((offset / PIECE as u64) as usize);
-        before.rev().take_while(|piece| !piece.is_empty()).for_each(|piece| *piece = Vec::new());
+        for piece in before.rev().take_while(|piece| !piece.is_empty()) {
+            *piece = Vec::new();
+        }
     }
 
     /// Returns the snapshot's bytes in `range`.
     fn read(&self, range: core::ops::Range<usize>) -> Cow<'_, [u8]> {
         assert!(range.end as u64 <= self.total, "a piece lies in its snapshot");
-        let (at, from) = (range.start / PIECE, range.start % PIECE);
+        let at = range.start / PIECE;
+        let from = range.start % PIECE;
         let end = from + range.len();
         if let Some(bytes) = self.pieces[at].get(from..end) {
             return Cow::Borrowed(bytes);
         }
+
+        // The range spans several pieces, so it must be copied.
         let pieces = self.pieces[at..].iter().flatten();
         Cow::Owned(pieces.skip(from).take(range.len()).copied().collect())
     }
@@ -316,10 +337,11 @@ impl Replica {
     /// last snapshot has that state and is intact, or if one is in progress.
     pub fn make_snapshot(&mut self) -> bool {
         let is_needed = self.applied > self.snapshots.durable() || self.snapshots.is_damaged;
-        let nothing = !is_needed || self.is_unloaded;
-        if nothing || self.snapshots.is_busy() || self.snapshots.making.is_some() {
+        let is_busy = self.snapshots.is_busy() || self.snapshots.making.is_some();
+        if !is_needed || self.is_unloaded || is_busy {
             return false;
         }
+
         self.snapshots.make(Goal::Disk);
         true
     }
@@ -373,6 +395,7 @@ impl Replica {
                 None => return,
             },
         };
+
         for (offset, bytes) in making.cut(progress) {
             match making.goal {
                 Goal::Followers | Goal::Backup | Goal::Seed => making.pieces.push(bytes),
@@ -383,28 +406,32 @@ impl Replica {
                 }
             }
         }
-        match (progress, making.goal) {
-            (SliceProgress::More, _) => self.snapshots.making = Some(making),
-            (SliceProgress::Done, Goal::Disk) => self.made(step, point, making.before),
-            (SliceProgress::Done, Goal::Followers) => {
-                let (pieces, total) = (making.pieces, making.before);
-                self.raft.on_snapshot_ready(step.now, point.0, point.1, total);
-                let outgoing = OutgoingSnapshot { point, pieces, total };
-                if self.raft.offered() == Some(point.0) {
-                    let older = self.snapshots.outgoing.replace(outgoing);
-                    older.into_iter().for_each(|older| self.snapshots.discard(older));
-                } else {
+
+        match progress {
+            SliceProgress::More => self.snapshots.making = Some(making),
+            SliceProgress::Done => self.finish_making(step, making, point),
+        }
+    }
+
+    /// Passes a complete snapshot on to whatever it was made for.
+    fn finish_making(&mut self, step: &mut Step<'_>, making: Making, point: Point) {
+        let Making { goal, pieces, before: total, pages, .. } = making;
+        let snapshot = OutgoingSnapshot { point, pieces, total };
+
+        match goal {
+            Goal::Disk => self.made(step, point, total),
+            Goal::Backup => self.backup_made(step, snapshot, pages),
+            Goal::Seed => self.seed_made(snapshot),
+            Goal::Followers => {
+                let (index, term) = point;
+                self.raft.on_snapshot_ready(step.now, index, term, total);
+                if self.raft.offered() != Some(index) {
                     // No follower needs the snapshot any more.
-                    self.snapshots.discard(outgoing);
+                    return self.snapshots.discard(snapshot);
                 }
-            }
-            (SliceProgress::Done, Goal::Backup) => {
-                let (pieces, total) = (making.pieces, making.before);
-                self.backup_made(step, OutgoingSnapshot { point, pieces, total }, making.pages);
-            }
-            (SliceProgress::Done, Goal::Seed) => {
-                let (pieces, total) = (making.pieces, making.before);
-                self.seed_made(OutgoingSnapshot { point, pieces, total });
+                if let Some(older) = self.snapshots.outgoing.replace(snapshot) {
+                    self.snapshots.discard(older);
+                }
             }
         }
     }
@@ -417,8 +444,9 @@ impl Replica {
         let is_for_followers = making.goal == Goal::Followers
             || (making.goal == Goal::Disk && self.is_snapshot_awaited());
         if is_for_followers {
-            self.raft.on_snapshot_begun(point.0);
+            self.raft.on_snapshot_begun(self.applied);
         }
+
         match (making.goal, self.state.bodies()) {
             (Goal::Seed, _) => point = self.begin_seed(point)?,
             (Goal::Followers, _) | (_, None) => {}
@@ -431,6 +459,7 @@ impl Replica {
             }
         }
         making.point = Some(point);
+
         // A snapshot consists of the Raft configuration followed by the state.
         self.raft.log().configuration_at(self.applied).encode(&mut making.piece);
         if let State::Data(machine) = &mut self.state
@@ -453,7 +482,8 @@ impl Replica {
     }
 
     fn save(&self, step: &mut Step<'_>, point: Point, offset: u64, bytes: Vec<u8>, last: bool) {
-        let (group, (index, term)) = (self.group, point);
+        let group = self.group;
+        let (index, term) = point;
         assert!(!bytes.is_empty(), "a part has bytes");
         step.shared.rooms.written_bytes += bytes.len() as u64;
         step.effects.saves.push(SnapshotPart { group, index, term, offset, bytes, last });
@@ -487,9 +517,12 @@ impl Replica {
             self.give_up_install(step);
             return self.make_snapshot();
         }
-        let (log, group) = (self.raft.log(), self.group);
+
+        let log = self.raft.log();
+        let group = self.group;
         assert!(first >= log.first_index(), "what is not applied is in memory");
         assert!(last <= log.last_index(), "the WAL holds no more than the log");
+
         let mut first = first;
         while first <= last {
             let room = step.shared.wal.carry_room();
@@ -508,7 +541,8 @@ impl Replica {
     /// Handles the completed write of a snapshot file.
     pub fn on_saved(&mut self, step: &mut Step<'_>, index: Index) {
         let Some(saving) = &mut self.snapshots.saving else { return };
-        assert_eq!(saving.point.0, index, "one snapshot of a group is saved at a time");
+        let (saving_index, _) = saving.point;
+        assert_eq!(saving_index, index, "one snapshot of a group is saved at a time");
         saving.is_written = true;
         self.record_if_saved(step);
     }
@@ -541,10 +575,13 @@ impl Replica {
         if !self.awaits_pages() {
             return;
         }
+
         let saving = self.snapshots.saving.take().expect("it awaits its pages");
         assert!(saving.is_written, "the disk has nothing of it to report");
         assert!(saving.installs.is_some(), "a replica's own snapshot is never given up");
-        step.effects.drops.push((self.group, saving.point.0));
+
+        let (index, _) = saving.point;
+        step.effects.drops.push((self.group, index));
         self.snapshots.replaced.extend(saving.installs.map(|(_, state)| state));
         self.raft.on_snapshot_refused();
         self.pages.reconcile(self.state.machine().bodies(), step.now);
@@ -556,15 +593,10 @@ impl Replica {
             Some((configuration, state)) => {
                 // Let Raft emit the snapshot's WAL record, so that the record precedes all entries
                 // that Raft appends later.
-                let raft = &mut self.raft;
-                raft.on_snapshot_installed(
-                    step.now,
-                    index,
-                    term,
-                    configuration,
-                    &mut step.shared.out,
-                );
+                let out = &mut step.shared.out;
+                self.raft.on_snapshot_installed(step.now, index, term, configuration, out);
                 self.raft.raise_time(state.clock());
+
                 self.replace(state);
                 if let Some(bodies) = self.state.bodies() {
                     self.pages.reconcile(bodies, step.now);
@@ -578,6 +610,7 @@ impl Replica {
                 step.shared.wal.append(Record::Snapshot { group: self.group, index, term });
             }
         }
+
         self.snapshots.recording = Some((saving.point, step.shared.wal.appended()));
     }
 
@@ -597,20 +630,25 @@ impl Replica {
     #[cold]
     #[inline(never)]
     fn on_record_durable(&mut self, step: &mut Step<'_>, point: Point) {
-        let replaced = core::mem::replace(&mut self.snapshots.durable, point);
-        assert!(replaced.0 <= point.0, "a newer snapshot replaces an older one");
+        let (index, term) = point;
+        let (replaced, _) = core::mem::replace(&mut self.snapshots.durable, point);
+        assert!(replaced <= index, "a newer snapshot replaces an older one");
         self.snapshots.is_damaged = false;
+
         // A damaged snapshot may have been written again, under the same name.
-        if replaced.0 > Index::ZERO && replaced.0 < point.0 {
-            step.effects.drops.push((self.group, replaced.0));
+        if replaced > Index::ZERO && replaced < index {
+            step.effects.drops.push((self.group, replaced));
         }
-        self.raft.snapshot_made(point.0, point.1);
+
+        self.raft.snapshot_made(index, term);
         if self.is_snapshot_awaited() {
             self.offer_file(step);
         }
         // If the log does not continue this file, Raft requests another, but only while a follower
         // still needs one.
         self.stream.is_awaited = false;
+
+        // A complete snapshot from the leader may have waited for this one.
         self.install();
     }
 
@@ -620,6 +658,7 @@ impl Replica {
         let replaced = core::mem::replace(&mut self.state, state);
         self.due = self.state.next_deadline();
         self.checks.abandon();
+
         // Discard any unfinished snapshot of the old state. If it was for followers, it is no
         // longer needed, because this replica does not lead. If it was for a backup, a new one will
         // be started.
@@ -632,14 +671,22 @@ impl Replica {
     /// Offers a snapshot to a follower. Reuses the snapshot that is already in memory if the log
     /// still has all entries after it. Otherwise requests a new one.
     pub(in crate::shard) fn offer_snapshot(&mut self, step: &mut Step<'_>) {
-        let usable = |o: &&OutgoingSnapshot| o.point.0.next() >= self.raft.log().first_index();
-        if let Some(outgoing) = self.snapshots.outgoing.as_ref().filter(usable) {
-            let ((index, term), total) = (outgoing.point, outgoing.total);
-            return self.raft.on_snapshot_ready(step.now, index, term, total);
+        if let Some(outgoing) = &self.snapshots.outgoing
+            && outgoing.index().next() >= self.raft.log().first_index()
+        {
+            let (index, term) = outgoing.point;
+            return self.raft.on_snapshot_ready(step.now, index, term, outgoing.total);
         }
-        match self.snapshots.making.as_ref().map(|making| making.goal) {
-            Some(Goal::Followers) => self.snapshots.wanted = false,
-            _ if self.offer_file(step) => {}
+
+        let goal = self.snapshots.making.as_ref().map(|making| making.goal);
+        if goal == Some(Goal::Followers) {
+            self.snapshots.wanted = false;
+            return;
+        }
+
+        let uses_file = self.offer_file(step);
+        match goal {
+            _ if uses_file => {}
             Some(_) => self.snapshots.wanted = true,
             None => self.snapshots.make(Goal::Followers),
         }
@@ -649,20 +696,33 @@ impl Replica {
     pub(in crate::shard) fn on_piece(&mut self, install: &Install, piece: &[u8]) {
         let point = (install.index, install.term);
         if install.offset == 0 {
-            let (pieces, sum, configuration) = (Vec::new(), Checksum::default(), None);
-            let (total, received) = (install.total, 0);
-            let begun = IncomingSnapshot { point, total, received, configuration, sum, pieces };
+            let begun = IncomingSnapshot {
+                point,
+                total: install.total,
+                received: 0,
+                configuration: None,
+                sum: Checksum::default(),
+                pieces: Vec::new(),
+            };
             if let Some(old) = self.snapshots.incoming.replace(begun) {
                 self.snapshots.discarded.extend(old.pieces);
             }
         }
+
         let Some(incoming) = &mut self.snapshots.incoming else { return };
         assert_eq!(incoming.point, point, "consensus accepts the pieces of one snapshot in order");
         assert_eq!(incoming.received, install.offset, "pieces follow each other");
-        let split = Configuration::split(piece).filter(|_| install.offset == 0);
-        let (configuration, state) = split.map_or((None, piece), |(c, rest)| (Some(c), rest));
-        incoming.configuration = incoming.configuration.take().or(configuration);
+
+        // The first piece starts with the Raft configuration, which the checksum does not cover.
+        let mut state = piece;
+        if install.offset == 0
+            && let Some((configuration, rest)) = Configuration::split(piece)
+        {
+            incoming.configuration = Some(configuration);
+            state = rest;
+        }
         incoming.sum.add(state);
+
         incoming.pieces.push(piece.to_vec());
         incoming.received += piece.len() as u64;
         assert!(incoming.received <= install.total, "pieces end where the whole does");
@@ -673,16 +733,19 @@ impl Replica {
     /// Begins to install the leader's snapshot once it is complete, and no other snapshot is being
     /// saved.
     fn install(&mut self) {
-        let whole = |i: &&IncomingSnapshot| i.received >= i.total;
-        if self.snapshots.is_busy() || self.snapshots.incoming.as_ref().filter(whole).is_none() {
+        let is_whole = self.snapshots.incoming.as_ref().is_some_and(|it| it.received >= it.total);
+        if self.snapshots.is_busy() || !is_whole {
             return;
         }
+
         let Some(incoming) = self.snapshots.incoming.take() else { return };
         let known = incoming.configuration.filter(|it| *it != Configuration::UNKNOWN);
-        let (Some(configuration), true) = (known, incoming.sum.is_valid()) else {
+        let is_intact = incoming.sum.is_valid();
+        let Some(configuration) = known.filter(|_| is_intact) else {
             self.snapshots.discarded.extend(incoming.pieces);
             return self.raft.on_snapshot_refused(); // It was damaged in transit.
         };
+
         self.snapshots.installing = Some(Installing {
             point: incoming.point,
             configuration,
@@ -695,12 +758,13 @@ impl Replica {
 
     fn continue_restoring(&mut self, step: &mut Step<'_>, slice: Slice) {
         let Some(mut installing) = self.snapshots.installing.take() else { return };
-        if self.is_forming() && step.shared.rooms.own.is_exhausted() && installing.unread.len() > 1
-        {
+        let lacks_memory = self.is_forming() && step.shared.rooms.own.is_exhausted();
+        if lacks_memory && installing.unread.len() > 1 {
             // Give up the copy of a shard that splits. Its parent starts another once there is
             // memory for it.
             return self.finish_restoring(step, installing);
         }
+
         let restored = installing.restoring.slice(slice);
         // Feed a complete state too: the checksum that follows it may lie in a further piece.
         if matches!(restored, Ok(Restored::NeedsInput | Restored::Whole))
@@ -710,8 +774,10 @@ impl Replica {
             // decoded.
             let split = Configuration::split(&piece).filter(|_| installing.read.is_empty());
             installing.restoring.feed(split.map_or(&piece[..], |(_, state)| state));
-            let (previous, offset) =
-                (core::mem::replace(&mut installing.read, piece), installing.saved);
+
+            // Save the previous piece. The last one is held back until the state proves usable.
+            let previous = core::mem::replace(&mut installing.read, piece);
+            let offset = installing.saved;
             installing.saved += previous.len() as u64;
             if !previous.is_empty() {
                 self.save(step, installing.point, offset, previous, false);
@@ -728,22 +794,29 @@ impl Replica {
     /// once that is on disk.
     fn finish_restoring(&mut self, step: &mut Step<'_>, installing: Installing) {
         let Installing { point, configuration, restoring, unread, read, saved } = installing;
-        let (group, index, bytes) = (self.group, point.0, saved + read.len() as u64);
+        let group = self.group;
+        let (index, _) = point;
+        let bytes = saved + read.len() as u64;
+
         let state = match restoring.finish() {
             Ok(state) if state.level() <= self.raft.level_max() => state,
             unfit => {
-                step.effects.drops.extend((saved > 0).then_some((group, index)));
+                if saved > 0 {
+                    step.effects.drops.push((group, index));
+                }
                 self.snapshots.discarded.extend(unread);
                 self.snapshots.replaced.extend(unfit);
                 return self.raft.on_snapshot_refused(); // It is incomplete or unsupported.
             }
         };
+
         assert!(self.snapshots.saving.is_none(), "one snapshot is saved at a time");
         step.effects.notes.push(Note::SnapshotInstalled { group, index, bytes });
         if let Some(bodies) = state.bodies() {
             self.pages.reconcile(bodies, step.now);
             self.pages.save_below(bodies.open_page());
         }
+
         self.save(step, point, saved, read, true);
         let installs = Some((configuration, state));
         self.snapshots.saving = Some(Saving { point, installs, is_written: false });
@@ -774,12 +847,16 @@ pub(crate) fn read(
     config: &machine::MachineConfig,
     source: &mut Source<'_>,
 ) -> Result<Option<(Configuration, State)>, Unreadable> {
-    let (mut restoring, mut sum) = (state.restore_begin(config), Checksum::default());
-    let (mut members, mut fed) = (None, Ok(Restored::NeedsInput));
+    let mut restoring = state.restore_begin(config);
+    let mut sum = Checksum::default();
+    let mut members = None;
+    let mut fed = Ok(Restored::NeedsInput);
+
     let found = source(&mut |piece| {
         if fed.is_err() {
             return;
         }
+
         let mut rest = piece;
         if members.is_none() {
             // The Raft configuration is small, so it lies entirely within the first piece.
@@ -787,12 +864,15 @@ pub(crate) fn read(
                 fed = Err(Unreadable);
                 return;
             };
-            (members, rest) = (Some(configuration), state);
+            members = Some(configuration);
+            rest = state;
         }
+
         sum.add(rest);
         restoring.feed(rest);
         fed = restoring.slice(Slice::WHOLE);
     });
+
     if !found {
         return Ok(None);
     }

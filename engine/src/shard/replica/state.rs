@@ -298,7 +298,9 @@ impl State {
     /// True if the queues use any memory.
     #[inline]
     pub(in crate::shard) fn has_queues(&self) -> bool {
-        matches!(self, State::Data(machine) if machine.queue_room().0 > 0)
+        let State::Data(machine) = self else { return false };
+        let (used, _) = machine.queue_room();
+        used > 0
     }
 
     /// Returns the entries that the meta shard's leader must propose to bootstrap the cluster.

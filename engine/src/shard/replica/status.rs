@@ -23,6 +23,8 @@ impl Replica {
             state: follower.state_name(),
             silent: follower.heard_at.map(|at| now.since(at)),
         });
+        let (_, split_phase) = self.state.split_stage();
+
         GroupStatus {
             group: self.group,
             role: self.raft.role().as_str(),
@@ -34,7 +36,7 @@ impl Replica {
             has_caught_up: self.has_caught_up,
             awaits_new_leader: self.awaits_transfer(),
             is_forming: self.is_forming(),
-            split_phase: self.state.split_stage().1.name(),
+            split_phase: split_phase.name(),
             split_backlog_bytes: self.feed_backlog(),
             split_waits_for: Vec::new(),
             commit: self.raft.commit(),

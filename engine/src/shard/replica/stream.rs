@@ -27,7 +27,8 @@ pub(super) struct Stream {
 
 impl Stream {
     pub fn on_made(&mut self, point: Point, bytes: u64) {
-        (self.file, self.sent_bytes) = (Some((point, bytes)), 0);
+        self.file = Some((point, bytes));
+        self.sent_bytes = 0;
     }
 }
 
@@ -35,25 +36,30 @@ impl Replica {
     /// Offers the snapshot file to followers, or asks the engine for a new file. Returns false if a
     /// snapshot in memory is to be used instead.
     pub(super) fn offer_file(&mut self, step: &mut Step<'_>) -> bool {
-        let (State::Data(machine), room) = (&self.state, &step.shared.rooms.own) else {
-            return false;
-        };
+        let State::Data(machine) = &self.state else { return false };
         self.stream.is_awaited = false;
+
+        // A small state is sent from memory, if plenty of that is free.
+        let room = &step.shared.rooms.own;
         if !room.is_large(machine.footprint().state())
             && room.host.memory_free > 2 * room.used.state()
         {
             return false;
         }
+
         let durable = self.snapshots.durable();
         let is_usable = durable.next() >= self.raft.log().first_index();
-        if let Some(((index, term), bytes)) =
-            self.stream.file.filter(|(point, _)| point.0 == durable && is_usable)
+        if let Some(((index, term), bytes)) = self.stream.file
+            && index == durable
+            && is_usable
         {
             self.raft.withdraw_offer();
             self.snapshots.retain_only(None, None);
             self.raft.on_snapshot_ready(step.now, index, term, bytes);
             return true;
         }
+
+        // Wait for a new file, unless it would be no newer than the last one.
         self.stream.is_awaited = self.applied > durable;
         step.shared.is_snapshot_awaited |= self.stream.is_awaited;
         self.stream.is_awaited
@@ -64,7 +70,7 @@ impl Replica {
     pub fn on_snapshot_damaged(&mut self) {
         self.snapshots.is_damaged = true;
         let durable = self.snapshots.durable();
-        self.stream.file.take_if(|(point, _)| point.0 == durable);
+        self.stream.file.take_if(|((index, _), _)| *index == durable);
         if !self.snapshots.is_in_memory() {
             self.raft.withdraw_offer();
         }
@@ -86,17 +92,15 @@ impl Replica {
         if self.raft.offered() != Some(piece.index) || self.snapshots.is_in_memory() {
             return;
         }
+
         self.stream.sent_bytes += piece.length as u64;
         match bytes.filter(|_| self.stream.sent_bytes <= SENDS_MAX * piece.total) {
-            Some(bytes) => super::codec::encode(
-                group,
-                &Body::Snapshot(piece),
-                self.raft.log(),
-                bytes,
-                step.effects.peers.to(to.0),
-            ),
+            Some(bytes) => {
+                let out = step.effects.peers.to(to.0);
+                super::codec::encode(group, &Body::Snapshot(piece), self.raft.log(), bytes, out);
+            }
             None => {
-                self.stream.file.take_if(|(point, _)| point.0 == piece.index);
+                self.stream.file.take_if(|((index, _), _)| *index == piece.index);
                 self.raft.withdraw_offer();
             }
         }

@@ -53,10 +53,13 @@ impl Replica {
         match message {
             Message::Snapshot(_) if self.is_unloaded => self.defers_pieces(),
             Message::Snapshot(piece) => self.unload_for(step, piece),
-            Message::Append(it) if it.term >= self.raft.term().0 && !it.entries.is_empty() => {
-                let previous = Index(it.prev_index);
+            Message::Append(append)
+                if append.term >= self.raft.term().0 && !append.entries.is_empty() =>
+            {
+                // Entries that continue this log could not be applied without the state.
+                let previous = Index(append.prev_index);
                 let continues = previous <= self.raft.commit()
-                    || self.raft.log().term_at(previous) == Some(Term(it.prev_term));
+                    || self.raft.log().term_at(previous) == Some(Term(append.prev_term));
                 if continues {
                     self.begin_reload(step);
                 }
@@ -68,7 +71,9 @@ impl Replica {
 
     /// Takes the next step towards unloading. Returns false if the state stays.
     fn unload_for(&mut self, step: &Step<'_>, piece: &Snapshot<'_>) -> bool {
-        let (State::Data(machine), index) = (&self.state, Index(piece.index)) else { return false };
+        let State::Data(machine) = &self.state else { return false };
+
+        let index = Index(piece.index);
         let is_outdated = piece.term == self.raft.term().0
             && index > self.raft.commit()
             && self.raft.log().term_at(index) != Some(Term(piece.index_term));
@@ -77,13 +82,13 @@ impl Replica {
             || self.has_backup()
             || self.raft.conflict().is_some()
             || machine.phase() != Phase::Serving;
-        if !is_outdated
-            || is_in_use
-            || self.raft.receiving().is_some()
-            || !step.shared.rooms.own.is_large(machine.footprint().state())
-        {
+        if !is_outdated || is_in_use || self.raft.receiving().is_some() {
             return false;
         }
+        if !step.shared.rooms.own.is_large(machine.footprint().state()) {
+            return false;
+        }
+
         self.save_or_unload();
         true
     }
@@ -131,8 +136,10 @@ impl Replica {
     /// Takes the next piece of the replica's own snapshot.
     pub fn on_snapshot_read(&mut self, piece: &[u8]) {
         let reload = self.reload.as_mut().expect("a replica is not removed while it reads");
+        let is_first = !reload.has_begun;
+        reload.has_begun = true;
+
         // Skip the Raft configuration, which lies within the first piece.
-        let is_first = !core::mem::replace(&mut reload.has_begun, true);
         let split = Configuration::split(piece).filter(|_| is_first);
         reload.pieces.push_back(split.map_or(piece, |(_, state)| state).to_vec());
     }
@@ -144,7 +151,10 @@ impl Replica {
     pub(super) fn continue_reload(&mut self, step: &mut Step<'_>, slice: Slice) {
         const VERIFIED: &str = "this replica wrote the snapshot, and its checksum is verified";
         let Some(mut reload) = self.reload.take() else { return };
-        if reload.restoring.slice(slice).expect(VERIFIED) != Restored::More {
+
+        // Feed the next piece only once the previous one is decoded.
+        let restored = reload.restoring.slice(slice).expect(VERIFIED);
+        if restored != Restored::More {
             let piece = reload.pieces.pop_front().expect("there is work");
             if piece.is_empty() {
                 self.replace(reload.restoring.finish().expect(VERIFIED));
@@ -152,6 +162,7 @@ impl Replica {
             }
             reload.restoring.feed(&piece);
         }
+
         self.reload = Some(reload);
     }
 }

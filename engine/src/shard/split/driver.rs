@@ -47,12 +47,14 @@ impl Driver {
             self.readiness.note(step.now, replica.node, report);
         }
         self.readiness.review(replica, step.now);
+
         // Propose nothing until an entry of this term is applied. Before that, the log may have
         // split entries from earlier leaders that the applied state does not reflect yet.
         let is_current = replica.raft.log().term_at(replica.applied) == Some(replica.raft.term());
         if !may_propose || !is_current || self.proposed > replica.applied {
             return;
         }
+
         let mut payload = Vec::new();
         let kind = match replica.state.machine().phase() {
             Phase::Serving => self.cut(replica, step.now, &mut payload),
@@ -73,6 +75,7 @@ impl Driver {
         if !replica.state.machine().may_split() || replica.raft.change_in_flight().is_some() {
             return None;
         }
+
         let mut members = Vec::new();
         self.readiness.child_members(replica, now)?.encode(&mut members);
         Cut::encode(range, replica.raft.term().0, &members, payload);
@@ -95,6 +98,7 @@ impl Driver {
             payload.put_u32(replica.group.shard().expect("the meta shard is never split"));
             return Some(kind::SPLIT_TAKE);
         }
+
         if step.now >= self.ask_at {
             self.ask_at = step.now + RETRY;
             let ask = SplitAsk { parent: replica.group.0 };
@@ -108,6 +112,7 @@ impl Driver {
         assert!(self.proposed <= replica.applied, "the previous entry of the split is applied");
         let applied_term = replica.raft.log().term_at(replica.applied);
         assert!(applied_term == Some(replica.raft.term()), "earlier terms are applied");
+
         let room = step.shared.proposed + payload.len() + ENTRY_ROOM_BYTES;
         self.wake_at = step.now + RETRY;
         if step.shared.wal.has_internal_room(room)
@@ -116,7 +121,8 @@ impl Driver {
             assert!(index > replica.applied, "the next entry waits for this one");
             step.take_room(payload.len());
             // Wake at once, so that the next loop iteration flushes the entry.
-            (self.proposed, self.wake_at) = (index, step.now);
+            self.wake_at = step.now;
+            self.proposed = index;
         }
     }
 }

@@ -81,24 +81,30 @@ impl Shard {
     #[cold]
     fn advance_split(&mut self, step: &mut Step<'_>) {
         self.stage = self.state().split_stage();
+
         // Announce the new layout to this engine's clients as soon as `SPLIT` is applied, without
         // waiting for the meta shard.
         if let Some(layout) = self.replica.state.machine().layout() {
             step.shared.raise_layout(layout, step.effects);
         }
+
         self.replica.advance_feed(step);
         self.replica.advance_forming(step);
+
         if self.is_paused() {
             self.depose(step);
         } else if self.replica.feeder.is_none() && !self.replica.is_forming() {
             self.replica.raft.pin_log(None);
         }
+
+        // The cut ends its leader's term, so that clients see an ordinary change of leader.
         if self.raft().is_leader() && self.has_cut_in_this_term() {
             self.replica.raft.renew_term(step.now, &mut step.shared.out);
             let still_leads = self.raft().is_leader() && self.has_cut_in_this_term();
             assert!(!still_leads, "a cut ends the term of its leader");
             self.process_output(step);
         }
+
         self.lead(step);
         let may_propose = self.leader.as_ref().is_none_or(|it| !it.base.outage.is_pending());
         if let Some(driver) = &mut self.driver {
@@ -123,11 +129,13 @@ impl Shard {
         if !self.raft().is_leader() {
             return;
         }
+
         if self.leader.is_none() && !self.is_paused() && !self.has_unapplied_cut() {
             self.begin_serving(step);
         }
-        let is_in_split =
-            self.replica.feeder.is_some() || self.state().split_stage().1 != Phase::Serving;
+
+        let (_, phase) = self.state().split_stage();
+        let is_in_split = self.replica.feeder.is_some() || phase != Phase::Serving;
         if self.leader.is_none() || is_in_split {
             self.driver.get_or_insert_with(Box::default);
         } else {
@@ -155,14 +163,12 @@ impl Shard {
     #[cold]
     pub(super) fn throttles(&mut self, step: &mut Step<'_>, proposal: &Proposal<'_>) -> bool {
         assert!(self.driver.is_some(), "only the driver of a split slows writes down");
-        let refuses = self
-            .driver
-            .as_mut()
-            .is_some_and(|it| !it.readiness.admit(step.now, proposal.body.len()));
-        if refuses {
+        let Some(driver) = &mut self.driver else { return false };
+        let is_admitted = driver.readiness.admit(step.now, proposal.body.len());
+        if !is_admitted {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
-        refuses
+        !is_admitted
     }
 
     /// Returns the time at which the split's next timer is due.
@@ -185,7 +191,8 @@ impl Shard {
     /// `SPLIT_TAKE` entry.
     pub fn on_split_ask(&self, step: &mut Step<'_>, ask: SplitAsk) {
         let Some(shard) = self.group().shard() else { return };
-        if self.state().split_stage().0.is_some_and(|range| range.shard == shard) {
+        let (range, _) = self.state().split_stage();
+        if range.is_some_and(|range| range.shard == shard) {
             let live = SplitLive { child: self.group().0 };
             step.shared.envelopes.put(GroupId(ask.parent), SplitLive::KIND, |b| live.encode(b));
         }

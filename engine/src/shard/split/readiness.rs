@@ -67,11 +67,13 @@ impl Readiness {
         if self.unready(replica, now).next().is_some() {
             return None;
         }
+
         let parent = replica.raft.configuration();
         let members = parent.members().iter().filter_map(|member| {
             let incarnation = Incarnation(self.report_of(replica, member, now)?.incarnation);
             Some(Member { incarnation, ..*member })
         });
+
         let child = Configuration::new(members.collect()).with_stickiness(parent.stickiness());
         assert!(child.voters().count() == parent.voters().count(), "each voter has a child");
         Some(child)
@@ -81,12 +83,14 @@ impl Readiness {
     /// zeroes the backpressure level in non-voters' reports, so that non-voters cannot throttle
     /// writes.
     pub fn review(&mut self, replica: &Replica, now: Time) {
-        self.reports.retain(|node, (report, at)| {
+        for (node, (report, _)) in &mut self.reports {
             if !replica.raft.configuration().is_voter(*node, Incarnation(report.replica)) {
                 report.pressure = 0;
             }
-            now < *at + REPORT_COUNTS_FOR && !replica.state.is_paused()
-        });
+        }
+
+        self.reports
+            .retain(|_, (_, at)| now < *at + REPORT_COUNTS_FOR && !replica.state.is_paused());
         assert!(self.reports.is_empty() || !replica.state.is_paused(), "no report outlives a cut");
     }
 
@@ -100,6 +104,7 @@ impl Readiness {
         if self.spent_until > now + BURST {
             return false;
         }
+
         let nanos = ((ENTRY_HEADER_BYTES + bytes) as u64 * BYTE_NANOS) << halvings;
         self.spent_until = self.spent_until.max(now) + Duration::from_nanos(nanos);
         assert!(self.spent_until > now, "every admitted write uses some of the rate");

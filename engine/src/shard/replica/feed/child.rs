@@ -49,12 +49,18 @@ impl Replica {
     pub fn on_feed_piece(&mut self, step: &mut Step<'_>, piece: &FeedPiece<'_>) {
         let Some(forming) = &mut self.forming else { return };
         forming.is_beside_leader = piece.leads == 1;
-        let begins = piece.offset == 0 && self.raft.receiving().is_none();
-        if self.defers_pieces()
-            || (begins && !step.shared.rooms.admits_snapshot(step.now, piece.total))
-        {
+        if self.defers_pieces() {
             return;
         }
+
+        let begins = piece.offset == 0 && self.raft.receiving().is_none();
+        if begins {
+            let fits = step.shared.rooms.admits_snapshot(step.now, piece.total);
+            if !fits {
+                return;
+            }
+        }
+
         if let Some(install) = self.raft.adopt_piece(step.now, piece, &mut step.shared.out) {
             assert!(!self.raft.is_member(), "a member takes no seed");
             self.on_piece(&install, piece.bytes);
@@ -69,6 +75,7 @@ impl Replica {
         if self.is_unloaded {
             return self.begin_reload(step);
         }
+
         let before = self.raft.last_index();
         self.raft.adopt_entries(step.now, feed.entries, &mut step.shared.out);
         assert!(self.raft.last_index() >= before, "the feed never shortens the log");
@@ -87,11 +94,14 @@ impl Replica {
             }
             return;
         }
+
+        // Ask whenever the position has changed, and periodically in case a frame was lost.
         let ask = self.position(step, forming.asked.map_or(0, |it| it.number));
         if forming.asked != Some(ask) || step.now >= forming.ask_at {
             let ask = FeedAsk { number: ask.number + 1, ..ask };
             step.shared.envelopes.put_local(forming.parent, FeedAsk::KIND, |b| ask.encode(b));
-            (forming.asked, forming.ask_at) = (Some(ask), step.now + ASK_EVERY);
+            forming.asked = Some(ask);
+            forming.ask_at = step.now + ASK_EVERY;
         }
         self.forming = Some(forming);
     }
@@ -101,6 +111,7 @@ impl Replica {
     fn adopt_members(&mut self, step: &mut Step<'_>) {
         let machine = self.state.machine();
         let Some(cut) = machine.cut().filter(|_| machine.phase() == Phase::Frozen) else { return };
+
         if GroupId::of_shard(cut.range.halves()[1].shard) == self.group
             && Index(cut.index) == self.raft.last_index()
             && !self.raft.is_installing()
@@ -118,6 +129,7 @@ impl Replica {
         let raft = &self.raft;
         assert!(!raft.is_member(), "a member asks its parent for nothing");
         let room = step.shared.wal.append_bytes_max().min(FEED_BYTES_MAX);
+
         FeedAsk {
             incarnation: raft.incarnation().0,
             number,

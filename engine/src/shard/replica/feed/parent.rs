@@ -71,7 +71,7 @@ impl Feeder {
     fn needed_after(&self) -> Option<Index> {
         match (&self.seed, self.ask) {
             (Seed::Making(index), _) => Some(*index),
-            (Seed::Made(seed), _) => Some(seed.point().0),
+            (Seed::Made(seed), _) => Some(seed.index()),
             (Seed::Waiting(_) | Seed::Due, _) => None,
             (Seed::None, Some(ask)) if ask.accepts == ACCEPTS_NOTHING => Some(Index(ask.seed)),
             (Seed::None, Some(ask)) => self.follows_since.map(|_| Index(ask.last)),
@@ -83,7 +83,7 @@ impl Feeder {
 
 /// The offset in `seed` of the piece that the child needs next.
 fn next_offset(seed: &OutgoingSnapshot, ask: &FeedAsk) -> u64 {
-    let has_begun = Index(ask.seed) == seed.point().0 && ask.received < seed.total();
+    let has_begun = Index(ask.seed) == seed.index() && ask.received < seed.total();
     if has_begun { ask.received } else { 0 }
 }
 
@@ -104,10 +104,16 @@ impl Replica {
         let prepared = self.feeder.as_ref().map(|it| it.range).filter(is_for);
         let cut = self.state.machine().cut().map(|it| it.range).filter(is_for);
         let Some(range) = prepared.or(cut) else { return };
+
         let feeder = self.feeder_for(now, range);
         assert!(feeder.child().0 == ask.child, "a request goes to the feed of its child");
-        if feeder.ask.is_none_or(|it| it.incarnation != ask.incarnation || it.number < ask.number) {
-            (feeder.ask, feeder.heard_at) = (Some(*ask), now);
+
+        // Requests may be reordered, so keep only the newest.
+        let is_outdated =
+            |last: FeedAsk| last.incarnation != ask.incarnation || last.number < ask.number;
+        if feeder.ask.is_none_or(is_outdated) {
+            feeder.ask = Some(*ask);
+            feeder.heard_at = now;
         }
     }
 
@@ -117,6 +123,7 @@ impl Replica {
             self.feeder = None;
             self.raft.pin_log(Some(Index::ZERO));
         }
+
         self.feeder.get_or_insert_with(|| {
             Box::new(Feeder {
                 range,
@@ -170,20 +177,26 @@ impl Replica {
     pub(in crate::shard) fn advance_feed(&mut self, step: &mut Step<'_>) {
         let Some(&Feeder { range, ask, heard_at, .. }) = self.feeder.as_deref() else { return };
         let timeout = if self.has_taken_half(range) { CHILD_SILENT_LATER } else { CHILD_SILENT };
+
         if step.now >= heard_at + timeout {
             self.set_seed(Seed::None);
-            self.feeder.take_if(|it| step.now >= it.wanted_at + timeout);
-            self.feeder.iter_mut().for_each(|it| it.ask = None);
+            match &mut self.feeder {
+                Some(feeder) if step.now < feeder.wanted_at + timeout => feeder.ask = None,
+                _ => self.feeder = None,
+            }
             self.raft.pin_log(None);
             assert!(!self.is_seed_due(), "no seed is made for a child that is gone");
         } else {
             if let Some((ask, last)) = ask.zip(self.feeds_up_to(range)) {
                 self.answer(step, &ask, last);
             }
+
+            // Keep the entries that the child still needs. It needs none after the cut.
             let cut = self.cut_of(range).map_or(u64::MAX, |cut| cut.index);
             let needed = self.feeder.as_ref().and_then(|it| it.needed_after());
             self.raft.pin_log(needed.filter(|after| after.0 < cut));
         }
+
         self.report_to_leader(step);
     }
 
@@ -193,18 +206,31 @@ impl Replica {
         let follows = ask.accepts != ACCEPTS_NOTHING && continues(Index(ask.last));
         let Some(feeder) = &mut self.feeder else { return };
         feeder.follows_since = follows.then(|| feeder.follows_since.unwrap_or(step.now));
-        match &feeder.seed {
-            _ if follows || ask.accepts != ACCEPTS_ALL => self.set_seed(Seed::None),
+
+        let has_seed = || match &feeder.seed {
             // A child that starts over needs a new seed, because the pieces that it had received
             // were freed.
-            Seed::Made(seed)
-                if continues(seed.point().0) && seed.piece_at(next_offset(seed, ask)).is_some() => {
+            Seed::Made(seed) => {
+                continues(seed.index()) && seed.piece_at(next_offset(seed, ask)).is_some()
             }
-            Seed::Making(_) if self.snapshots.is_seeding() => {}
-            Seed::Due => {}
-            _ => self.request_seed(step, ask),
+            Seed::Making(_) => self.snapshots.is_seeding(),
+            Seed::Due => true,
+            Seed::None | Seed::Waiting(_) => false,
+        };
+        if follows || ask.accepts != ACCEPTS_ALL {
+            self.set_seed(Seed::None);
+        } else if !has_seed() {
+            self.request_seed(step, ask);
         }
+
+        self.send_answer(step, ask, last);
+    }
+
+    /// Sends the child its next entries, up to `last`, or the next piece of the seed.
+    fn send_answer(&mut self, step: &mut Step<'_>, ask: &FeedAsk, last: Index) {
         let Some(feeder) = &mut self.feeder else { return };
+        let follows = feeder.follows_since.is_some();
+
         // Ignore a request for a position that was just answered. If the child still asks for it
         // `ASK_EVERY / 2` after the answer, the answer was probably lost and is sent again.
         let position = [ask.last, ask.seed, ask.received];
@@ -212,36 +238,45 @@ impl Replica {
         if feeder.answered.is_some_and(is_answered) {
             return;
         }
-        let (child, envelopes) = (feeder.child(), &mut step.shared.envelopes);
+
+        let child = feeder.child();
+        let envelopes = &mut step.shared.envelopes;
         assert!(ask.child == child.0, "the answer goes to the child that asked");
         let leads = u8::from(self.raft.role() != RoleName::Follower);
+
         if follows && Index(ask.last) < last {
-            let (log, first) = (self.raft.log(), Index(ask.last).next());
+            let log = self.raft.log();
+            let first = Index(ask.last).next();
             let entries = log.bytes(first, log.run_end(first, last, ask.room as usize));
             assert!(!entries.is_empty(), "an answer has an entry, however little room there is");
             let feed = FeedEntries { leads, entries };
             envelopes.put_local(child, FeedEntries::KIND, |b| feed.encode(b));
         } else if let Seed::Made(seed) = &mut feeder.seed {
             assert!(!follows && ask.accepts == ACCEPTS_ALL, "the child needs and accepts a seed");
-            let ((Index(index), Term(term)), total) = (seed.point(), seed.total());
+            let (Index(index), Term(term)) = seed.point();
+            let total = seed.total();
             let offset = next_offset(seed, ask);
             seed.free_before(offset);
+
             let bytes = seed.piece_at(offset).expect("the offset lies in the seed");
             let piece = FeedPiece { index, term, offset, total, leads, bytes };
             envelopes.put_local(child, FeedPiece::KIND, |b| piece.encode(b));
         } else {
             return;
         }
+
         feeder.answered = Some((position, step.now));
     }
 
     /// Requests a seed once the node has the memory for a copy of the shard. After the cut it must
     /// not wait, because the shard may be paused.
     fn request_seed(&mut self, step: &mut Step<'_>, ask: &FeedAsk) {
-        let (room, bytes) = (&step.shared.rooms.own, self.footprint().state());
+        let room = &step.shared.rooms.own;
+        let bytes = self.footprint().state();
         // A snapshot in transit, or the copy of the previous shard, may still double.
         let growth = room.used.compacting + if ask.last == 0 { room.used.snapshots } else { 0 };
         let lacking = room.lacking_for_copy(bytes, growth);
+
         let waits =
             lacking > 0 && self.feeder.as_ref().is_some_and(|it| self.cut_of(it.range).is_none());
         if waits && self.awaited_memory() == 0 {
@@ -265,11 +300,15 @@ impl Replica {
         let Some(feeder) = &self.feeder else { return };
         let is_open = self.has_whole(feeder.range) && self.cut_of(feeder.range).is_none();
         let report = feeder.ask.filter(|_| is_open).map(|ask| self.report_of(feeder, &ask, step));
+
+        // Send a changed report at once, and repeat an unchanged one periodically.
         let Some(feeder) = &mut self.feeder else { return };
-        if core::mem::replace(&mut feeder.report, report) == report && step.now < feeder.report_at {
+        if feeder.report == report && step.now < feeder.report_at {
             return;
         }
+        feeder.report = report;
         feeder.report_at = step.now + REPORT_EVERY;
+
         match (report, self.raft.leader()) {
             (Some(report), Some(leader)) if leader != self.node => {
                 let header = Header { shard: self.group.0, ..Header::new(SplitReady::KIND, 0) };
@@ -288,9 +327,11 @@ impl Replica {
     fn report_of(&self, feeder: &Feeder, ask: &FeedAsk, step: &Step<'_>) -> SplitReady {
         assert!(self.cut_of(feeder.range).is_none(), "reports end with the cut");
         assert!(ask.child == feeder.child().0, "a report is about the child that is fed");
+
         let lag = self.raft.log().bytes_between(Index(ask.durable), self.applied);
         let is_close = ask.durable > 0 && lag <= FEED_READY_BYTES_MAX as u64;
         let is_ready = feeder.follows_since.is_some() && is_close;
+
         // `pressure` tells the leader how much to throttle writes. It rises with the size of the
         // log that is retained for the child, and with each second for which the child fails to
         // catch up.
@@ -298,6 +339,7 @@ impl Replica {
             feeder.follows_since.filter(|_| ask.durable > 0).map(|at| step.now.since(at).as_secs());
         let unit = FEED_PRESSURE_BYTES.min(step.shared.rooms.own.host.memory.div_ceil(128));
         let pressure = (self.pinned_bytes(feeder) / unit).max(late.unwrap_or(0));
+
         SplitReady {
             replica: self.raft.incarnation().0,
             incarnation: ask.incarnation,
@@ -333,23 +375,24 @@ impl Replica {
     /// snapshot's index and term. If the split has already frozen the shard, these are the index
     /// and term of the `SPLIT` entry, because the state has not changed since that entry.
     pub(in crate::shard) fn begin_seed(&mut self, applied: Point) -> Option<Point> {
-        assert!(applied.0 == self.applied, "a seed is made of the applied state");
+        let (applied_index, _) = applied;
+        assert!(applied_index == self.applied, "a seed is made of the applied state");
         let range = self.feeder.as_ref().filter(|_| self.is_seed_due())?.range;
         let cut = self.cut_of(range).map(|cut| (Index(cut.index), Term(cut.epoch)));
         assert!(cut.is_none() || self.state.machine().phase() == Phase::Frozen, "nothing is taken");
+
         let point = cut.unwrap_or(applied);
-        assert!(point.0 <= self.applied, "a seed stands for an applied entry");
-        self.set_seed(Seed::Making(point.0));
-        self.raft.pin_log(Some(point.0));
+        let (index, _) = point;
+        assert!(index <= self.applied, "a seed stands for an applied entry");
+        self.set_seed(Seed::Making(index));
+        self.raft.pin_log(Some(index));
         Some(point)
     }
 
     /// Stores a finished snapshot for the child, unless the feed has ended or restarted meanwhile.
     pub(in crate::shard) fn seed_made(&mut self, seed: OutgoingSnapshot) {
         match self.feeder.as_ref().map(|it| &it.seed) {
-            Some(Seed::Making(index)) if *index == seed.point().0 => {
-                self.set_seed(Seed::Made(seed))
-            }
+            Some(Seed::Making(index)) if *index == seed.index() => self.set_seed(Seed::Made(seed)),
             _ => self.snapshots.discard(seed),
         }
     }
@@ -367,11 +410,14 @@ impl Replica {
         let Some(feeder) = self.feeder.as_ref().filter(|it| self.has_whole(it.range)) else {
             return;
         };
+
         let bodies = self.state.machine().bodies();
         let is_complete = || {
             let copy = BodyPage::from_file_of((self.group, give.page), give.file).ok()?;
             Some(bodies.usage(give.page)?.places().all(|place| copy.body(place).is_some()))
         };
+
+        // An empty file means that the page is no longer in use.
         let give = match is_complete() {
             _ if bodies.is_spent(give.page) => PageGive { file: &[], ..give },
             Some(true) => give,

@@ -79,8 +79,11 @@ impl Fetches {
             self.doublings = DOUBLINGS_MAX.min(self.doublings + 1);
         }
         self.end(page);
+
         let due = self.answer_due(now);
-        self.asked.values_mut().for_each(|until| *until = due);
+        for until in self.asked.values_mut() {
+            *until = due;
+        }
         self.moved_at = Some(now);
     }
 
@@ -118,31 +121,35 @@ impl Replica {
     /// Requests missing pages from another replica, but no faster than the local disk can store
     /// them. Asks the leader first, and moves on to the next member after each timeout.
     pub(super) fn fetch_pages(&mut self, step: &mut Step<'_>) {
-        let (pages, now) = (&mut self.pages, step.now);
+        let pages = &mut self.pages;
+        let now = step.now;
         if pages.fetches.lacking.is_empty() {
             return;
         }
-        let silent: Vec<u64> = pages
-            .fetches
-            .asked
-            .iter()
-            .filter(|(_, until)| **until <= now)
-            .map(|(page, _)| *page)
-            .collect();
-        pages.fetches.timeouts += usize::from(!silent.is_empty());
+
+        // Give up the requests that have timed out. If the page has a file, read that again,
+        // because a later read may succeed.
+        let timed_out = pages.fetches.asked.iter().filter(|(_, until)| **until <= now);
+        let silent: Vec<u64> = timed_out.map(|(page, _)| *page).collect();
+        if !silent.is_empty() {
+            pages.fetches.timeouts += 1;
+        }
         for page in silent {
             pages.fetches.asked.remove(&page);
             pages.read(step, self.group, page, FileWork::Load);
         }
+
         let members = self.raft.configuration().members().iter().map(|member| member.node);
         let mut others: Vec<NodeId> = self.raft.leader().into_iter().chain(members).collect();
         others.retain(|node| *node != self.node);
+
         // A shard that a split is creating requests the page from its parent shard's replica on
         // this node.
         let parent = self.forming.as_ref().map(|it| it.parent);
         if parent.is_some() && self.raft.leader().is_none() {
             others.insert(0, self.node);
         }
+
         let has_room = self.snapshots.arriving().is_none()
             || step.shared.rooms.fits_on_disk(pages.unsaved_bytes + 1);
         while has_room
@@ -153,6 +160,7 @@ impl Replica {
             let Some(to) = others.get(pages.fetches.timeouts % others.len().max(1)) else {
                 continue;
             };
+
             let ask = |b: &mut Vec<u8>| PageAsk { page }.encode(b);
             if let Some(parent) = parent.filter(|_| *to == self.node) {
                 step.shared.envelopes.put_local(parent, PageAsk::KIND, ask);
@@ -169,6 +177,7 @@ impl Replica {
         if self.has_diverged() && from != self.node {
             return;
         }
+
         if self.state.bodies().is_some_and(|bodies| bodies.is_spent(page)) {
             self.give(step, from, PageGive { page, file: &[] });
         } else if let Some(bodies) = self.pages.get(page) {
@@ -211,10 +220,12 @@ impl Replica {
     }
 
     fn take_page(&mut self, step: &mut Step<'_>, group: GroupId, give: PageGive<'_>) {
-        let (PageGive { page, file }, pages) = (give, &mut self.pages);
+        let PageGive { page, file } = give;
+        let pages = &mut self.pages;
         if !pages.lacks(page) {
             return pages.fetches.on_arrival(page, step.now);
         }
+
         // Several pages are requested at once, so the disk may have filled since. The request then
         // times out.
         let bytes = pages.unsaved_bytes + file.len() as u64 + step.shared.wal.bytes_due();
@@ -224,6 +235,7 @@ impl Replica {
         {
             return;
         }
+
         if file.is_empty() {
             pages.fetches.on_arrival(page, step.now);
         } else {
@@ -234,6 +246,7 @@ impl Replica {
             // Write the page even if it already has a file, because that file is damaged.
             pages.note_unsaved(page);
         }
+
         // Abort any backup. The sender's state may be newer than the backup's snapshot, so this
         // copy of the page may lack bodies that the backup needs.
         self.end_backup(step);

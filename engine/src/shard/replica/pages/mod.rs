@@ -78,8 +78,8 @@ pub(in crate::shard) struct PageStore {
     pub(in crate::shard) is_used: bool,
     /// True if the last loop iteration left work to do.
     has_more: bool,
-    /// The pages in memory, each with the time of its last use.
-    resident: BTreeMap<u64, (BodyPage, Time)>,
+    /// The pages in memory.
+    resident: BTreeMap<u64, Resident>,
     resident_bytes: u64,
     /// The pages in memory that have not been written to a file yet.
     unsaved: BTreeSet<u64>,
@@ -112,6 +112,13 @@ pub(in crate::shard) struct PageStore {
     may_be_deleted: bool,
 }
 
+/// A page in memory.
+struct Resident {
+    bodies: BodyPage,
+    /// The time of the page's last use, or [`Time::ZERO`] if it has not been used.
+    needed_at: Time,
+}
+
 /// The operation in progress on a page's file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::shard) enum FileWork {
@@ -132,9 +139,9 @@ impl PageStore {
     /// or rewriting.
     #[inline]
     fn take_updates(&mut self, updates: &mut Vec<PageEvent>) {
-        while let Some(it) = updates.pop() {
+        while let Some(event) = updates.pop() {
             self.is_used = true;
-            match it {
+            match event {
                 PageEvent::Sealed(page, bodies) => {
                     self.recycle(bodies.memory());
                     self.hold(page, bodies, Time::ZERO);
@@ -155,7 +162,8 @@ impl PageStore {
         if self.resident_bytes < self.unsaved_peak + PAGES_SPARE * bytes {
             return;
         }
-        let unused = self.resident.iter().filter(|(_, (_, needed_at))| *needed_at == Time::ZERO);
+
+        let unused = self.resident.iter().filter(|(_, it)| it.needed_at == Time::ZERO);
         if let Some(page) = unused.map(|(page, _)| *page).rfind(|it| !self.unsaved.contains(it)) {
             self.evict(page);
         }
@@ -163,17 +171,17 @@ impl PageStore {
 
     /// A page, if it is in memory.
     pub(in crate::shard) fn get(&self, page: u64) -> Option<&BodyPage> {
-        self.resident.get(&page).map(|(bodies, _)| bodies)
+        self.resident.get(&page).map(|it| &it.bodies)
     }
 
     /// Returns the size of a page's file. Returns `None` if the file is missing, not fully written
     /// yet, or known to be damaged.
     pub(in crate::shard) fn file_bytes(&self, page: u64) -> Option<u32> {
-        self.files
-            .get(&page)
-            .copied()
-            .filter(|_| !self.unsaved.contains(&page) && !self.lacks(page))
-            .filter(|_| !matches!(self.busy.get(&page), Some(FileWork::Save(_))))
+        let bytes = *self.files.get(&page)?;
+        let is_unusable = self.unsaved.contains(&page)
+            || self.lacks(page)
+            || matches!(self.busy.get(&page), Some(FileWork::Save(_)));
+        (!is_unusable).then_some(bytes)
     }
 
     /// True if this replica has a copy of the page, either in memory or in a file.
@@ -186,19 +194,22 @@ impl PageStore {
         // be damaged.
         let is_unsaved =
             self.lacks(page) || self.unsaved.contains(&page) || !self.files.contains_key(&page);
+
         self.evict(page);
         self.fetches.end(page);
         self.bad_reads.remove(&page);
+
         self.resident_bytes += bodies.memory();
-        self.resident.insert(page, (bodies, needed_at));
+        self.resident.insert(page, Resident { bodies, needed_at });
         if is_unsaved {
             self.note_unsaved(page);
         }
     }
 
     fn note_unsaved(&mut self, page: u64) {
-        if self.unsaved.insert(page) {
-            self.unsaved_bytes += self.resident[&page].0.memory();
+        let is_newly_unsaved = self.unsaved.insert(page);
+        if is_newly_unsaved {
+            self.unsaved_bytes += self.resident[&page].bodies.memory();
             self.unsaved_peak = self.unsaved_peak.max(self.unsaved_bytes);
         }
         assert!(self.unsaved_bytes <= self.resident_bytes, "what has no file is in memory");
@@ -206,12 +217,15 @@ impl PageStore {
 
     fn evict(&mut self, page: u64) {
         self.note_saved(page);
-        self.resident_bytes -= self.resident.remove(&page).map_or(0, |(it, _)| it.memory());
+        if let Some(evicted) = self.resident.remove(&page) {
+            self.resident_bytes -= evicted.bodies.memory();
+        }
     }
 
     fn note_saved(&mut self, page: u64) {
-        if self.unsaved.remove(&page) {
-            self.unsaved_bytes -= self.resident[&page].0.memory();
+        let was_unsaved = self.unsaved.remove(&page);
+        if was_unsaved {
+            self.unsaved_bytes -= self.resident[&page].bodies.memory();
         }
     }
 
@@ -223,7 +237,8 @@ impl PageStore {
 
     /// Requests that page maintenance run as soon as possible.
     pub(in crate::shard) fn wake(&mut self) {
-        (self.is_used, self.has_more) = (true, true);
+        self.is_used = true;
+        self.has_more = true;
     }
 
     /// True if every in-memory page numbered below `save_below` has been written to a file.
@@ -251,17 +266,17 @@ impl PageStore {
     /// Returns the time at which the store next has work to do, if no input arrives first.
     #[inline]
     pub(in crate::shard) fn wake_at(&self) -> Time {
-        match (self.is_used, self.has_more) {
-            (false, _) => Time::MAX,
-            (true, true) => Time::ZERO,
-            (true, false) => {
-                let sparse = self.sparse.front().filter(|_| self.busy.is_empty());
-                sparse
-                    .map_or(Time::MAX, |(at, _)| *at)
-                    .min(self.fetches.wake_at())
-                    .min(self.scrub.map_or(Time::MAX, |(at, _)| at))
-            }
+        if !self.is_used {
+            return Time::MAX;
         }
+        if self.has_more {
+            return Time::ZERO;
+        }
+
+        let sparse = self.sparse.front().filter(|_| self.busy.is_empty());
+        let rewrite_at = sparse.map_or(Time::MAX, |(at, _)| *at);
+        let scrub_at = self.scrub.map_or(Time::MAX, |(at, _)| at);
+        rewrite_at.min(self.fetches.wake_at()).min(scrub_at)
     }
 
     /// Adapts the store to a different state machine state, such as one restored from a snapshot.
@@ -298,6 +313,7 @@ impl PageStore {
     fn scrub(&mut self, step: &mut Step<'_>, group: GroupId) {
         let pause = if self.may_be_deleted { SCRUB_LOST_EVERY } else { SCRUB_EVERY };
         let soon = step.now + pause;
+
         self.scrub = match self.scrub {
             _ if self.files.is_empty() => None,
             None => Some((soon, u64::MAX)),
@@ -319,6 +335,24 @@ impl PageStore {
         assert!(before.is_none(), "one thing at a time is done with a file");
         step.shared.rooms.written_bytes += file.len() as u64;
         step.effects.pages.push(PageJob::Save { group, page, file });
+    }
+
+    /// Forgets a page that is no longer in use, and deletes its file. An unreadable file is set
+    /// aside instead.
+    fn delete(&mut self, step: &mut Step<'_>, group: GroupId, page: u64) {
+        let job = match self.is_unreadable(page) {
+            true => PageJob::SetAside { group, page },
+            false => PageJob::Remove { group, page },
+        };
+
+        self.evict(page);
+        self.fetches.end(page);
+        self.bad_reads.remove(&page);
+
+        let had_file = self.files.remove(&page).is_some();
+        if had_file {
+            step.effects.pages.push(job);
+        }
     }
 
     fn saving(&self) -> usize {
@@ -350,10 +384,10 @@ impl PageStore {
                 .resident
                 .iter()
                 .filter(|(page, _)| !self.unsaved.contains(page) && !pinned.contains(page));
-            let Some((_, Reverse(page))) = free.map(|(page, (_, at))| (*at, Reverse(*page))).min()
-            else {
-                return;
-            };
+            // Among equally old pages, evict the newest, which consumers will need last.
+            let oldest = free.map(|(page, it)| (it.needed_at, Reverse(*page))).min();
+            let Some((_, Reverse(page))) = oldest else { return };
+
             assert!(self.files.contains_key(&page), "it can be read again");
             self.evict(page);
         }
@@ -398,16 +432,21 @@ impl Replica {
         assert!(pinned.is_sorted(), "each page is pinned once, in order");
         let budget = step.shared.queue_share.pages_bytes;
         self.review_pages(step);
+
         for _ in 0..SAVES_TURN_MAX {
             let Some(page) = self.pages.next_to_save(budget) else { break };
-            let file = self.file_of(page, &self.pages.resident[&page].0);
+            let file = self.file_of(page, &self.pages.resident[&page].bodies);
             self.pages.write(step, self.group, page, file);
         }
+
         self.pages.fit(budget, pinned);
         self.pages.scrub(step, self.group);
         self.fetch_pages(step);
+
+        // A snapshot or a backup may be waiting for pages.
         self.record_if_saved(step);
         self.advance_backup_pages(step);
+
         let reviews = self.pages.shrunk.range(self.kept_below()..).next().is_some();
         let pages = &mut self.pages;
         pages.has_more = reviews || pages.next_to_save(budget).is_some();
@@ -432,31 +471,31 @@ impl Replica {
     /// Deletes unused pages, and rewrites page files that are mostly unused. Each call handles a
     /// limited number.
     fn review_pages(&mut self, step: &mut Step<'_>) {
-        let (kept, bodies, group) = (self.kept_below(), self.state.machine().bodies(), self.group);
+        let kept = self.kept_below();
+        let bodies = self.state.machine().bodies();
+        let group = self.group;
+
         // The leader's snapshot is committed, so delete the pages that it does not use, to make
         // room for its own.
         let arriving = self.snapshots.arriving().and_then(State::bodies);
         let pages = &mut self.pages;
+
         for _ in 0..REVIEWS_TURN_MAX {
             let Some(&page) = pages.shrunk.range(kept..).next() else { break };
             pages.shrunk.remove(&page);
             if pages.busy.contains_key(&page) {
                 // Skip the page for now. It is queued again when its file operation completes.
             } else if bodies.is_spent(page) || arriving.is_some_and(|it| it.is_spent(page)) {
-                let job = match pages.is_unreadable(page) {
-                    true => PageJob::SetAside { group, page },
-                    false => PageJob::Remove { group, page },
-                };
-                pages.evict(page);
-                pages.fetches.end(page);
-                pages.bad_reads.remove(&page);
-                step.effects.pages.extend(pages.files.remove(&page).map(|_| job));
+                pages.delete(step, group, page);
             } else if pages.is_sparse(page, bodies) {
                 pages.sparse.push_back((step.now + REWRITE_AFTER, page));
             }
         }
+
+        // Start the rewrites that are due. A page that a backup needs is reviewed again later.
         while pages.busy.len() < PAGES_AT_ONCE_MAX / 2
-            && let Some(&(_, page)) = pages.sparse.front().filter(|it| it.0 <= step.now)
+            && let Some(&(due_at, page)) = pages.sparse.front()
+            && due_at <= step.now
         {
             pages.sparse.pop_front();
             if page < kept {
@@ -472,7 +511,7 @@ impl Replica {
         let pages = &mut self.pages;
         pages.is_used = true;
         match pages.resident.get_mut(&page) {
-            Some((_, needed_at)) => *needed_at = step.now,
+            Some(resident) => resident.needed_at = step.now,
             None => pages.read(step, self.group, page, FileWork::Load),
         }
     }
@@ -482,14 +521,17 @@ impl Replica {
     /// A reply that waits must not repeat this. The pages that it reads ahead may be evicted at
     /// once, and reading them again would take the place of the reads that the reply needs.
     pub(in crate::shard) fn need_page_and_next(&mut self, step: &mut Step<'_>, page: u64) {
-        if self.pages.resident.get(&page).is_some_and(|(_, at)| *at == step.now) {
+        if self.pages.resident.get(&page).is_some_and(|it| it.needed_at == step.now) {
             return;
         }
         self.need_page(step, page);
-        let (machine, pages) = (self.state.machine(), &mut self.pages);
-        let fit =
-            step.shared.queue_share.pages_bytes / u64::from(machine.queue_room().1.page_bytes);
-        let count = if fit >= ANSWER_PAGES_MAX as u64 { PAGES_AHEAD } else { 0 };
+
+        let machine = self.state.machine();
+        let (_, limits) = machine.queue_room();
+        let budget_pages = step.shared.queue_share.pages_bytes / u64::from(limits.page_bytes);
+        let count = if budget_pages >= ANSWER_PAGES_MAX as u64 { PAGES_AHEAD } else { 0 };
+
+        let pages = &mut self.pages;
         for page in machine.bodies().pages_from(page + 1).take(count) {
             if !pages.resident.contains_key(&page) {
                 pages.read(step, self.group, page, FileWork::Load);
@@ -503,6 +545,7 @@ impl Replica {
             panic!("page {page} was being written")
         };
         assert!(bytes > 0, "a file has a head");
+
         self.pages.files.insert(page, bytes);
         self.pages.bad_reads.remove(&page);
         self.pages.note_saved(page);
@@ -512,23 +555,27 @@ impl Replica {
     /// Handles the completed read of a page's file. `file` is `None` if the read failed for a
     /// reason that does not imply damage.
     pub fn on_page_loaded(&mut self, step: &mut Step<'_>, page: u64, file: Option<&[u8]>) {
-        let (group, work) = (self.group, self.pages.busy.remove(&page));
+        let group = self.group;
+        let work = self.pages.busy.remove(&page);
         assert!(!matches!(work, None | Some(FileWork::Save(_))), "the page was being read");
         self.pages.shrunk.insert(page);
-        let (file, bodies) = match file.map(|it| (it, BodyPage::from_file_of((group, page), it))) {
-            Some((file, Ok(bodies))) => (file, bodies),
-            None | Some((_, Err(Corrupt::Version { .. }))) => {
-                return self.on_page_damaged(step, page);
-            }
-            Some((_, Err(_))) => {
+
+        // Neither a failed read nor an unknown version counts towards the page being unreadable.
+        let Some(file) = file else { return self.on_page_damaged(step, page) };
+        let bodies = match BodyPage::from_file_of((group, page), file) {
+            Ok(bodies) => bodies,
+            Err(Corrupt::Version { .. }) => return self.on_page_damaged(step, page),
+            Err(_) => {
                 self.pages.note_bad_read(page);
                 return self.on_page_damaged(step, page);
             }
         };
+
         self.pages.bad_reads.remove(&page);
         self.lend_file(step, page, file);
         self.back_up_file(page, file);
         self.pages.fetches.end(page);
+
         if work == Some(FileWork::Load) {
             self.pages.hold(page, bodies, step.now);
         } else if work == Some(FileWork::Rewrite) && page >= self.kept_below() {
@@ -543,11 +590,13 @@ impl Replica {
     fn on_page_damaged(&mut self, step: &mut Step<'_>, page: u64) {
         self.pages.borrowers.retain(|(lent, _)| *lent != page);
         self.end_backup(step);
+
         let is_resident = self.pages.resident.contains_key(&page);
         if is_resident {
             self.pages.note_unsaved(page);
             self.pages.save_below(page + 1);
         }
+
         let is_newly_lacking = !is_resident && self.pages.fetches.begin(page);
         if is_resident || is_newly_lacking {
             step.effects.notes.push(Note::PageDamaged { group: self.group, page });

@@ -40,14 +40,19 @@ impl ReplayedPages {
         budget: u64,
         mut files: Option<&mut (dyn PageFiles + '_)>,
     ) {
-        let (level, store) = (state.level(), &mut self.0);
+        let level = state.level();
+        let store = &mut self.0;
         let State::Data(machine) = state else { return };
+
         for event in core::mem::take(machine.page_updates()) {
             match event {
                 PageEvent::Sealed(page, bodies) => {
                     let is_over = store.resident_bytes + bodies.memory() > budget;
-                    let files = files.as_mut().filter(|_| is_over);
-                    match files.and_then(|files| spill(*files, (group, page), level, &bodies)) {
+                    let file_bytes = match &mut files {
+                        Some(files) if is_over => spill(*files, (group, page), level, &bodies),
+                        _ => None,
+                    };
+                    match file_bytes {
                         Some(bytes) => _ = store.files.insert(page, bytes),
                         None => store.hold(page, bodies, Time::ZERO),
                     }
@@ -55,9 +60,12 @@ impl ReplayedPages {
                 PageEvent::Shrunk(page) if machine.bodies().is_spent(page) => {
                     store.evict(page);
                     if store.files.contains_key(&page)
-                        && files.as_mut().is_some_and(|it| it.remove(group, page))
+                        && let Some(files) = &mut files
                     {
-                        store.files.remove(&page);
+                        let is_removed = files.remove(group, page);
+                        if is_removed {
+                            store.files.remove(&page);
+                        }
                     }
                 }
                 PageEvent::Shrunk(_) => {}
@@ -79,6 +87,7 @@ fn spill(
     {
         return Some(file.len() as u32);
     }
+
     let file = bodies.to_file(name, level, None);
     let bytes = file.len() as u32;
     files.save(group, page, file).then_some(bytes)
