@@ -21,8 +21,9 @@ pub mod run;
 use crate::ids::{GroupId, Index, Term};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
+use wire::Kind;
 use wire::bytes::{put_u16_at, put_u32_at, put_u64_at, u16_at, u32_at, u64_at};
-use wire::{Kind, Request};
+use wire::command::Command;
 
 /// Size of an entry's header, in bytes.
 pub const ENTRY_HEADER_BYTES: usize = 48;
@@ -178,10 +179,17 @@ pub struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// The valid client requests in this entry.
-    pub fn requests(&self) -> impl Iterator<Item = Request<'a>> + use<'a> {
+    /// The valid commands of clients in this entry.
+    pub fn commands(&self) -> impl Iterator<Item = Command<'a>> + use<'a> {
         let run = if self.header.kind == kind::RUN { self.payload } else { &[] };
-        run::calls(run).chain(Request::view(self.header.kind, self.payload))
+        run::commands(run).chain(Command::view(self.header.kind, self.payload))
+    }
+
+    /// Like [`Entry::commands`], but yields the requests that the clients sent.
+    #[cfg(any(test, feature = "simulator"))]
+    pub fn requests(&self) -> impl Iterator<Item = wire::Request<'a>> + use<'a> {
+        let run = if self.header.kind == kind::RUN { self.payload } else { &[] };
+        run::calls(run).chain(wire::Request::view(self.header.kind, self.payload))
     }
 }
 

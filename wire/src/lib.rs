@@ -17,6 +17,8 @@
 //! in their byte strings. [`catalog`] describes every message, for generators of documentation and
 //! of clients in other languages.
 //!
+//! The server decodes every request into one internal form (`command/`).
+//!
 //! # Invariants
 //!
 //! - This crate uses no sockets, clocks or session state.
@@ -40,6 +42,8 @@ pub mod catalog;
 mod choices;
 pub mod cluster;
 pub mod code;
+#[doc(hidden)]
+pub mod command;
 mod compat;
 pub mod crc;
 pub mod detail;

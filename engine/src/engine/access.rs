@@ -18,8 +18,9 @@ use crate::share::Fill;
 use crate::status::AccessStatus;
 use crate::time::Time;
 use alloc::vec::Vec;
+use wire::Code;
 use wire::auth::Credential;
-use wire::{Code, Request};
+use wire::command::Command;
 
 /// The retry delay suggested to a client that has reached its connection quota, in milliseconds.
 const CONNECTION_RETRY_MS: u32 = 500;
@@ -115,12 +116,12 @@ impl Engine {
         now: Time,
         caller: &mut Caller,
         tenant: TenantId,
-        request: &Request<'_>,
+        command: &Command<'_>,
         facts: &wire::request::Facts,
         effects: &mut Effects,
     ) -> Option<Sender> {
         let access = &mut self.shared.conns.access;
-        match access.admit(now, tenant, request, facts, caller.bytes) {
+        match access.admit(now, tenant, command, facts, caller.bytes) {
             Ok(false) => {}
             Ok(true) => *caller = caller.with(CallerFlags::METERED),
             Err(exceeded) => {
@@ -132,8 +133,9 @@ impl Engine {
                 return None;
             }
         }
+
         let tenant = access.tenant(tenant);
-        let Err(denial) = tenant.check(request) else { return Some(tenant.sender()) };
+        let Err(denial) = tenant.check(command) else { return Some(tenant.sender()) };
         self.shared.responder(effects).deny(*caller, &denial);
         None
     }

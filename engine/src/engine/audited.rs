@@ -4,13 +4,10 @@
 use crate::ids::GroupId;
 use alloc::format;
 use alloc::string::{String, ToString};
-use wire::message::{
-    AdminRequest, CacheConfigure, CacheRequest, CacheSetPolicy, LockRequest, LockTake, QueueChange,
-    QueueConfigure, QueueQuota, QueueRequest, QueueSchedule,
-};
+use wire::command::{CacheOp, Configure, LockOp, Op, QueueOp};
+use wire::message::{AdminRequest, LockTake, QueueChange};
 use wire::queues::{Action, Policy, PolicyAction, Quota, Row, SubQueue};
 use wire::text::Readable;
-use wire::{Kind, Request, namespaces};
 
 /// Returns the Raft group that executes an audited request, and a description of the request's
 /// target for the audit log.
@@ -19,6 +16,7 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
         Some(shard) => format!("shard {shard}"),
         None => "the meta shard".into(),
     };
+
     Some(match request {
         AdminRequest::NodeAdd(it) => {
             (GroupId::META, format!("node {} at {}", it.node, it.address.readable()))
@@ -46,51 +44,35 @@ pub(super) fn target_of(request: AdminRequest<'_>) -> Option<(GroupId, String)> 
     })
 }
 
-/// True if a shard write of this kind may need auditing. [`target_of_write`] decides for each
-/// request.
-#[inline]
-pub(super) fn may_be_audited(kind: Kind) -> bool {
-    matches!(
-        kind,
-        LockTake::KIND
-            | QueueChange::KIND
-            | QueueConfigure::KIND
-            | QueueSchedule::KIND
-            | QueueQuota::KIND
-            | CacheConfigure::KIND
-            | CacheSetPolicy::KIND
-    )
-}
-
 /// Describes the target of a shard write for the audit log. Returns `None` if the write is not
 /// audited.
 #[cold]
-pub(super) fn target_of_write(request: &Request<'_>) -> Option<String> {
-    let (name, change) = match request {
-        Request::Lock(LockRequest::LockTake(it)) => return Some(revocation_of(it)),
-        Request::Queue(QueueRequest::QueueChange(it)) => (it.name, change_of(it)),
-        Request::Queue(QueueRequest::QueueConfigure(it)) => match it.how {
+pub(super) fn target_of_write(op: &Op<'_>) -> Option<String> {
+    let (name, change) = match op {
+        Op::Lock(LockOp::Revoke(it)) => return Some(revocation_of(it)),
+        Op::Queue(QueueOp::Change(it)) => (it.name, change_of(it)),
+        Op::Queue(QueueOp::Configure(it)) => match it.how {
             PolicyAction::Set => (it.name, format!("set {:?}", Policy::only(it.policy).ok()?)),
             PolicyAction::Delete => (it.name, "delete".into()),
             PolicyAction::Open | PolicyAction::Adopt => return None,
         },
-        Request::Queue(QueueRequest::QueueSchedule(it)) => match it.when {
+        Op::Queue(QueueOp::Schedule(it)) => match it.when {
             [] => (it.name, format!("remove \"{}\"", it.label.readable())),
             when => (it.name, format!("set \"{}\" to {}", it.label.readable(), when.readable())),
         },
-        Request::Queue(QueueRequest::QueueQuota(it)) => match it.quota {
+        Op::Queue(QueueOp::Quota(it)) => match it.quota {
             [] => (it.namespace, "remove".into()),
             row => (it.namespace, limits_of(&Quota::only(row).ok()?)),
         },
-        Request::Cache(CacheRequest::CacheConfigure(it)) => {
-            (it.namespace, format!("set {:?}", namespaces::Policy::of(it)))
+        Op::Cache(CacheOp::Configure(Configure { namespace, policy, on_full, .. })) => {
+            match on_full {
+                None => (*namespace, format!("set {policy:?}")),
+                Some(on_full) => (*namespace, format!("set {policy:?}, when full: {on_full:?}")),
+            }
         }
-        Request::Cache(CacheRequest::CacheSetPolicy(it)) => (
-            it.namespace,
-            format!("set {:?}, when full: {:?}", namespaces::Policy::set_by(it), it.on_full),
-        ),
         _ => return None,
     };
+
     Some(format!("\"{}\": {change}", name.readable()))
 }
 
@@ -106,6 +88,7 @@ fn change_of(change: &QueueChange<'_>) -> String {
         SubQueue::Dead => "dead letters",
         SubQueue::Kept => "retained messages",
     };
+
     let most = change.to.saturating_sub(change.from).saturating_add(1).min(change.most.into());
     format!("{verb} up to {most} {messages} from id {}", change.from)
 }
@@ -118,7 +101,8 @@ fn limits_of(quota: &Quota) -> String {
 }
 
 fn revocation_of(take: &LockTake<'_>) -> String {
-    let (name, reason) = (take.name.readable(), take.reason.readable());
+    let name = take.name.readable();
+    let reason = take.reason.readable();
     match take.fence {
         0 => format!("\"{name}\", the oldest grant: {reason}"),
         fence => format!("\"{name}\", fencing token {fence}: {reason}"),

@@ -3,13 +3,12 @@
 mod connected;
 
 use super::Engine;
-use super::audited::{may_be_audited, target_of, target_of_write};
+use super::audited::{target_of, target_of_write};
 use crate::effects::{Effects, ReportWanted};
 use crate::ids::{ConnId, GroupId, NodeId, SessionId};
 use crate::level::Level;
 use crate::limits::SNAPSHOT_PIECE_BYTES_MAX;
 use crate::limits::{BACKUPS_MAX, CREDIT_BYTES, CREDIT_FRAMES, STATUS_WAITERS_MAX};
-use crate::machine::ReadAsk;
 use crate::shard::clients::access::{Sender, TenantId};
 use crate::shard::clients::caller::CallerFlags;
 use crate::shard::clients::responder::{Hint, Responder};
@@ -21,12 +20,13 @@ use crate::time::{Time, millis};
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
 use wire::bytes::Put;
+use wire::command::Encoded;
+use wire::command::{Command, Op, SessionOp};
 use wire::limits::FRAME_BYTES_MAX;
 use wire::message::{
-    AdminRequest, BackupBegin, BackupRead, ConnectionRequest, Heartbeat, LeaderMove, SessionClose,
-    SessionOpen, SessionOpenFor, SessionRequest, StatusReply, TopologyReply, Welcome,
+    AdminRequest, BackupBegin, BackupRead, ConnectionRequest, Heartbeat, LeaderMove,
+    SessionOpenFor, StatusReply, TopologyReply, Welcome,
 };
-use wire::request::Route;
 use wire::topology::engine_of_group;
 use wire::{Code, HEADER_BYTES, Header, Kind};
 
@@ -39,8 +39,6 @@ pub(super) struct Frame<'a> {
     pub caller: Caller,
     pub sender: Sender,
     pub kind: Kind,
-    /// True for a read-only request.
-    pub reads: bool,
     /// The feature level that the request needs.
     pub level: Level,
     /// The time at which the client gives up; [`Time::MAX`] = never.
@@ -110,51 +108,48 @@ impl Engine {
     ) {
         let bytes = HEADER_BYTES + body.len();
         let bytes = u32::try_from(bytes).expect("a client's frame is far below 4 GiB");
-        let facts = wire::Request::facts_of(header.kind);
-        let apart = facts.is_some_and(|facts| facts.apart);
         let Header { request, kind, .. } = *header;
+        let facts = wire::Request::facts_of(kind);
+        let apart = facts.is_some_and(|facts| facts.apart);
         let flags = if apart { CallerFlags::LONG_WAIT } else { CallerFlags::NONE };
         let mut caller =
             Caller { conn, request, bytes, flags, kind, since, timing_state: TimingState::Arrived };
         caller.timing_state = self.shared.conns.timings.on_frame(now, caller, &header.trace);
-        let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
+
         // Refuse a request that exceeds the connection's flow-control credit. Heartbeats are
         // exempt, so that a client that sends too much still keeps its session and locks.
-        if !admitted && (header.kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
+        let (admitted, tenant) = self.shared.conns.admit_for(caller, facts);
+        if !admitted && (kind != Heartbeat::KIND || !self.shared.conns.is_open(conn)) {
             return self.shared.responder(effects).error(caller, Code::Busy, Hint::retry(1));
         }
+
         let mut responder = self.shared.responder(effects);
         let known = facts.and_then(|facts| Some((facts, self.config.kinds.since_of(facts)?)));
         let Some((facts, from_level)) = known else {
             return responder.error(caller, Code::UnknownKind, Hint::NONE);
         };
-        let viewed = wire::Request::view(header.kind, body);
-        let request = match &viewed {
-            Ok(request) => request,
+        let viewed = Command::view(kind, body);
+        let command = match &viewed {
+            Ok(command) => command,
             Err(code) => return responder.error(caller, *code, Hint::NONE),
         };
+
         let mut sender = Sender::ANONYMOUS;
         if tenant != TenantId::ANONYMOUS {
-            let guarded = self.guard(now, &mut caller, tenant, request, facts, effects);
+            let guarded = self.guard(now, &mut caller, tenant, command, facts, effects);
             let Some(authenticated) = guarded else { return };
             sender = authenticated;
         }
-        let route = request.route();
-        let level = from_level.max(Level(route.level));
-        let reads = facts.reads;
+
+        let level = from_level.max(Level(command.level));
         let deadline = deadline(since, header.deadline_ms);
-        let frame = Frame { caller, sender, kind, reads, level, deadline, body };
-        match *request {
-            wire::Request::Connection(request) => {
-                self.on_connection(now, caller, sender.principal, request, effects);
+        let frame = Frame { caller, sender, kind, level, deadline, body };
+        match &command.op {
+            Op::Connection(request) => {
+                self.on_connection(now, caller, sender.principal, *request, effects);
             }
-            wire::Request::Admin(request) => self.on_admin(now, frame, request, effects),
-            wire::Request::Session(_)
-            | wire::Request::Lock(_)
-            | wire::Request::Queue(_)
-            | wire::Request::Cache(_) => {
-                self.on_request(now, &frame, header, request, &route, effects);
-            }
+            Op::Admin(request) => self.on_admin(now, frame, *request, effects),
+            _ => self.on_command(now, &frame, header, command, effects),
         }
     }
 
@@ -184,55 +179,59 @@ impl Engine {
         }
     }
 
-    /// Passes a request to its shard, or refuses it if it is misrouted or past its deadline.
-    fn on_request(
+    /// Passes a command to its shard, or refuses it if it is misrouted or past its deadline.
+    fn on_command(
         &mut self,
         now: Time,
         frame: &Frame<'_>,
         header: &Header,
-        request: &wire::Request<'_>,
-        route: &Route<'_>,
+        command: &Command<'_>,
         effects: &mut Effects,
     ) {
-        let &Frame { mut caller, sender, kind, reads, level, deadline, body } = frame;
-        let (layout, shard) = (self.shared.layout, header.shard);
-        if route.name.map_or(shard >= layout.count(), |name| layout.shard(name) != shard) {
-            return self.on_misrouted(caller, shard, route.name, effects);
+        let &Frame { mut caller, sender, kind, level, deadline, body } = frame;
+        let layout = self.shared.layout;
+        let is_misrouted = match command.name {
+            Some(name) => layout.shard(name) != header.shard,
+            None => header.shard >= layout.count(),
+        };
+        if is_misrouted {
+            return self.on_misrouted(caller, header.shard, command.name, effects);
         }
-        let group = GroupId::of_shard(shard);
+
+        let group = GroupId::of_shard(header.shard);
         let Some(at) = self.serving_position_of(group) else {
             return self.redirect(caller, group, effects);
         };
-        if route.name.is_none() && self.is_outdated(caller.conn, header, at, request) {
+        let is_outdated =
+            command.name.is_none() && self.is_outdated(caller.conn, header, at, command);
+        if is_outdated {
             return self.shared.responder(effects).shard_was_split(caller);
         }
         if deadline <= now {
-            return self.shared.responder(effects).error(
-                caller,
-                Code::DeadlineExceeded,
-                Hint::NONE,
-            );
+            let mut responder = self.shared.responder(effects);
+            return responder.error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
+
         let shard = self.shards.touch(at);
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        let call = match (&route.call, request) {
+        let call = match (&command.call, &command.op) {
             (Some(call), _) => CallId { session: SessionId(call.session), sequence: call.sequence },
-            (None, _) if reads => {
-                let (principal, ask) = (sender.principal, ReadAsk { kind, body });
-                let query = Query { caller, principal, level, ask, deadline };
-                return shard.on_read(step, &query, request);
+            (None, Op::Read(read)) => {
+                let ask = Encoded { kind, body };
+                let query = Query { caller, principal: sender.principal, level, ask, deadline };
+                return shard.on_read(step, &query, read);
             }
-            (None, wire::Request::Session(it)) => return on_session(shard, step, *frame, *it),
-            (None, _) => unreachable!("every other write has a call id"),
+            (None, _) => return on_session(shard, step, *frame, command),
         };
-        if may_be_audited(kind)
+
+        if command.op.footprint().is_audited
             && shard.raft().is_leader()
-            && let Some(target) = target_of_write(request)
+            && let Some(target) = target_of_write(&command.op)
         {
             caller = step.shared.responder(step.effects).audited(caller, target);
         }
         let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
-        shard.on_write(step, &proposal, request);
+        shard.on_write(step, &proposal, command);
     }
 
     /// Handles an administrative request for the node or the cluster.
@@ -246,12 +245,14 @@ impl Engine {
     ) {
         // Requests on anonymous connections skip `guard`, so check the rights here.
         let tenant = self.shared.conns.tenant_of(frame.caller.conn);
-        if let Err(denial) = tenant.check(&wire::Request::Admin(request)) {
+        if let Err(denial) = tenant.check(&wire::Request::Admin(request).into()) {
             return self.shared.responder(effects).deny(frame.caller, &denial);
         }
+
         if let Some((_, target)) = target_of(request).filter(|(group, _)| self.leads_here(*group)) {
             frame.caller = self.shared.responder(effects).audited(frame.caller, target);
         }
+
         let caller = frame.caller;
         match request {
             AdminRequest::Status(_) => self.on_status(caller, effects),
@@ -270,7 +271,7 @@ impl Engine {
             AdminRequest::LeaderMove(it) => self.on_leader_move(now, caller, it, effects),
             AdminRequest::BackupBegin(it) => self.on_backup_begin(now, caller, it, effects),
             AdminRequest::BackupRead(it) => self.on_backup_read(now, caller, it, effects),
-            AdminRequest::AuthRead(it) => self.on_auth_read(now, &frame, it, effects),
+            AdminRequest::AuthRead(_) => self.on_auth_read(now, &frame, effects),
             AdminRequest::AuthWrite(it) => self.on_auth_write(now, &frame, it, effects),
             AdminRequest::AuthWho(_) => self.on_auth_who(caller, effects),
         }
@@ -428,7 +429,7 @@ impl Engine {
         self.shards.touch(at).on_write(
             &mut Step { now, shared: &mut self.shared, effects },
             &Proposal { caller, sender: Sender::ANONYMOUS, kind, level, call, deadline, body },
-            &wire::Request::Admin(request),
+            &wire::Request::Admin(request).into(),
         );
     }
 
@@ -541,27 +542,30 @@ impl Engine {
 
 /// Opens or closes a session. These requests are idempotent, so they have no sequence number.
 #[inline(never)]
-fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request: SessionRequest) {
-    let Frame { caller, sender, kind, level, deadline, body, .. } = frame;
-    let (SessionRequest::SessionOpen(SessionOpen { session, .. })
-    | SessionRequest::SessionClose(SessionClose { session })) = request
+fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, command: &Command<'_>) {
+    let Frame { caller, sender, kind, level, deadline, body } = frame;
+    let Op::Session(
+        SessionOp::Open { session, principal: None, .. } | SessionOp::Close { session },
+    ) = command.op
     else {
-        // Refuse `SessionOpenFor` from a client. It names the session's owner, so only the leader
-        // may create it.
+        // Only the leader may name the principal of a session.
         return step.shared.responder(step.effects).error(caller, Code::BadMessage, Hint::NONE);
     };
     let call = CallId { session: SessionId(session), sequence: 0 };
     let proposal = Proposal { caller, sender, kind, level, call, deadline, body };
-    if let SessionRequest::SessionOpen(SessionOpen { ttl_ms, .. }) = request
+
+    if let Op::Session(SessionOp::Open { ttl_ms, .. }) = command.op
         && sender.is_authenticated()
         && shard.raft().is_leader()
     {
         if shard.state().level() >= Level::PRINCIPALS {
             let open = SessionOpenFor { session, ttl_ms, principal: sender.principal.0 };
-            let (kind, mut body) = (SessionOpenFor::KIND, Vec::new());
+            let mut body = Vec::new();
             open.encode(&mut body);
-            return shard.on_write(step, &Proposal { kind, body: &body, ..proposal }, &open.into());
+            let proposal = Proposal { kind: SessionOpenFor::KIND, body: &body, ..proposal };
+            return shard.on_write(step, &proposal, &open.into());
         }
+
         // This shard's feature level cannot record which principal owns a session, so a session
         // opened now would never have an owner. Allow that only for the initial admin, the only
         // principal while the whole cluster is at such a level. If another principal exists, the
@@ -570,7 +574,8 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, request:
             return step.shared.responder(step.effects).error(caller, Code::Busy, Hint::retry(20));
         }
     }
-    shard.on_write(step, &proposal, &wire::Request::Session(request));
+
+    shard.on_write(step, &proposal, command);
 }
 
 /// Converts a request's relative deadline to an absolute time. A `deadline_ms` of 0 means no

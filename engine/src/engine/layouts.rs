@@ -22,9 +22,11 @@ use crate::effects::Effects;
 use crate::ids::{ConnId, SessionId};
 use crate::shard::Caller;
 use crate::shard::clients::responder::Hint;
+use wire::command::Command;
+use wire::command::{Op, SessionOp};
 use wire::layout::EPOCH_STRIDE;
-use wire::message::{SessionRequest, ShardLayout};
-use wire::{Code, Header, Request};
+use wire::message::ShardLayout;
+use wire::{Code, Header};
 
 impl Engine {
     /// Returns the placement epoch, a version number of the topology that clients repeat in their
@@ -76,16 +78,14 @@ impl Engine {
         conn: ConnId,
         header: &Header,
         at: usize,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        match request {
-            Request::Session(SessionRequest::SessionOpen(open)) => {
+        match command.op {
+            Op::Session(SessionOp::Open { session, principal: None, .. }) => {
                 self.shared.conns.followers.on_used(conn);
-                !self.may_confirm(conn, at, SessionId(open.session))
+                !self.may_confirm(conn, at, SessionId(session))
             }
-            Request::Session(SessionRequest::SessionClose(_) | SessionRequest::CallCancel(_)) => {
-                false
-            }
+            Op::Session(SessionOp::Close { .. } | SessionOp::Cancel { .. }) => false,
             _ => self.misses_split(conn, header.epoch, header.shard),
         }
     }

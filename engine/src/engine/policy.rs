@@ -6,7 +6,6 @@ use super::clients::Frame;
 use crate::effects::Effects;
 use crate::ids::GroupId;
 use crate::level::Level;
-use crate::machine::ReadAsk;
 use crate::shard::clients::responder::Hint;
 use crate::shard::{Caller, Query, Step};
 use crate::time::Time;
@@ -14,30 +13,26 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use wire::Code;
 use wire::auth::{Policy, Principal, PrincipalId, Quota, Token, Verb};
-use wire::message::{AdminRequest, AuthIdentity, AuthRead, AuthWrite};
-use wire::{Code, Request};
+use wire::command::Encoded;
+use wire::command::Read;
+use wire::message::{AdminRequest, AuthIdentity, AuthWrite};
 
 impl Engine {
     /// Serves a read of the access policy through the meta shard's leader. This engine's own copy
     /// may be stale, and a client's compare-and-set based on a stale copy would fail.
-    pub(super) fn on_auth_read(
-        &mut self,
-        now: Time,
-        frame: &Frame<'_>,
-        read: AuthRead,
-        effects: &mut Effects,
-    ) {
+    pub(super) fn on_auth_read(&mut self, now: Time, frame: &Frame<'_>, effects: &mut Effects) {
         let &Frame { caller, kind, level, deadline, body, .. } = frame;
         let Some(at) = self.position_of(GroupId::META) else {
             self.redirect(caller, GroupId::META, effects);
             return;
         };
 
-        let ask = ReadAsk { kind, body };
+        let ask = Encoded { kind, body };
         let query = Query { caller, principal: PrincipalId::ANONYMOUS, level, ask, deadline };
         let step = &mut Step { now, shared: &mut self.shared, effects };
-        self.shards.touch(at).on_read(step, &query, &Request::Admin(AdminRequest::AuthRead(read)));
+        self.shards.touch(at).on_read(step, &query, &Read::Policy);
     }
 
     /// Validates a new policy at the meta shard's leader, and proposes it.

@@ -4,45 +4,49 @@
 //! applying each call as an entry of its own, with the run's index and time. So each call has its
 //! own sequence check, work budget and outcome.
 
+use wire::Call;
 use wire::bytes::Reader;
-use wire::message::{CacheConfigure, CacheSetPolicy, QueueChange, QueueConfigure, QueueQuota};
-use wire::{Call, Kind, Request};
+use wire::command::Command;
 
 /// The maximum number of calls in a run. Replicas read no more, so this is part of the format.
 pub const RUN_CALLS_MAX: usize = 32;
 /// The most bytes by which a packed call exceeds its body.
 pub const PACKED_EXTRA_BYTES_MAX: usize = 16;
 
-/// True if requests of this kind may share an entry, and may be applied together before any of them
-/// is answered.
-///
-/// Administrative calls may not. One could remove the message that an earlier reply must carry, and
-/// a leader searches its log for those that set a limit.
+/// True if a command may share an entry with others, and may be applied together with them before
+/// any is answered.
 #[inline]
-pub fn admits(kind: Kind) -> bool {
-    Request::facts_of(kind).is_some_and(|facts| facts.is_call)
-        && !matches!(
-            kind,
-            QueueChange::KIND
-                | QueueConfigure::KIND
-                | QueueQuota::KIND
-                | CacheConfigure::KIND
-                | CacheSetPolicy::KIND
-        )
+pub fn admits(command: &Command<'_>) -> bool {
+    command.call.is_some() && !command.op.footprint().is_logged_alone
 }
 
 /// The calls of a run. A leader writes only valid ones; every replica stops at the same place if
 /// one is not.
 #[inline]
-pub fn calls(payload: &[u8]) -> impl Iterator<Item = Request<'_>> {
+pub fn commands(payload: &[u8]) -> impl Iterator<Item = Command<'_>> {
+    unpack_all(payload, Command::unpack)
+}
+
+/// The calls of a run, as the requests that the clients sent.
+#[cfg(any(test, feature = "simulator"))]
+pub fn calls(payload: &[u8]) -> impl Iterator<Item = wire::Request<'_>> {
+    unpack_all(payload, wire::Request::unpack)
+}
+
+#[inline]
+fn unpack_all<'a, T>(
+    payload: &'a [u8],
+    unpack: impl Fn(&mut Call, &mut Reader<'a>) -> Option<T>,
+) -> impl Iterator<Item = T> {
     let mut previous = Call::NONE;
     let mut from = Reader::new(payload);
-    core::iter::from_fn(move || Request::unpack(&mut previous, &mut from)).take(RUN_CALLS_MAX)
+    core::iter::from_fn(move || unpack(&mut previous, &mut from)).take(RUN_CALLS_MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use wire::Request;
     use wire::message::{CachePut, Expect, FACTS};
     use wire::random::Random;
     use wire::request::Draw;
@@ -69,7 +73,7 @@ mod tests {
 
     #[test]
     fn every_call_is_read_back_and_stays_within_its_size() {
-        let kinds = Vec::from_iter(FACTS.iter().map(|it| it.kind()).filter(|it| admits(*it)));
+        let kinds = Vec::from_iter(FACTS.iter().filter(|it| it.is_call).map(|it| it.kind()));
         let mut fields = Fields(Random::new(1));
         for _ in 0..500 {
             let (mut previous, mut payload, mut all) = (Call::NONE, Vec::new(), Vec::new());

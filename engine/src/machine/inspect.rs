@@ -4,7 +4,7 @@ use super::codec::Corrupt;
 use super::queues::QueueTable;
 use super::sessions::Census;
 use super::snapshot::SECTIONS;
-use super::{Applied, ApplyContext, Machine, MachineConfig, ReadAsk, ReadAt, View, Wake};
+use super::{Applied, ApplyContext, Machine, MachineConfig, ReadAt, View, Wake};
 use crate::status::MachineStatus;
 use crate::time::Elapsed;
 use alloc::vec::Vec;
@@ -130,7 +130,11 @@ impl Machine {
 
     /// Serves a read, using the timestamp of the last applied entry as the current time.
     pub fn ask(&self, kind: wire::Kind, body: &[u8]) -> View<'_> {
-        self.read(None, ReadAsk { kind, body }, ReadAt { clock: self.clock(), tenure: 1 })
+        self.read(
+            None,
+            &wire::command::Encoded { kind, body }.read(),
+            ReadAt { clock: self.clock(), tenure: 1 },
+        )
     }
 
     /// Appends the whole state to `out` with its rows sorted, so that equal states give equal bytes

@@ -121,11 +121,8 @@ use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::Reader;
-use wire::message::{
-    CacheFetch, CacheFetchIn, CacheFill, CacheGet, CacheList, CacheLookup, CacheNamespaces,
-    CacheRead, CacheState, CacheUsage, CacheWatch, LockJournal, LockList, LockListOwned, LockShow,
-    LockValue, LockWatch, NearCacheMode, QueueList, QueueShow, SubscriptionList, SubscriptionShow,
-};
+use wire::command::Read;
+use wire::message::{CacheState, NearCacheMode, QueueRows};
 use wire::{Code, Detail, Kind};
 
 /// The configuration of a state machine.
@@ -199,36 +196,14 @@ pub struct Wake {
     pub outcome: Outcome,
 }
 
-/// A read request, which was validated on arrival.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ReadAsk<'a> {
-    /// The request's kind.
-    pub kind: Kind,
-    /// The request's encoded body.
-    pub body: &'a [u8],
-}
-
-impl<'a> ReadAsk<'a> {
-    /// The key of a single-key cache read. Empty for any other read.
-    pub(crate) fn key(self) -> &'a [u8] {
-        match self.kind {
-            CacheGet::KIND => CacheGet::decode(self.body).map_or(&[], |get| get.key),
-            CacheFill::KIND => CacheFill::decode(self.body).map_or(&[], |fill| fill.key),
-            CacheLookup::KIND => CacheLookup::decode(self.body).map_or(&[], |it| it.key),
-            _ => &[],
-        }
-    }
-
-    /// The keys of a multi-key cache read. Empty for an invalid one, or for any other read.
-    pub(crate) fn keys(self) -> Vec<&'a [u8]> {
-        let keys = match self.kind {
-            CacheRead::KIND => {
-                CacheRead::decode(self.body).ok().and_then(|it| cache::keys_of(&it).ok())
-            }
-            _ => cache::Fetch::of(self).map(|it| it.keys),
-        };
-        keys.unwrap_or_default()
-    }
+/// The keys of a multi-key cache read. Empty for an invalid one, or for any other read.
+pub(crate) fn keys_read<'a>(read: &Read<'a>) -> Vec<&'a [u8]> {
+    let keys = match read {
+        Read::Entries(entries) => cache::keys_of(entries).ok(),
+        Read::Fetch(fetch) => cache::Fetch::of(fetch).map(|it| it.keys),
+        _ => None,
+    };
+    keys.unwrap_or_default()
 }
 
 /// Decodes a [`NEAR_CACHE_LEASE`](crate::entry::kind::NEAR_CACHE_LEASE) log entry. Returns the time
@@ -296,8 +271,14 @@ pub enum View<'a> {
     Due,
 }
 
-/// The result for a request that is not a valid read.
-const NOTHING: View<'static> = View::Refused(Code::UnknownKind);
+impl View<'_> {
+    /// A reply with rows about queues, and the cursor of their next page.
+    fn queue_rows((cursor, rows): (u64, Vec<u8>)) -> View<'static> {
+        let mut body = Vec::new();
+        QueueRows { cursor, rows: &rows }.encode(&mut body);
+        View::Answer { kind: QueueRows::KIND, body }
+    }
+}
 
 /// One shard's state.
 pub struct Machine {
@@ -376,46 +357,52 @@ impl Machine {
     /// Serves a read at time `at`, which must not be before [`Machine::clock`]. `probe` is the
     /// key's hash, if the key was prefetched.
     #[inline]
-    pub(crate) fn read(&self, probe: Option<Probe>, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
-        match ask.kind {
-            _ if self.refuses(ask) => View::Refused(Code::Busy),
-            CacheGet::KIND | CacheFill::KIND | CacheLookup::KIND => {
-                self.read_entry(probe, ask.key(), at.clock)
-            }
-            _ => self.read_other(ask, at),
+    pub(crate) fn read(&self, probe: Option<Probe>, read: &Read<'_>, at: ReadAt) -> View<'_> {
+        match read {
+            _ if self.refuses(read) => View::Refused(Code::Busy),
+            Read::Entry { .. } | Read::Fill { .. } => self.read_entry(probe, read.key(), at.clock),
+            _ => self.read_other(read, at),
         }
     }
 
     /// Serves any read other than a single-key cache read.
     #[inline(never)]
-    fn read_other(&self, ask: ReadAsk<'_>, at: ReadAt) -> View<'_> {
-        match ask.kind {
-            LockShow::KIND | LockList::KIND | LockListOwned::KIND | LockJournal::KIND => {
-                self.locks.answer_read(&self.registry, ask, at)
-            }
-            CacheList::KIND | CacheWatch::KIND | CacheRead::KIND | CacheNamespaces::KIND => {
-                self.cache.serve_read(&self.registry, ask, at)
-            }
-            wire::message::CacheNeverEvicting::KIND => {
-                self.cache.serve_read(&self.registry, ask, at)
-            }
-            CacheFetch::KIND | CacheFetchIn::KIND => match (cache::Fetch::of(ask), self.range()) {
-                (Some(it), Some(range)) => self.cache.read_with_ttls(&self.registry, range, it, at),
+    fn read_other(&self, read: &Read<'_>, at: ReadAt) -> View<'_> {
+        let Machine { registry, locks, queues, cache, .. } = self;
+        match read {
+            Read::Entries(it) => cache.read_together(registry, it, at),
+            Read::Fetch(it) => match (cache::Fetch::of(it), self.range()) {
+                (Some(fetch), Some(range)) => cache.read_with_ttls(registry, range, fetch, at),
                 (_, None) => View::Refused(Code::Busy),
                 (None, _) => View::Refused(Code::BadMessage),
             },
-            CacheUsage::KIND => CacheUsage::decode(ask.body).map_or(NOTHING, |it| {
-                self.cache.report_usage(&self.registry, it.databases, at.clock)
-            }),
-            QueueShow::KIND | QueueList::KIND | SubscriptionShow::KIND | SubscriptionList::KIND => {
-                self.queues.answer_read(&self.registry, ask, at)
+            Read::Keys(it) => cache.list(registry, it, at),
+            Read::Changes(it) => cache.watch(registry, it),
+            Read::Namespaces { on_full } => cache.list_namespaces(*on_full),
+            Read::Usage { databases } => cache.report_usage(registry, *databases, at.clock),
+
+            Read::LockValue { name } => locks.value(name),
+            Read::Lock { name } => locks.show(registry, name, at.clock),
+            Read::Locks(it) => locks.list(registry, it, at),
+            Read::OwnedLocks(it) => locks.list_owned(registry, it, at.clock),
+            Read::LockHistory(it) => registry.read_history(it, at.clock),
+            Read::LockNotice(it) => locks.watch(registry, it, at),
+
+            Read::Queue(it) => View::queue_rows(queues.show(registry, it, at)),
+            Read::Queues(it) => View::queue_rows(queues.list(registry, it, at)),
+            Read::Subscription { name } => {
+                View::queue_rows((0, queues.show_subscription(registry, name, at.clock)))
             }
-            LockWatch::KIND => self.locks.watch(&self.registry, ask, at),
-            LockValue::KIND => {
-                LockValue::decode(ask.body).map_or(NOTHING, |it| self.locks.value(it.name))
+            Read::Subscriptions(it) => {
+                View::queue_rows(queues.list_subscriptions(registry, it, at))
             }
-            // The remaining kinds are not reads.
-            _ => NOTHING,
+
+            // `read` answers the first two, and a leader or the meta shard the others.
+            Read::Entry { .. }
+            | Read::Fill { .. }
+            | Read::Directory(_)
+            | Read::Messages(_)
+            | Read::Policy => View::Refused(Code::UnknownKind),
         }
     }
 
@@ -558,6 +545,7 @@ impl Machine {
     /// The sizes and counters for a status report.
     pub fn status(&self) -> MachineStatus {
         let [lock_holds, lock_waits] = self.registry.lock_durations();
+        let (cache_hits, cache_misses) = self.cache.reads();
         MachineStatus {
             sessions: self.registry.live_count() as u64,
             lock_waiters: self.registry.lock_waiters(),
@@ -567,8 +555,8 @@ impl Machine {
             cache_bytes: self.cache.bytes(),
             limits: self.demands([0; 3]).map(|it| it.limit),
             evictions: self.cache.evictions(),
-            cache_hits: self.cache.reads().0,
-            cache_misses: self.cache.reads().1,
+            cache_hits,
+            cache_misses,
             entries_owned: self.cache.owned() as u64,
             write_backs: self.cache.write_backs(),
             entries_lost: self.cache.lost(),

@@ -4,9 +4,8 @@
 use super::sessions::{CallStatus, Owner, Transaction};
 use super::{Machine, Usage};
 use crate::ids::SessionId;
-use wire::Request;
 use wire::auth::PrincipalId;
-use wire::message::{LockAcquireFor, LockRequest};
+use wire::command::{Command, LockOp, Op};
 
 impl Machine {
     /// The principal of a session or lease that has not ended.
@@ -32,47 +31,33 @@ impl Machine {
     /// The quota check must let these requests through. For example, if an acquire takes the last
     /// lock of a quota and its reply is lost, refusing the retry would keep the caller from
     /// learning that it holds the lock.
-    pub fn adds_nothing(&self, request: &Request<'_>) -> bool {
-        let Some(call) = request.call() else { return false };
+    pub fn adds_nothing(&self, command: &Command<'_>) -> bool {
+        let Some(call) = command.call else { return false };
         let caller = self.registry.find_session(SessionId(call.session));
         let is_new = |slot| matches!(self.registry.recall(slot, call.sequence), CallStatus::New);
         if caller.is_some_and(|slot| !is_new(slot)) {
             return true;
         }
-        let Request::Lock(request) = request else { return false };
-        match request {
-            LockRequest::LockAcquire(it) => self.holds(call.session, 0, 0, it.name),
-            LockRequest::LockAcquireIn(it) => {
-                self.holds(call.session, it.transaction, it.begun_ms, it.name)
-            }
-            LockRequest::LockAcquireFor(it) => {
-                self.holds(call.session, it.transaction, it.begun_ms, it.name)
-            }
-            LockRequest::LockAcquireAs(it) => {
-                let holds = |inner: LockAcquireFor<'_>| {
-                    self.holds(it.owner, inner.transaction, inner.begun_ms, it.name)
-                };
-                self.awaits(it.owner, it.key) || LockAcquireFor::decode(it.request).is_ok_and(holds)
-            }
-            LockRequest::LockConvertAs(it) => self.awaits(it.owner, it.key),
-            LockRequest::LockCancelAs(it) => {
-                self.awaits(it.owner, it.key) || self.holds(it.owner, it.transaction, 0, it.name)
-            }
+
+        let Op::Lock(op) = &command.op else { return false };
+        let holder = command.owner().map_or(call.session, |owner| owner.id);
+        if command.key().is_some_and(|key| self.awaits(holder, key)) {
+            return true;
+        }
+
+        let name = command.name.expect("a lock has a name");
+        match *op {
+            LockOp::Acquire(it) => self.holds(holder, it.transaction, it.begun_ms, name),
+            LockOp::CancelAcquire { transaction, .. } => self.holds(holder, transaction, 0, name),
             _ => false,
         }
     }
 
-    /// True if a request is an acquire that the present state would grant without a wait.
-    pub fn grants_at_once(&self, request: &Request<'_>) -> bool {
-        let Request::Lock(request) = request else { return false };
-        match request {
-            LockRequest::LockAcquire(it) => self.locks.is_free_for(it.name, it.mode, 0),
-            LockRequest::LockAcquireIn(it) => self.locks.is_free_for(it.name, it.mode, 0),
-            LockRequest::LockAcquireFor(it) => self.locks.is_free_for(it.name, it.mode, it.weight),
-            LockRequest::LockAcquireAs(it) => LockAcquireFor::decode(it.request)
-                .is_ok_and(|inner| self.locks.is_free_for(it.name, inner.mode, inner.weight)),
-            _ => false,
-        }
+    /// True if a command is an acquire that the present state would grant without a wait.
+    pub fn grants_at_once(&self, command: &Command<'_>) -> bool {
+        let Op::Lock(LockOp::Acquire(acquire)) = &command.op else { return false };
+        let name = command.name.expect("a lock has a name");
+        self.locks.is_free_for(name, acquire.mode, acquire.weight)
     }
 
     fn holds(&self, session: [u8; 16], id: u64, begun_ms: u64, name: &[u8]) -> bool {

@@ -6,13 +6,11 @@ use super::tenancy::{Holder, SharedTable, Tally};
 use crate::ids::SessionId;
 use crate::share::Fill;
 use SharedTable::*;
+use core::convert::Infallible;
+use wire::Call;
 use wire::auth::PrincipalId;
-use wire::message::{
-    CacheBatch, CacheConfigure, CacheRequest, CacheSetPolicy, LockAcquire, LockAcquireFor,
-    LockAcquireIn, LockGuarded, LockMode, LockRequest, OnFull, QueuePush, QueueRequest, QueueSend,
-    SessionRequest,
-};
-use wire::{Call, Kind, Request, batch};
+use wire::command::{CacheOp, Command, Configure, LockOp, Op, QueueOp, SessionOp};
+use wire::message::{LockMode, OnFull};
 
 /// A callback that receives a shared table and the amount by which a request may grow it.
 type Add<'a> = &'a mut dyn FnMut(SharedTable, u64);
@@ -34,7 +32,8 @@ impl Machine {
 
     /// Continues an incremental count of a tenant's usage of a table.
     pub fn count(&self, table: SharedTable, holder: Holder<'_>, tally: Tally) -> Tally {
-        let (registry, Holder { principal, rights }) = (&self.registry, holder);
+        let registry = &self.registry;
+        let Holder { principal, rights } = holder;
         match table {
             Sessions | RecentSessions | Leases | WaitingCalls => {
                 registry.count(table, principal, tally)
@@ -49,84 +48,95 @@ impl Machine {
         }
     }
 
-    /// Calls `add` with the amount by which a principal's write would grow each table. Recursion
-    /// into nested requests is bounded, because the permission check has already limited their
-    /// depth.
-    pub fn growth(&self, principal: PrincipalId, request: &Request<'_>, add: Add<'_>) {
-        if request.call().is_some_and(|call| {
-            Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call)
-        }) {
+    /// Calls `add` with the amount by which a principal's write would grow each table.
+    ///
+    /// The `match` expressions that this reaches have no wildcard arm, so a new operation does not
+    /// compile until it has a cost.
+    pub fn growth(&self, principal: PrincipalId, command: &Command<'_>, add: Add<'_>) {
+        let takes_wait_slot =
+            |call: Call| Call::is_in_wait_window(call.sequence) && !self.registry.frees_call(call);
+        if command.call.is_some_and(takes_wait_slot) {
             add(WaitingCalls, 1);
         }
-        match *request {
-            Request::Session(SessionRequest::SessionOpenFor(it))
-                if self.lacks_owner(it.session) =>
-            {
-                add(Sessions, 1);
-                add(RecentSessions, 1);
+
+        let may_create_lease =
+            matches!(command.op, Op::Lock(LockOp::Acquire(_)) | Op::Queue(QueueOp::Receive(_)));
+        if let Some(owner) = command.owner().filter(|it| it.lease_ms > 0 && may_create_lease) {
+            add(Leases, self.lacks_owner(owner.id).into());
+        }
+
+        if let Some(key) = command.key().filter(|_| is_recorded(command)) {
+            let is_new = self.lacks_record(principal, key);
+            add(Records, is_new.into());
+
+            // The record answers a repeated write, which then adds nothing.
+            if !is_new && command.owner().is_none() {
+                return;
             }
-            Request::Lock(request) => self.lock_growth(principal, &request, add),
-            Request::Queue(QueueRequest::QueueReceiveAs(it)) => {
-                add(Leases, (it.leases > 0 && self.lacks_owner(it.owner)).into());
+        }
+
+        let Ok(()) = command.try_each_op(|op| {
+            self.op_growth(command, op, add);
+            Ok::<_, Infallible>(())
+        });
+    }
+
+    fn op_growth(&self, command: &Command<'_>, op: &Op<'_>, add: Add<'_>) {
+        match op {
+            Op::Session(SessionOp::Open { session, principal: Some(_), .. }) => {
+                let sessions = self.lacks_owner(*session).into();
+                add(Sessions, sessions);
+                add(RecentSessions, sessions);
             }
-            Request::Queue(request) => self.queues.growth(&request, add),
-            Request::Cache(CacheRequest::CacheOnce(it)) if self.lacks_record(principal, it.key) => {
-                add(Records, 1);
-                self.enclosed_growth(principal, Kind(it.kind), it.request, add);
+            Op::Session(
+                SessionOp::Open { .. }
+                | SessionOp::Close { .. }
+                | SessionOp::Cancel { .. }
+                | SessionOp::RenewOwner,
+            ) => {}
+            Op::Lock(LockOp::Acquire(_)) => {
+                add(Locks, self.locks.lacks(command.name.expect("a lock has a name")).into());
+                add(Grants, 1);
             }
-            Request::Cache(CacheRequest::CacheBatch(it)) => {
-                for (kind, body) in batch::split(it.writes).flatten() {
-                    self.enclosed_growth(principal, kind, body, add);
-                }
-            }
-            _ => {
-                if let Some((namespace, bytes_max)) = budget_in(request) {
-                    let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
-                    add(CacheNamespaces, before.is_none().into());
-                    // A budget that exceeds the whole capacity can never fit. Do not count it, so
-                    // that the request passes the leader's check of the tenant's share. The state
-                    // machine then refuses it with an error that the client does not retry.
-                    if bytes_max <= self.cache.budgets_fill().capacity {
-                        add(CacheBudgets, bytes_max.saturating_sub(before.unwrap_or(0)));
-                    }
-                }
-            }
+            Op::Lock(
+                LockOp::CancelAcquire { .. }
+                | LockOp::Convert(_)
+                | LockOp::Release(_)
+                | LockOp::Revoke(_)
+                | LockOp::HandOver(_)
+                | LockOp::Resume(_),
+            ) => {}
+            Op::Queue(op) => self.queues.growth(op, add),
+            Op::Cache(op) => self.cache_growth(op, add),
+            Op::Connection(_) | Op::Admin(_) | Op::Read(_) | Op::Batch(_) | Op::Invalid(_) => {}
         }
     }
 
-    fn lock_growth(&self, principal: PrincipalId, request: &LockRequest<'_>, add: Add<'_>) {
-        let is_new_key = |key| key != [0; 16] && self.lacks_record(principal, key);
-        let name = match *request {
-            LockRequest::LockAcquire(LockAcquire { name, .. })
-            | LockRequest::LockAcquireIn(LockAcquireIn { name, .. })
-            | LockRequest::LockAcquireFor(LockAcquireFor { name, .. }) => name,
-            LockRequest::LockAcquireAs(it) => {
-                let has_several =
-                    LockAcquireFor::decode(it.request).is_ok_and(|it| it.begun_ms > 0);
-                add(Leases, (it.ttl_ms > 0 && self.lacks_owner(it.owner)).into());
-                add(Records, ((it.is_callers_key > 0 || has_several) && is_new_key(it.key)).into());
-                it.name
-            }
-            LockRequest::LockConvertAs(it) if it.mode != LockMode::Shared => {
-                return add(Records, is_new_key(it.key).into());
-            }
-            LockRequest::LockCancelAs(it) => return add(Records, is_new_key(it.key).into()),
-            LockRequest::LockGuarded(it) => {
-                return self.enclosed_growth(principal, Kind(it.kind), it.request, add);
-            }
-            _ => return,
-        };
-        add(Locks, self.locks.lacks(name).into());
-        add(Grants, 1);
-    }
+    fn cache_growth(&self, op: &CacheOp<'_>, add: Add<'_>) {
+        match op {
+            CacheOp::Configure(Configure { namespace, policy, .. }) => {
+                let before = self.cache.namespace_budget(namespace).map(|(bytes, _)| bytes);
+                add(CacheNamespaces, before.is_none().into());
 
-    /// Like `growth`, for a write that is nested in another request. Among nested writes, only
-    /// pushes grow a shared table.
-    fn enclosed_growth(&self, principal: PrincipalId, kind: Kind, body: &[u8], add: Add<'_>) {
-        let may_push =
-            [QueuePush::KIND, QueueSend::KIND, LockGuarded::KIND, CacheBatch::KIND].contains(&kind);
-        if may_push && let Ok(request) = Request::read(kind, body) {
-            self.growth(principal, &request, add);
+                // A budget that exceeds the whole capacity can never fit. Do not count it, so that
+                // the request passes the leader's check of the tenant's share. The state machine
+                // then refuses it with an error that the client does not retry.
+                if policy.bytes_max <= self.cache.budgets_fill().capacity {
+                    add(CacheBudgets, policy.bytes_max.saturating_sub(before.unwrap_or(0)));
+                }
+            }
+            // Entries are limited by their namespace's budget, and by eviction.
+            CacheOp::Put(_)
+            | CacheOp::Delete(_)
+            | CacheOp::Touch(_)
+            | CacheOp::Increment(_)
+            | CacheOp::Append(_)
+            | CacheOp::Check(_)
+            | CacheOp::Own(_)
+            | CacheOp::Update(_)
+            | CacheOp::WriteBack(_)
+            | CacheOp::Execute(_)
+            | CacheOp::Hold(_) => {}
         }
     }
 
@@ -140,39 +150,39 @@ impl Machine {
 
     /// True if a write raises or removes a queue quota or a cache budget that a principal other
     /// than `tenant` has set.
-    pub fn raises_foreign_limit(&self, tenant: PrincipalId, request: &Request<'_>) -> bool {
-        let setter = match request {
-            _ if self.pins_without_budget(request) => return true,
-            Request::Queue(QueueRequest::QueueQuota(it)) => self.queues.setter_of_raised(it),
-            _ => budget_in(request).and_then(|(namespace, bytes_max)| {
-                let (before, setter) = self.cache.namespace_budget(namespace)?;
-                (before > 0 && !(1..=before).contains(&bytes_max)).then_some(setter)
-            }),
+    pub fn raises_foreign_limit(&self, tenant: PrincipalId, op: &Op<'_>) -> bool {
+        let setter = match op {
+            Op::Queue(QueueOp::Quota(quota)) => self.queues.setter_of_raised(quota),
+            Op::Cache(CacheOp::Configure(it)) if self.pins_without_budget(it) => return true,
+            Op::Cache(CacheOp::Configure(Configure { namespace, policy, .. })) => {
+                let is_raised =
+                    |before: u64| before > 0 && !(1..=before).contains(&policy.bytes_max);
+                let budget = self.cache.namespace_budget(namespace);
+                budget.filter(|(before, _)| is_raised(*before)).map(|(_, setter)| setter)
+            }
+            _ => None,
         };
         setter.is_some_and(|it| !it.lets_raise(tenant))
     }
 
-    /// True if a write makes a namespace forbid eviction without a budget, which lets it take most
+    /// True if a change makes a namespace forbid eviction without a budget, which lets it take most
     /// of the cache.
-    fn pins_without_budget(&self, request: &Request<'_>) -> bool {
-        let Some((namespace, 0)) = budget_in(request) else { return false };
-        let before = self.cache.on_full(namespace);
-        let after = match request {
-            Request::Cache(CacheRequest::CacheSetPolicy(it)) => it.on_full,
-            _ => before,
-        };
-        let had_budget = self.cache.namespace_budget(namespace).is_some_and(|(bytes, _)| bytes > 0);
-        after == OnFull::Refuse && (had_budget || before != after)
+    fn pins_without_budget(&self, change: &Configure<'_>) -> bool {
+        let before = self.cache.on_full(change.namespace);
+        let after = change.on_full.unwrap_or(before);
+        let budget = self.cache.namespace_budget(change.namespace);
+        let had_budget = budget.is_some_and(|(bytes, _)| bytes > 0);
+        change.policy.bytes_max == 0 && after == OnFull::Refuse && (had_budget || before != after)
     }
 }
 
-/// If the request configures a cache namespace, returns that namespace and its new budget in bytes.
-fn budget_in<'a>(request: &Request<'a>) -> Option<(&'a [u8], u64)> {
-    match *request {
-        Request::Cache(
-            CacheRequest::CacheConfigure(CacheConfigure { namespace, bytes_max, .. })
-            | CacheRequest::CacheSetPolicy(CacheSetPolicy { namespace, bytes_max, .. }),
-        ) => Some((namespace, bytes_max)),
-        _ => None,
+/// True if the idempotency key of a command may be stored in a record.
+fn is_recorded(command: &Command<'_>) -> bool {
+    match &command.op {
+        Op::Lock(LockOp::Acquire(acquire)) => {
+            acquire.begun_ms > 0 || command.owner().is_some_and(|owner| owner.has_callers_key)
+        }
+        Op::Lock(LockOp::Convert(convert)) => convert.mode != LockMode::Shared,
+        _ => true,
     }
 }

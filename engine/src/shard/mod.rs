@@ -56,10 +56,11 @@ use replica::moves::Moves;
 use replica::state::State;
 use replica::status::Counters;
 use step::ENTRY_ROOM_BYTES;
+use wire::Code;
+use wire::command::Command;
+use wire::command::Read;
 use wire::layout::Range;
-use wire::message::CacheRequest;
 use wire::peer::{Mail, MailTaken, OutageReply, PageMissing, Rebuild, Stray};
-use wire::{Code, Request};
 
 /// One shard on this node.
 pub struct Shard {
@@ -159,12 +160,12 @@ impl Shard {
 
     // ---- Clients ----
 
-    /// Handles a write. `request` is the decoded body of `proposal`.
+    /// Handles a write. `command` is the decoded body of `proposal`.
     pub fn on_write(
         &mut self,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) {
         let is_throttled = self.driver.is_some() && self.throttles(step, proposal);
         if is_throttled {
@@ -172,26 +173,26 @@ impl Shard {
         }
 
         match &mut self.leader {
-            Some(leader) => leader.on_write(&mut self.replica, step, proposal, request),
+            Some(leader) => leader.on_write(&mut self.replica, step, proposal, command),
             None => self.replica.refuse(step, proposal.caller),
         }
     }
 
-    /// Handles a read, which is linearizable unless it asks for weaker consistency. `request` is
+    /// Handles a read, which is linearizable unless it asks for weaker consistency. `read` is
     /// the decoded body of `query`.
-    pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, request: &Request<'_>) {
-        if let Request::Cache(CacheRequest::CacheRead(read)) = request
+    pub fn on_read(&mut self, step: &mut Step<'_>, query: &Query<'_>, read: &Read<'_>) {
+        if let Read::Entries(entries) = read
             && !self.is_unloaded()
             && self.replica.is_at(query.level)
         {
-            let is_answered = self.replica.read_as_applied(step, query.caller, read, query.ask);
+            let is_answered = self.replica.read_as_applied(step, query.caller, entries);
             if is_answered {
                 return;
             }
         }
 
         match &mut self.leader {
-            Some(leader) => leader.on_read(&mut self.replica, step, query, request),
+            Some(leader) => leader.on_read(&mut self.replica, step, query, read),
             None => self.replica.refuse(step, query.caller),
         }
     }

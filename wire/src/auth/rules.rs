@@ -1,7 +1,7 @@
-//! The permissions that each kind of request needs.
+//! The permissions that each operation needs.
 //!
-//! The `match` expressions here have no wildcard arm, so a new request kind does not compile until
-//! it has a rule.
+//! The `match` expressions here have no wildcard arm, so a new operation does not compile until it
+//! has a rule.
 //!
 //! The public constants are for filtering replies. Each is the set of verbs that lets a caller see
 //! a lock, queue or cache entry.
@@ -10,12 +10,16 @@
 //! state, so the engine checks them.
 
 use super::{Denial, Need, Rights, Scope, Verb, Verbs};
-use crate::cache::ops::{IfValue, Keyed, Op};
+use crate::cache;
+use crate::cache::ops::{self, IfValue, Keyed};
+use crate::command::{
+    Batch, CacheOp, Command, DirectoryRead, Encoded, Fetch, LockOp, Op, QueueOp, Read, Release,
+    SessionOp,
+};
 use crate::limits::APPLY_OPS_MAX;
 use crate::message::*;
 use crate::queues::subscription::{self, Address};
 use crate::queues::{PolicyAction, Row, Subscription, SubscriptionAction};
-use crate::{Kind, batch, cache};
 
 const LOCK_USE: Verbs = Verbs::of(&[Verb::LockUse]);
 /// The verbs that each let a caller see a lock in listings and in the history.
@@ -42,17 +46,16 @@ const CACHE_MANAGE: Verbs = Verbs::of(&[Verb::CacheManage]);
 pub const CACHE_VISIBLE: Verbs = CACHE_READ.union(CACHE_WRITE).union(CACHE_MANAGE);
 
 /// The verbs that permit an operation of a [`CacheApply`]. Any one of them is sufficient.
-pub fn verbs_of<V: AsRef<[u8]>>(op: &Op<V>) -> Verbs {
+pub fn verbs_of<V: AsRef<[u8]>>(op: &ops::Op<V>) -> Verbs {
     match op {
-        Op::Check(_) | Op::AbsentSince(_) => CACHE_READ.union(CACHE_WRITE),
+        ops::Op::Check(_) | ops::Op::AbsentSince(_) => CACHE_READ.union(CACHE_WRITE),
         _ if op.writes() => CACHE_WRITE,
         _ => CACHE_READ,
     }
 }
 
-/// The maximum depth of nested requests. The deepest valid case is a batch of guarded writes with
-/// an idempotency key.
-const DEPTH_MAX: u8 = 3;
+/// The maximum depth to which misplaced requests are checked inside each other.
+const DEPTH_MAX: u8 = 2;
 
 type Checked<'a> = Result<(), Denial<'a>>;
 
@@ -63,7 +66,17 @@ impl Rights {
     /// The first requirement that is not met.
     #[inline]
     pub fn check<'a>(&self, request: &Request<'a>) -> Checked<'a> {
-        Checker { rights: self, depth: 0 }.request(request)
+        self.check_command(&Command::from(*request))
+    }
+
+    /// Like [`Rights::check`], for a request that is already decoded.
+    ///
+    /// # Errors
+    /// The first requirement that is not met.
+    #[doc(hidden)]
+    #[inline]
+    pub fn check_command<'a>(&self, command: &Command<'a>) -> Checked<'a> {
+        Checker { rights: self, depth: 0 }.command(command)
     }
 }
 
@@ -81,124 +94,118 @@ impl Checker<'_> {
         if self.rights.meets(need) { Ok(()) } else { Err(Denial::Lacks(need)) }
     }
 
+    #[inline]
+    fn command<'a>(self, command: &Command<'a>) -> Checked<'a> {
+        if command.envelope.is_some() {
+            self.envelope(command)?;
+        }
+
+        match &command.op {
+            Op::Connection(request) => self.connection(request),
+            Op::Admin(request) => self.admin(request),
+            Op::Read(read) => self.read(read),
+            Op::Session(op) => self.session(op),
+            Op::Lock(op) => self.lock(op),
+            Op::Queue(op) => self.queue(op),
+            Op::Cache(op) => self.cache(op),
+            Op::Batch(batch) => self.batch(batch),
+            Op::Invalid(request) => self.misplaced(*request),
+        }
+    }
+
     #[inline(never)]
-    fn enclosed<'a>(self, kind: Kind, body: &'a [u8]) -> Checked<'a> {
-        match Request::read(kind, body) {
+    fn envelope<'a>(self, command: &Command<'a>) -> Checked<'a> {
+        if let Some(guard) = command.guard() {
+            self.need(LOCK_USE, Scope::Name(guard.lock))?;
+        }
+
+        // An acquire, a receive or a settlement for an owner repeats its name. The state machine
+        // refuses two different names, and both need the permission here.
+        let Some(name) = command.name.filter(|_| command.owner().is_some()) else { return Ok(()) };
+        let verbs = match command.op {
+            Op::Lock(_) | Op::Invalid(Encoded { kind: LockAcquireFor::KIND, .. }) => LOCK_USE,
+            _ => QUEUE_POP,
+        };
+        self.need(verbs, Scope::Name(name))
+    }
+
+    /// The batch's own name needs no permission, because it only selects the shard.
+    #[inline(never)]
+    fn batch<'a>(self, batch: &Batch<'a>) -> Checked<'a> {
+        batch.writes().try_for_each(|write| self.command(&write))
+    }
+
+    /// Checks a request that its envelope may not enclose. If it is permitted, the state machine
+    /// refuses it, and names its place in a batch.
+    #[cold]
+    fn misplaced(self, request: Encoded<'_>) -> Checked<'_> {
+        match Request::read(request.kind, request.body) {
             Ok(request) if self.depth < DEPTH_MAX => {
-                Checker { depth: self.depth + 1, ..self }.request(&request)
+                Checker { depth: self.depth + 1, ..self }.command(&request.into())
             }
             _ => Err(Denial::Invalid),
         }
     }
 
-    #[inline]
-    fn request<'a>(self, request: &Request<'a>) -> Checked<'a> {
-        use {ConnectionRequest as C, SessionRequest as S};
+    fn connection<'a>(self, request: &ConnectionRequest<'a>) -> Checked<'a> {
+        use ConnectionRequest::*;
         match request {
-            Request::Connection(
-                C::Hello(_)
-                | C::Heartbeat(_)
-                | C::Topology(_)
-                | C::Watch(_)
-                | C::PushesRead(_)
-                | C::LayoutFollow(_),
-            )
-            | Request::Session(
-                S::SessionOpen(_) | S::SessionClose(_) | S::CallCancel(_) | S::OwnerRenew(_),
-            ) => Ok(()),
-            Request::Session(S::SessionOpenFor(_)) => Err(Denial::Invalid),
-            Request::Lock(request) => self.lock(request),
-            Request::Queue(request) => self.queue(request),
-            Request::Cache(request) => self.cache(request),
-            Request::Admin(request) => self.admin(request),
+            Hello(_) | Heartbeat(_) | Topology(_) | Watch(_) | PushesRead(_) | LayoutFollow(_) => {
+                Ok(())
+            }
+        }
+    }
+
+    fn session(self, op: &SessionOp) -> Checked<'static> {
+        match op {
+            SessionOp::Open { principal: Some(_), .. } => Err(Denial::Invalid),
+            SessionOp::Open { .. }
+            | SessionOp::Close { .. }
+            | SessionOp::Cancel { .. }
+            | SessionOp::RenewOwner => Ok(()),
         }
     }
 
     #[inline]
-    fn lock<'a>(self, request: &LockRequest<'a>) -> Checked<'a> {
-        use {LockRequest as L, Scope::*};
-        match *request {
-            L::LockAcquire(LockAcquire { name, .. })
-            | L::LockAcquireIn(LockAcquireIn { name, .. })
-            | L::LockAcquireFor(LockAcquireFor { name, .. })
-            | L::LockConvert(LockConvert { name, .. })
-            | L::LockConvertAs(LockConvertAs { name, .. })
-            | L::LockRelease(LockRelease { name, .. })
-            | L::LockReleaseWith(LockReleaseWith { name, .. })
-            | L::LockReleaseAs(LockReleaseAs { name, .. })
-            | L::LockCancelAs(LockCancelAs { name, .. })
-            | L::LockWatch(LockWatch { name, .. })
-            | L::LockResume(LockResume { name, .. })
-            | L::LockHandOver(LockHandOver { name, .. }) => self.need(LOCK_USE, Name(name)),
-            L::LockAcquireAs(LockAcquireAs { name, request, .. }) => {
-                self.need(LOCK_USE, Name(name))?;
-                self.enclosed(LockAcquireFor::KIND, request)
-            }
-            L::LockGuarded(LockGuarded { name, kind, request, .. }) => {
-                self.need(LOCK_USE, Name(name))?;
-                self.enclosed(Kind(kind), request)
-            }
-            L::LockValue(LockValue { name }) | L::LockShow(LockShow { name }) => {
-                self.need(LOCK_VISIBLE, Name(name))
-            }
-            L::LockList(LockList { prefix, .. }) => self.need(LOCK_LISTED, Listing(prefix)),
-            L::LockJournal(LockJournal { told: HistoryReport::Lock, lock }) => {
-                self.need(LOCK_LISTED, Name(lock))
-            }
-            L::LockJournal(_) => self.need(LOCK_LISTED, Listing(&[])),
-            L::LockListOwned(_) => self.need(LOCK_VISIBLE, Listing(&[])),
-            L::LockTake(LockTake { name, .. }) => self.need(Verb::LockForce, Name(name)),
+    fn lock<'a>(self, op: &LockOp<'a>) -> Checked<'a> {
+        match *op {
+            LockOp::Acquire(LockAcquireFor { name, .. })
+            | LockOp::CancelAcquire { name, .. }
+            | LockOp::Convert(LockConvert { name, .. })
+            | LockOp::Release(Release { name, .. })
+            | LockOp::Resume(LockResume { name, .. })
+            | LockOp::HandOver(LockHandOver { name, .. }) => self.need(LOCK_USE, Scope::Name(name)),
+            LockOp::Revoke(LockTake { name, .. }) => self.need(Verb::LockForce, Scope::Name(name)),
         }
     }
 
     #[inline]
-    fn queue<'a>(self, request: &QueueRequest<'a>) -> Checked<'a> {
-        use {QueueRequest as Q, Scope::*};
-        match *request {
-            Q::QueuePush(QueuePush { name, .. })
-            | Q::QueueSend(QueueSend { name, .. })
-            | Q::QueueSendKeyed(QueueSendKeyed { name, .. }) => self.need(QUEUE_PUSH, Name(name)),
-            Q::QueuePop(QueuePop { name, .. })
-            | Q::QueueAck(QueueAck { name, .. })
-            | Q::QueueNack(QueueNack { name, .. })
-            | Q::QueueReceive(QueueReceive { name, .. })
-            | Q::QueueSettle(QueueSettle { name, .. })
-            | Q::QueueMark(QueueMark { name, .. }) => self.need(QUEUE_POP, Name(name)),
-            Q::QueueReceiveAs(QueueReceiveAs { name, request, .. }) => {
-                self.need(QUEUE_POP, Name(name))?;
-                self.enclosed(QueueReceive::KIND, request)
+    fn queue<'a>(self, op: &QueueOp<'a>) -> Checked<'a> {
+        use {QueueOp as Q, Scope::*};
+        match *op {
+            Q::Push(QueuePush { name, .. }) | Q::Send(QueueSend { name, .. }, _) => {
+                self.need(QUEUE_PUSH, Name(name))
             }
-            Q::QueueSettleAs(QueueSettleAs { name, request, .. }) => {
-                self.need(QUEUE_POP, Name(name))?;
-                self.enclosed(QueueSettle::KIND, request)
-            }
-            Q::QueuePeek(QueuePeek { name, .. }) => {
-                self.need(QUEUE_POP.union(QUEUE_MANAGE), Name(name))
-            }
-            Q::QueueShow(QueueShow { name, .. }) => self.need(QUEUE_VISIBLE, Name(name)),
-            Q::QueueConfigure(QueueConfigure { name, how: PolicyAction::Open, .. }) => {
+            Q::Pop(QueuePop { name, .. })
+            | Q::Ack(QueueAck { name, .. })
+            | Q::Nack(QueueNack { name, .. })
+            | Q::Receive(QueueReceive { name, .. })
+            | Q::Settle(QueueSettle { name, .. })
+            | Q::Mark(QueueMark { name, .. }) => self.need(QUEUE_POP, Name(name)),
+            Q::Configure(QueueConfigure { name, how: PolicyAction::Open, .. }) => {
                 self.need(QUEUE_USED, Name(name))
             }
-            Q::QueueConfigure(QueueConfigure { name, .. })
-            | Q::QueueChange(QueueChange { name, .. })
-            | Q::QueueSchedule(QueueSchedule { name, when: [], .. }) => {
+            Q::Configure(QueueConfigure { name, .. })
+            | Q::Change(QueueChange { name, .. })
+            | Q::Schedule(QueueSchedule { name, when: [], .. }) => {
                 self.need(QUEUE_MANAGE, Name(name))
             }
-            Q::QueueSchedule(QueueSchedule { name, .. }) => {
+            Q::Schedule(QueueSchedule { name, .. }) => {
                 self.need(QUEUE_MANAGE, Name(name))?;
                 self.need(QUEUE_PUSH, Name(name))
             }
-            Q::QueueSubscribe(it) => self.subscribe(it),
-            Q::SubscriptionShow(SubscriptionShow { name }) => {
-                self.need(QUEUE_VISIBLE, Name(queue_of(name)))
-            }
-            Q::QueueList(QueueList { prefix, .. })
-            | Q::SubscriptionList(SubscriptionList { prefix, .. }) => {
-                self.need(QUEUE_VISIBLE, Listing(prefix))
-            }
-            Q::QueueQuota(QueueQuota { namespace, .. }) => {
-                self.need(QUEUE_MANAGE, Namespace(namespace))
-            }
+            Q::Subscribe(request) => self.subscribe(request),
+            Q::Quota(QueueQuota { namespace, .. }) => self.need(QUEUE_MANAGE, Namespace(namespace)),
         }
     }
 
@@ -227,66 +234,76 @@ impl Checker<'_> {
     }
 
     #[inline]
-    fn cache<'a>(self, request: &CacheRequest<'a>) -> Checked<'a> {
-        use {CacheRequest as C, Scope::*};
-        match *request {
-            C::CacheGet(CacheGet { key })
-            | C::CacheFill(CacheFill { key, .. })
-            | C::CacheLookup(CacheLookup { key, .. }) => self.need(CACHE_READ, Name(key)),
-            C::CacheRead(CacheRead { key, more, .. })
-            | C::CacheFetch(CacheFetch { key, more })
-            | C::CacheFetchIn(CacheFetchIn { key, more, .. }) => {
+    fn cache<'a>(self, op: &CacheOp<'a>) -> Checked<'a> {
+        use {CacheOp as C, Scope::*};
+        match *op {
+            C::Put(CachePut { key, .. })
+            | C::Delete(CacheDelete { key, .. })
+            | C::Touch(CacheTouch { key, .. })
+            | C::Increment(CacheIncrement { key, .. })
+            | C::Append(CacheAppend { key, .. })
+            | C::Own(CacheOwn { key, .. })
+            | C::Update(CacheUpdate { key, .. })
+            | C::WriteBack(CacheWriteBack { key, .. }) => self.need(CACHE_WRITE, Name(key)),
+            C::Check(CacheCheck { key, .. }) => self.need(CACHE_READ.union(CACHE_WRITE), Name(key)),
+            C::Execute(list) => {
+                self.operations(list.ops)?;
+                self.conditions(list.ops, list.conditions)
+            }
+            C::Hold(CacheHold { name, ops, .. }) => {
+                self.need(CACHE_READ.union(CACHE_WRITE), Name(name))?;
+                if ops.is_empty() { Ok(()) } else { self.operations(ops) }
+            }
+            C::Configure(it) => self.need(CACHE_MANAGE, Namespace(it.namespace)),
+        }
+    }
+
+    #[inline]
+    fn read<'a>(self, read: &Read<'a>) -> Checked<'a> {
+        use DirectoryRead::{Announce, AskOwner, Follow, Report, Show};
+        use Scope::*;
+        match *read {
+            Read::Entry { key } | Read::Fill { fill: CacheFill { key, .. }, .. } => {
+                self.need(CACHE_READ, Name(key))
+            }
+            Read::Entries(CacheRead { key, more, .. }) | Read::Fetch(Fetch { key, more, .. }) => {
                 self.need(CACHE_READ, Name(key))?;
                 let more = cache::read_keys(more).map_err(|_| Denial::Invalid)?;
                 more.into_iter().try_for_each(|key| self.need(CACHE_READ, Name(key)))
             }
-            C::CachePut(CachePut { key, .. })
-            | C::CacheDelete(CacheDelete { key, .. })
-            | C::CacheTouch(CacheTouch { key, .. })
-            | C::CacheIncrement(CacheIncrement { key, .. })
-            | C::CacheAppend(CacheAppend { key, .. })
-            | C::CacheOwn(CacheOwn { key, .. })
-            | C::CacheUpdate(CacheUpdate { key, .. })
-            | C::CacheWriteBack(CacheWriteBack { key, .. }) => self.need(CACHE_WRITE, Name(key)),
-            C::CacheCheck(CacheCheck { key, .. }) => {
-                self.need(CACHE_READ.union(CACHE_WRITE), Name(key))
-            }
-            C::CacheShow(CacheShow { key }) | C::CacheAskOwner(CacheAskOwner { key }) => {
+            Read::Directory(Show { key } | AskOwner { key }) => {
                 self.need(CACHE_READ.union(CACHE_MANAGE), Name(key))
             }
-            C::CacheList(CacheList { prefix, .. }) | C::CacheWatch(CacheWatch { prefix, .. }) => {
+            Read::Keys(CacheList { prefix, .. }) | Read::Changes(CacheWatch { prefix, .. }) => {
                 self.need(CACHE_READ, Listing(prefix))
             }
-            // Check each enclosed write. The batch's own name needs no permission, because it only
-            // selects the shard.
-            C::CacheBatch(CacheBatch { writes, .. }) => {
-                batch::split(writes).try_for_each(|write| {
-                    let (kind, body) = write.map_err(|_| Denial::Invalid)?;
-                    self.enclosed(kind, body)
-                })
-            }
-            C::CacheApply(CacheApply { ops, .. }) => self.operations(ops),
-            C::CacheExecute(CacheExecute { ops, conditions, .. }) => {
-                self.operations(ops)?;
-                self.conditions(ops, conditions)
-            }
-            C::CacheHold(CacheHold { name, ops, .. }) => {
-                self.need(CACHE_READ.union(CACHE_WRITE), Name(name))?;
-                if ops.is_empty() { Ok(()) } else { self.operations(ops) }
-            }
-            C::CacheUsage(CacheUsage { databases }) => (0..cache::redis::DATABASES)
+            Read::Usage { databases } => (0..cache::redis::DATABASES)
                 .filter(|it| databases >> it & 1 == 1)
                 .try_for_each(|it| self.need(CACHE_VISIBLE, Listing(cache::redis::prefix(it)))),
-            C::CacheOnce(CacheOnce { kind, request, .. }) => self.enclosed(Kind(kind), request),
-            C::CacheFollow(_)
-            | C::CacheAnnounce(_)
-            | C::CacheReport(_)
-            | C::CacheNamespaces(_)
-            | C::CacheNeverEvicting(_) => self.need(CACHE_VISIBLE, Listing(&[])),
-            C::CacheConfigure(CacheConfigure { namespace, .. })
-            | C::CacheSetPolicy(CacheSetPolicy { namespace, .. }) => {
-                self.need(CACHE_MANAGE, Namespace(namespace))
+            Read::Directory(Follow(_) | Announce(_) | Report(_)) | Read::Namespaces { .. } => {
+                self.need(CACHE_VISIBLE, Listing(&[]))
             }
+
+            Read::LockNotice(LockWatch { name, .. }) => self.need(LOCK_USE, Name(name)),
+            Read::LockValue { name } | Read::Lock { name } => self.need(LOCK_VISIBLE, Name(name)),
+            Read::Locks(LockList { prefix, .. }) => self.need(LOCK_LISTED, Listing(prefix)),
+            Read::LockHistory(LockJournal { told: HistoryReport::Lock, lock }) => {
+                self.need(LOCK_LISTED, Name(lock))
+            }
+            Read::LockHistory(_) => self.need(LOCK_LISTED, Listing(&[])),
+            Read::OwnedLocks(_) => self.need(LOCK_VISIBLE, Listing(&[])),
+
+            Read::Messages(QueuePeek { name, .. }) => {
+                self.need(QUEUE_POP.union(QUEUE_MANAGE), Name(name))
+            }
+            Read::Queue(QueueShow { name, .. }) => self.need(QUEUE_VISIBLE, Name(name)),
+            Read::Subscription { name } => self.need(QUEUE_VISIBLE, Name(queue_of(name))),
+            Read::Queues(QueueList { prefix, .. })
+            | Read::Subscriptions(SubscriptionList { prefix, .. }) => {
+                self.need(QUEUE_VISIBLE, Listing(prefix))
+            }
+
+            Read::Policy => self.admin(&AdminRequest::AuthRead(AuthRead { reserved: 0 })),
         }
     }
 

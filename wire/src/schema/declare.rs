@@ -90,6 +90,33 @@ macro_rules! requests {
             };
         })*)*
 
+        $($(#[allow(unused_variables, reason = "not each field has a say in the route")]
+        impl $(<$lt>)? $name $(<$lt>)? {
+            /// Returns the name, call identity and feature level together, for routing.
+            #[inline(always)]
+            pub(crate) fn route<'r>(&self) -> $crate::request::Route<'r> where $($lt: 'r)? {
+                let $name { $($field,)* } = self;
+                $crate::request::Route {
+                    name: None $(.or($crate::schema::declare::name_of!($word $field)))*,
+                    call: None $(.or($crate::schema::declare::call_of!($word $field)))*,
+                    level: $crate::request::highest(&[$level $(, $crate::schema::declare::level_of!($word $field $field))*]),
+                }
+            }
+
+            /// Appends the request in the compact encoding of the log.
+            #[cfg(feature = "archive")]
+            #[inline(always)]
+            fn pack(&self, previous: &mut $crate::request::Call, out: &mut Vec<u8>) {
+                use $crate::schema::packed::Packed;
+                $name::KIND.0.pack(previous, out);
+                $(self.$field.pack(previous, out);)*
+            }
+        })*)*
+
+        /// A type into which every kind of request can be decoded.
+        pub(crate) trait FromEveryKind<'a>: $($(From<$name $(<$lt>)?> +)*)* {}
+        impl<'a, T: $($(From<$name $(<$lt>)?> +)*)*> FromEveryKind<'a> for T {}
+
         $(
             $(#[doc = $gdoc])*
             #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,6 +136,7 @@ macro_rules! requests {
         pub enum Request<'a> { $($family($group $(<$glt>)?),)* }
 
         $($(impl<'a> From<$name $(<$lt>)?> for Request<'a> {
+            #[inline(always)]
             fn from(request: $name $(<$lt>)?) -> Request<'a> {
                 Request::$family($group::$name(request))
             }
@@ -137,10 +165,16 @@ macro_rules! requests {
             /// [`Code::UnknownKind`] for an unknown kind, and [`Code::BadMessage`] for a malformed
             /// body.
             pub fn read(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
+                Request::read_as(kind, body)
+            }
+
+            /// Like [`Request::read`], but builds a `T` directly.
+            #[inline(always)]
+            pub(crate) fn read_as<T: FromEveryKind<'a>>(kind: Kind, body: &'a [u8]) -> Result<T, Code> {
                 match kind {
                     $($($name::KIND => {
                         let it = $name::decode(body).map_err(|_| Code::BadMessage)?;
-                        Ok(Request::$family($group::$name(it)))
+                        Ok(T::from(it))
                     })*)*
                     _ => Err(Code::UnknownKind),
                 }
@@ -156,15 +190,28 @@ macro_rules! requests {
             #[cfg(feature = "archive")]
             #[inline(never)]
             pub fn view(kind: Kind, body: &'a [u8]) -> Result<Request<'a>, Code> {
+                Request::view_as(kind, body)
+            }
+
+            /// Like [`Request::view`], but builds a `T` directly.
+            #[cfg(feature = "archive")]
+            #[inline(always)]
+            pub(crate) fn view_as<T: FromEveryKind<'a>>(kind: Kind, body: &'a [u8]) -> Result<T, Code> {
                 match kind {
                     $($($name::KIND => {
                         let it = $name::view(body).map_err(|_| Code::BadMessage)?;
                         it.validate()?;
                         $($crate::schema::declare::validate_number!($word it.$field, $name::FACTS);)*
-                        Ok(Request::$family($group::$name(it)))
+                        Ok(T::from(it))
                     })*)*
                     _ => Err(Code::UnknownKind),
                 }
+            }
+
+            /// Builds a `T` from the request's message.
+            #[inline(always)]
+            pub(crate) fn convert<T: FromEveryKind<'a>>(self) -> T {
+                match self { $($(Request::$family($group::$name(it)) => T::from(it),)*)* }
             }
 
             /// Runs all validation that needs no server state on a request that was decoded with
@@ -229,13 +276,7 @@ macro_rules! requests {
             /// Returns the name, call identity and feature level together, for routing.
             #[inline]
             pub fn route(&self) -> $crate::request::Route<'a> {
-                match self {
-                    $($(Request::$family($group::$name($name { $($field,)* })) => $crate::request::Route {
-                        name: None $(.or($crate::schema::declare::name_of!($word $field)))*,
-                        call: None $(.or($crate::schema::declare::call_of!($word $field)))*,
-                        level: $crate::request::highest(&[$level $(, $crate::schema::declare::level_of!($word $field $field))*]),
-                    },)*)*
-                }
+                match self { $($(Request::$family($group::$name(it)) => it.route(),)*)* }
             }
 
             /// Returns the request's maximum wait, in milliseconds, or 0 if its kind cannot wait.
@@ -270,11 +311,24 @@ macro_rules! requests {
             /// If the request is not a call.
             #[cfg(feature = "archive")]
             pub fn pack(&self, previous: &mut $crate::request::Call, out: &mut Vec<u8>) {
-                use $crate::schema::packed::Packed;
                 match self {
                     $($(Request::$family($group::$name(it)) if const { $name::FACTS.is_call } => {
-                        $name::KIND.0.pack(previous, out);
-                        $(it.$field.pack(previous, out);)*
+                        it.pack(previous, out);
+                    })*)*
+                    _ => panic!("only a call is packed"),
+                }
+            }
+
+            /// Like [`Request::pack`], for a call that is still encoded.
+            ///
+            /// # Panics
+            /// If the request is not a well-formed call.
+            #[cfg(feature = "archive")]
+            #[doc(hidden)]
+            pub fn repack(kind: Kind, body: &[u8], previous: &mut $crate::request::Call, out: &mut Vec<u8>) {
+                match kind {
+                    $($($name::KIND if const { $name::FACTS.is_call } => {
+                        $name::decode(body).expect("the call was validated").pack(previous, out);
                     })*)*
                     _ => panic!("only a call is packed"),
                 }
@@ -284,6 +338,13 @@ macro_rules! requests {
             /// invalid.
             #[cfg(feature = "archive")]
             pub fn unpack(previous: &mut $crate::request::Call, from: &mut $crate::bytes::Reader<'a>) -> Option<Request<'a>> {
+                Request::unpack_as(previous, from)
+            }
+
+            /// Like [`Request::unpack`], but builds a `T` directly.
+            #[cfg(feature = "archive")]
+            #[inline(always)]
+            pub(crate) fn unpack_as<T: FromEveryKind<'a>>(previous: &mut $crate::request::Call, from: &mut $crate::bytes::Reader<'a>) -> Option<T> {
                 use $crate::schema::packed::Packed;
                 // A local copy stays in registers.
                 let mut rest = $crate::bytes::Reader::new(from.rest());
@@ -293,7 +354,7 @@ macro_rules! requests {
                         it.validate().ok()?;
                         previous.validate_number($name::FACTS).ok()?;
                         *from = rest;
-                        Some(Request::$family($group::$name(it)))
+                        Some(T::from(it))
                     })*)*
                     _ => None,
                 }

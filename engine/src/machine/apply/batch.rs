@@ -18,10 +18,26 @@ use crate::machine::{ApplyContext, Machine, Outcome};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use wire::command::{Batch, CacheOp, Command, Op, QueueOp};
 use wire::limits::{FAN_OUT_MAX, SEND_MESSAGES_MAX};
-use wire::message::{CacheBatch, CacheRequest, LockRequest, QueueRequest};
+use wire::message::{QueuePush, QueueSend};
 use wire::queues::{Draft, Row, Unique};
-use wire::{Code, Detail, Kind, Request, batch, name};
+use wire::{Code, Detail, name};
+
+/// The effects of the writes of a batch that have been validated so far.
+#[derive(Default)]
+struct Earlier<'a> {
+    keys: Vec<&'a [u8]>,
+    /// The bytes that are written to each pool of the cache.
+    pool_bytes: Vec<u64>,
+    growth: Growth,
+    /// The ids of the messages that are acked or nacked.
+    messages: Vec<u64>,
+    /// The queue and message group of each message that is sent.
+    groups: BTreeSet<[&'a [u8]; 2]>,
+    /// The messages that are pushed to each queue. Before topics, all queues share one total.
+    pushed: BTreeMap<Option<&'a [u8]>, Pushed>,
+}
 
 impl Machine {
     /// Applies all of a batch's writes, or none of them.
@@ -29,18 +45,17 @@ impl Machine {
     pub(in crate::machine) fn apply_batch(
         &mut self,
         caller: SessionCall,
-        request: &CacheBatch<'_>,
+        batch: &Batch<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        if let Err(refused) = self.validate_batch(caller, request, context) {
+        if let Err(refused) = self.validate_batch(caller, batch, context) {
             return refused;
         }
+
         self.cache.begin_batch();
         self.queues.begin_batch();
-        for write in batch::split(request.writes) {
-            let write =
-                self.decode_batch_write(caller, request, write).expect("the write was validated");
-            let verdict = self.serve(caller, &write, context);
+        for write in batch.writes() {
+            let verdict = self.serve(caller, &write.op, context);
             assert!(
                 matches!(verdict, Verdict::Now(Outcome::Done { .. } | Outcome::Receipts(_))),
                 "a validated write succeeds"
@@ -48,6 +63,7 @@ impl Machine {
         }
         self.queues.end_batch();
         self.cache.end_batch(&mut self.registry);
+
         Outcome::Done { token: 0 }
     }
 
@@ -55,117 +71,98 @@ impl Machine {
     fn validate_batch(
         &mut self,
         caller: SessionCall,
-        request: &CacheBatch<'_>,
+        batch: &Batch<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Outcome> {
-        let (mut keys, mut messages, mut groups) = (Vec::new(), Vec::new(), BTreeSet::new());
-        let (mut pool_bytes, mut pushed) = (Vec::new(), BTreeMap::new());
-        let mut growth = Growth::default();
-        for (place, write) in batch::split(request.writes).enumerate() {
-            let refused = match self.decode_batch_write(caller, request, write) {
-                Ok(_) if place >= BATCH_WRITES_MAX => Err(Outcome::refused(Code::BadMessage)),
-                Ok(Request::Cache(write)) => {
-                    let key = Request::Cache(write).name().unwrap_or_default();
-                    let is_new = !keys.contains(&key);
-                    keys.push(key);
-                    match is_new && self.cache.has_room(&write, &mut pool_bytes) {
-                        true => self.cache.validate_write(&mut self.registry, &write, &mut growth),
-                        false if is_new => Err(Outcome::refused(Code::OverBudget)),
-                        false => Err(Outcome::refused(Code::BadMessage)),
-                    }
-                }
-                Ok(Request::Queue(write)) => {
-                    let is_new = message_of(&write).is_none_or(|id| !messages.contains(&id));
-                    messages.extend(message_of(&write));
-                    match is_new {
-                        true => {
-                            self.validate_queue_write(caller.session, write, &mut pushed, context)
-                        }
-                        false => Err(Code::BadMessage),
-                    }
-                    .and_then(|()| validate_unique(write, &mut groups))
-                    .map_err(Outcome::refused)
-                }
-                Ok(_) => unreachable!("a batch has only cache and queue writes"),
-                Err(refused) => Err(refused),
-            };
-            refused.map_err(|refused| in_batch(refused, place))?;
+        if batch.is_empty() {
+            return Err(Outcome::refused(Code::BadMessage));
         }
-        let is_empty = keys.is_empty() && pushed.is_empty();
-        if is_empty { Err(Outcome::refused(Code::BadMessage)) } else { Ok(()) }
+
+        let mut earlier = Earlier::default();
+        for (place, write) in batch.writes().enumerate() {
+            let refuse = |refused| in_batch(refused, place);
+            self.admit_to_batch(caller, batch, &write).map_err(refuse)?;
+            if place >= BATCH_WRITES_MAX {
+                return Err(refuse(Outcome::refused(Code::BadMessage)));
+            }
+
+            let validated = match &write.op {
+                Op::Cache(op) => self.validate_cache_write(op, &mut earlier),
+                Op::Queue(op) => self
+                    .validate_queue_write(caller.session, op, &mut earlier, context)
+                    .map_err(Outcome::refused),
+                _ => unreachable!("a batch has only cache and queue writes"),
+            };
+            validated.map_err(refuse)?;
+        }
+        Ok(())
     }
 
-    /// Validates a queue write. `pushed` totals the messages that the batch's earlier writes push
-    /// to each queue. At feature levels below [`Level::TOPICS`], all queues share one total.
+    /// Checks that a write is well-formed, that its guard holds, and that it belongs to the batch's
+    /// shard.
+    fn admit_to_batch(
+        &self,
+        caller: SessionCall,
+        batch: &Batch<'_>,
+        write: &Command<'_>,
+    ) -> Result<(), Outcome> {
+        self.check_enclosed(Level(write.level), write.envelope.and_then(|it| it.flaw))?;
+        if let Some(guard) = write.guard() {
+            self.check_guard(caller, guard)?;
+        }
+
+        let has_same_tag = write.name.map(name::tag) == Some(name::tag(batch.name));
+        if has_same_tag { Ok(()) } else { Err(Outcome::refused(Code::BatchApart)) }
+    }
+
+    fn validate_cache_write<'a>(
+        &mut self,
+        write: &CacheOp<'a>,
+        earlier: &mut Earlier<'a>,
+    ) -> Result<(), Outcome> {
+        let key = write.key().expect("each cache write of a batch has one key");
+        if earlier.keys.contains(&key) {
+            return Err(Outcome::refused(Code::BadMessage));
+        }
+        earlier.keys.push(key);
+
+        let has_room = self.cache.has_room(write, &mut earlier.pool_bytes);
+        if !has_room {
+            return Err(Outcome::refused(Code::OverBudget));
+        }
+        self.cache.validate_write(&mut self.registry, write, &mut earlier.growth)
+    }
+
     fn validate_queue_write<'a>(
         &mut self,
         by: u32,
-        write: QueueRequest<'a>,
-        pushed: &mut BTreeMap<Option<&'a [u8]>, Pushed>,
+        write: &QueueOp<'a>,
+        earlier: &mut Earlier<'a>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        let name = Request::Queue(write).name().filter(|_| self.registry.level() >= Level::TOPICS);
-        self.queues.validate(
-            &mut self.registry,
-            by,
-            &write,
-            pushed.entry(name).or_default(),
-            context,
-        )?;
-        let count: usize = pushed.values().map(|it| it.count).sum();
-        if pushed.values().map(|it| it.copies).sum::<usize>() > FAN_OUT_MAX {
+        if let Some((id, _)) = write.footprint().delivery {
+            if earlier.messages.contains(&id) {
+                return Err(Code::BadMessage);
+            }
+            earlier.messages.push(id);
+        }
+
+        let queue = match write {
+            QueueOp::Push(QueuePush { name, .. }) | QueueOp::Send(QueueSend { name, .. }, _) => {
+                (self.registry.level() >= Level::TOPICS).then_some(*name)
+            }
+            _ => None,
+        };
+        let pushed = earlier.pushed.entry(queue).or_default();
+        self.queues.validate(&mut self.registry, by, write, pushed, context)?;
+
+        if earlier.pushed.values().map(|it| it.copies).sum::<usize>() > FAN_OUT_MAX {
             return Err(Code::SendTooWide);
         }
-        if count > SEND_MESSAGES_MAX { Err(Code::TooLarge) } else { Ok(()) }
-    }
-
-    /// Decodes one write of a batch, checks that the batch may contain it, and gives it the batch's
-    /// call number.
-    fn decode_batch_write<'a>(
-        &self,
-        caller: SessionCall,
-        request: &CacheBatch<'a>,
-        write: Result<(Kind, &'a [u8]), Code>,
-    ) -> Result<Request<'a>, Outcome> {
-        use CacheRequest::{CacheCheck, CacheDelete, CacheIncrement, CachePut, CacheTouch};
-        use QueueRequest::{QueueAck, QueueNack, QueuePush, QueueSend};
-        let write = write.and_then(|(kind, body)| self.read_write(kind, body));
-        let mut write = write.map_err(Outcome::refused)?;
-        if let Request::Lock(LockRequest::LockGuarded(mut guarded)) = write {
-            guarded.call = request.call;
-            write = self.guarded(&guarded).map_err(|code| match code {
-                Code::GuardStale => {
-                    self.registry.refused_under(caller.session, guarded.fence, code)
-                }
-                _ => Outcome::refused(code),
-            })?;
+        if earlier.pushed.values().map(|it| it.count).sum::<usize>() > SEND_MESSAGES_MAX {
+            return Err(Code::TooLarge);
         }
-        let is_allowed = match write {
-            Request::Cache(write) => matches!(
-                write,
-                CachePut(_) | CacheDelete(_) | CacheTouch(_) | CacheIncrement(_) | CacheCheck(_)
-            ),
-            Request::Queue(write) => {
-                matches!(write, QueuePush(_) | QueueSend(_) | QueueAck(_) | QueueNack(_))
-            }
-            _ => false,
-        };
-        if !is_allowed {
-            return Err(Outcome::refused(Code::BadMessage));
-        }
-        write.set_call(request.call);
-        write.validate().map_err(Outcome::refused)?;
-        let has_same_tag = write.name().map(name::tag) == Some(name::tag(request.name));
-        if has_same_tag { Ok(write) } else { Err(Outcome::refused(Code::BatchApart)) }
-    }
-}
-
-/// The id of the message that a write acks or nacks.
-fn message_of(write: &QueueRequest<'_>) -> Option<u64> {
-    match write {
-        QueueRequest::QueueAck(it) => Some(it.id),
-        QueueRequest::QueueNack(it) => Some(it.id),
-        _ => None,
+        validate_unique(write, &mut earlier.groups)
     }
 }
 
@@ -184,13 +181,17 @@ fn in_batch(refused: Outcome, place: usize) -> Outcome {
 /// batch goes to the same queue and message group. `groups` collects the (queue, group) pairs seen
 /// so far.
 fn validate_unique<'a>(
-    write: QueueRequest<'a>,
+    write: &QueueOp<'a>,
     groups: &mut BTreeSet<[&'a [u8]; 2]>,
 ) -> Result<(), Code> {
-    let QueueRequest::QueueSend(send) = write else { return Ok(()) };
-    let mut drafts = Draft::each(send.drafts).flatten();
-    let conflicts =
-        drafts.any(|it| !groups.insert([send.name, it.group]) && it.unique == Unique::Refuse);
+    let QueueOp::Send(send, _) = write else { return Ok(()) };
+    for draft in Draft::each(send.drafts).flatten() {
+        let is_first = groups.insert([send.name, draft.group]);
+        if !is_first && draft.unique == Unique::Refuse {
+            return Err(Code::NotUnique);
+        }
+    }
+
     assert!(groups.len() <= SEND_MESSAGES_MAX, "the batch's messages were counted");
-    if conflicts { Err(Code::NotUnique) } else { Ok(()) }
+    Ok(())
 }

@@ -8,9 +8,9 @@ use crate::machine::{
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use arrayvec::ArrayVec;
-use wire::message::{CacheRequest, QueueRequest};
+use wire::Code;
+use wire::command::{CacheOp, Command, Op, QueueOp};
 use wire::queues::{Receipt, Row};
-use wire::{Code, Request};
 
 /// A valid call from the log.
 pub struct LoggedCall<'a> {
@@ -19,7 +19,7 @@ pub struct LoggedCall<'a> {
     /// The time of its entry.
     pub time: Elapsed,
     /// The call itself.
-    pub request: Request<'a>,
+    pub command: Command<'a>,
 }
 
 /// The result of applying a call, or an entry of another kind.
@@ -41,52 +41,55 @@ impl Machine {
         calls: &[LoggedCall<'_>],
         prefetched: &mut Prefetched,
         wakes: &mut Vec<Wake>,
-        mut each: impl FnMut(&Request<'_>, Completion),
+        mut each: impl FnMut(&Command<'_>, Completion),
     ) {
         for calls in calls.chunks(PREFETCH_MAX) {
             self.prefetch_calls(calls, prefetched);
             let mut probes = prefetched.probes();
-            for &LoggedCall { index, time, ref request } in calls {
-                let (before, probe) = (wakes.len(), key_of(request).and_then(|_| probes.next()));
+            for &LoggedCall { index, time, ref command } in calls {
+                let probe = if key_of(command).is_some() { probes.next() } else { None };
+                let before = wakes.len();
+
                 self.set_index(index.0);
-                let applied = self.apply_call(time, request, probe, wakes);
-                each(request, Completion { index, applied, wakes: wakes.len() - before });
+                let applied = self.apply_call(time, command, probe, wakes);
+                each(command, Completion { index, applied, wakes: wakes.len() - before });
             }
         }
     }
 
     /// Applies a run whose results nobody awaits.
     pub(super) fn apply_run(&mut self, time: Elapsed, payload: &[u8], wakes: &mut Vec<Wake>) {
-        for request in run::calls(payload) {
-            self.apply_call(time, &request, None, wakes);
+        for command in run::commands(payload) {
+            self.apply_call(time, &command, None, wakes);
         }
     }
 
     fn apply_call(
         &mut self,
         time: Elapsed,
-        request: &Request<'_>,
+        command: &Command<'_>,
         probe: Option<Probe>,
         wakes: &mut Vec<Wake>,
     ) -> Applied {
         if self.is_paused() {
             return Applied::Done(Outcome::refused(Code::Busy));
         }
+
         let now = self.registry.advance_clock(time);
         let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
         self.begin_entry(kind::RUN, context);
-        self.run_command(context, |machine, context| machine.request(request, probe, context))
+        self.run_command(context, |machine, context| machine.request(command, probe, context))
     }
 
-    /// Hashes the key of each put, and loads its entry and the first message of each `QueueSettle`
+    /// Hashes the key of each put, and loads its entry and the first message of each settlement
     /// into the CPU cache.
     fn prefetch_calls(&self, calls: &[LoggedCall<'_>], prefetched: &mut Prefetched) {
         let mut messages = ArrayVec::<u64, PREFETCH_MAX>::new();
         let keys = calls.iter().filter_map(|call| {
-            if let Request::Queue(QueueRequest::QueueSettle(it)) = &call.request {
-                messages.push(Receipt::each(it.receipts).next()?.ok()?.id);
+            if let Op::Queue(QueueOp::Settle(settle)) = &call.command.op {
+                messages.push(Receipt::each(settle.receipts).next()?.ok()?.id);
             }
-            key_of(&call.request)
+            key_of(&call.command)
         });
         self.cache.prefetch(keys, prefetched);
         if messages.len() > 1 {
@@ -95,7 +98,9 @@ impl Machine {
     }
 }
 
+/// The key of a put that has no envelope.
 #[inline]
-fn key_of<'a>(request: &Request<'a>) -> Option<&'a [u8]> {
-    if let Request::Cache(CacheRequest::CachePut(put)) = request { Some(put.key) } else { None }
+fn key_of<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
+    let Op::Cache(CacheOp::Put(put)) = &command.op else { return None };
+    command.envelope.is_none().then_some(put.key)
 }

@@ -13,16 +13,22 @@ use crate::limits::TIMERS_PER_ENTRY_MAX;
 use crate::machine::sessions::{Owned, Resource};
 use crate::machine::{ApplyContext, Machine, Outcome};
 use alloc::vec::Vec;
+use wire::Code;
+use wire::command::{LockOp, Op, QueueOp, Release};
 use wire::locks::history::EndReason;
-use wire::message::{LockRequest, QueueAck, QueueNack, QueueRequest};
-use wire::{Code, Request};
+use wire::message::{LockAcquireFor, QueueAck, QueueNack};
 
 impl Machine {
     /// Fires up to [`TIMERS_PER_ENTRY_MAX`] due timers, and completes all the work that each one
     /// causes within this log entry.
     #[cold]
     pub(super) fn fire_timers_at_once(&mut self, context: &mut ApplyContext<'_>) {
-        (0..TIMERS_PER_ENTRY_MAX).all(|_| self.fire_next(context));
+        for _ in 0..TIMERS_PER_ENTRY_MAX {
+            let has_fired = self.fire_next(context);
+            if !has_fired {
+                break;
+            }
+        }
     }
 
     /// Expires the overdue state that a request depends on. Returns `None` if the request may
@@ -34,22 +40,24 @@ impl Machine {
     #[cold]
     pub(super) fn expire_due_at_once(
         &mut self,
-        request: Request<'_>,
+        op: &Op<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Code> {
         assert!(self.registry.level() < Level::BOUNDED_WORK, "work is bounded from that level on");
         if !self.registry.is_overdue(context.now) && !self.registry.has_unfinished() {
             return None;
         }
-        match request {
-            Request::Lock(LockRequest::LockAcquire(_) | LockRequest::LockRelease(_)) => {
-                let name = request.name().expect("a lock has a name");
+
+        match *op {
+            Op::Lock(
+                LockOp::Acquire(LockAcquireFor { name, .. })
+                | LockOp::Release(Release { name, .. }),
+            ) => {
                 self.expire_grants_at_once(name, context);
                 None
             }
-            Request::Queue(
-                QueueRequest::QueueAck(QueueAck { name, id, .. })
-                | QueueRequest::QueueNack(QueueNack { name, id, .. }),
+            Op::Queue(
+                QueueOp::Ack(QueueAck { name, id, .. }) | QueueOp::Nack(QueueNack { name, id, .. }),
             ) => {
                 let session = self.queues.outlived(&self.registry, name, id)?;
                 self.expire_session(session, context);
@@ -91,6 +99,7 @@ impl Machine {
                 }
             });
         }
+
         self.registry.remove_session(slot);
         self.advance(&left, context);
     }

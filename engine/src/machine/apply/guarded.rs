@@ -10,55 +10,55 @@
 //! - The lock and the written name must be in one shard, which a common `{tag}` ensures.
 
 use crate::level::Level;
-use crate::machine::Machine;
-use wire::message::{CacheRequest, LockGuarded, QueueRequest};
-use wire::{Code, Kind, Request, name};
+use crate::machine::context::{SessionCall, Verdict};
+use crate::machine::{ApplyContext, Machine, Outcome};
+use wire::Code;
+use wire::command::{Command, Guard, Op, QueueOp};
 
 impl Machine {
-    /// Decodes a write that is nested in another request. A request kind introduced at
-    /// [`Level::TOPICS`] or later is refused as unknown until the shard reaches that kind's feature
-    /// level, just as an older build would refuse it.
-    pub(in crate::machine) fn read_write<'a>(
-        &self,
-        kind: Kind,
-        body: &'a [u8],
-    ) -> Result<Request<'a>, Code> {
-        let since = Request::facts_of(kind).map_or(Level::OLDEST, |facts| Level(facts.level));
-        match since >= Level::TOPICS && since > self.registry.level() {
-            true => Err(Code::UnknownKind),
-            false => Request::read(kind, body),
+    /// Applies a command's operation, provided that its guard, if it has one, still holds.
+    #[cold]
+    pub(super) fn operate_guarded(
+        &mut self,
+        caller: SessionCall,
+        command: &Command<'_>,
+        context: &mut ApplyContext<'_>,
+    ) -> Verdict {
+        let Some(guard) = command.guard() else { return self.serve(caller, &command.op, context) };
+        if let Err(refused) = self.check_guard(caller, guard) {
+            return Verdict::Now(refused);
         }
+
+        // A send returns receipts, which the reply to a guarded write cannot carry.
+        if matches!(command.op, Op::Queue(QueueOp::Send(..))) {
+            return Verdict::Now(Outcome::refused(Code::BadMessage));
+        }
+
+        let verdict = self.serve(caller, &command.op, context);
+        self.locks.spare_fill(&mut self.registry, guard.fence);
+        verdict
     }
 
-    /// Decodes and validates a guarded write, and returns it if the lock is still held under the
-    /// given fence.
-    pub(in crate::machine) fn guarded<'a>(
+    /// Checks that a guarded write is valid, and that the lock is still held under its fence.
+    pub(super) fn check_guard(
         &self,
-        guarded: &LockGuarded<'a>,
-    ) -> Result<Request<'a>, Code> {
-        let &LockGuarded { call, fence, kind, name: lock, request } = guarded;
-        let mut write = self.read_write(Kind(kind), request)?;
-        let takes = matches!(
-            write,
-            Request::Cache(CacheRequest::CachePut(_) | CacheRequest::CacheDelete(_))
-                | Request::Queue(
-                    QueueRequest::QueuePush(_)
-                        | QueueRequest::QueueSend(_)
-                        | QueueRequest::QueueAck(_)
-                        | QueueRequest::QueueNack(_)
-                )
-        );
-        if !takes {
-            return Err(Code::BadMessage);
+        caller: SessionCall,
+        guard: &Guard<'_>,
+    ) -> Result<(), Outcome> {
+        self.check_enclosed(Level(guard.level), guard.flaw)?;
+        if self.locks.is_held_under(&self.registry, guard.lock, guard.fence) {
+            return Ok(());
         }
-        write.set_call(call);
-        write.validate()?;
-        if write.name().map(name::tag) != Some(name::tag(lock)) {
-            return Err(Code::GuardApart);
+        Err(self.registry.refused_under(caller.session, guard.fence, Code::GuardStale))
+    }
+
+    /// Refuses an enclosed write that has a flaw. A kind that was introduced at [`Level::TOPICS`]
+    /// or later is unknown until the shard reaches that kind's level, just as it is to an older
+    /// build.
+    pub(super) fn check_enclosed(&self, since: Level, flaw: Option<Code>) -> Result<(), Outcome> {
+        if since >= Level::TOPICS && since > self.registry.level() {
+            return Err(Outcome::refused(Code::UnknownKind));
         }
-        match self.locks.is_held_under(&self.registry, lock, fence) {
-            true => Ok(write),
-            false => Err(Code::GuardStale),
-        }
+        flaw.map_or(Ok(()), |code| Err(Outcome::refused(code)))
     }
 }

@@ -27,8 +27,9 @@ use crate::level::{Kinds, Level};
 use crate::limits::{STEPS_PER_CALL_MAX, STEPS_PER_ENTRY_MAX, STEPS_PER_TICK_MAX};
 use crate::time::{Duration, Elapsed};
 use alloc::vec::Vec;
+use wire::Kind;
 use wire::bytes::Reader;
-use wire::{Kind, Request};
+use wire::command::Command;
 
 impl Machine {
     /// Applies the next entry of the shard's log. Each waiting call that the entry completes is
@@ -50,6 +51,7 @@ impl Machine {
         if self.is_paused() {
             return self.apply_paused(time, kind, payload);
         }
+
         let now = self.registry.advance_clock(time);
         let context = &mut ApplyContext { now, steps: u32::MAX, taken: 0, wakes };
         self.begin_entry(kind, context);
@@ -115,6 +117,7 @@ impl Machine {
             context.steps = STEPS_PER_CALL_MAX;
         }
         let applied = command(self, context);
+
         self.locks.cancel_fills(&mut self.registry, context);
         self.locks.break_cycles(&mut self.registry, context);
         self.registry.remove_unused_leases();
@@ -146,8 +149,8 @@ impl Machine {
                 }
                 Applied::Nothing
             }
-            _ => match &Request::view(kind, payload) {
-                Ok(request) => self.request(request, None, context),
+            _ => match &Command::view(kind, payload) {
+                Ok(command) => self.request(command, None, context),
                 Err(code) => self
                     .apply_internal(kind, payload, context)
                     .unwrap_or(Applied::Done(Outcome::refused(*code))),
@@ -167,6 +170,7 @@ impl Machine {
         if self.registry.level() < Kinds::REAL.since(kind)? {
             return None;
         }
+
         match kind {
             kind::OUTBOX_DELIVER => self.accept_messages(payload, context),
             kind::OUTBOX_ACK => self.remove_acknowledged(payload),

@@ -21,14 +21,11 @@ use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Lease, Owner, Proxy, Transaction};
 use crate::machine::{Applied, ApplyContext, Machine, Outcome};
-use wire::limits::{LEASE_MS_MAX, SESSION_TTL_MS_MIN};
-use wire::message::{
-    CacheOnce, CacheRequest, LockAcquireAs, LockAcquireFor, LockCancelAs, LockConvert,
-    LockConvertAs, LockReleaseAs, LockRequest, QueueReceive, QueueRequest, QueueSettle,
-    ReleaseScope, SessionRequest,
-};
-use wire::{Call, Code, Kind, Request};
+use wire::command::{self, CacheOp, Command, Envelope, LockOp, Op, Release, SessionOp};
+use wire::message::{LockAcquireFor, LockConvert, ReleaseScope};
+use wire::{Call, Code};
 
+/// The key of a wait whose caller gave none.
 const NO_KEY: [u8; 16] = [0; 16];
 /// The error code stored in the idempotency record of a cancelled acquire. The same table records
 /// used lease ids, and an idempotency key may equal a lease id. Only the stored code distinguishes
@@ -48,152 +45,143 @@ struct Attempt<'a> {
 }
 
 impl Machine {
-    /// Applies a request that a gateway makes for a client. The request names the client's session
+    /// Applies a command that a gateway makes for a client. Its envelope names the client's session
     /// or lease, or has an idempotency key.
     #[inline(never)]
     pub(super) fn operate_proxied(
         &mut self,
         call: SessionCall,
-        request: &Request<'_>,
+        command: &Command<'_>,
+        envelope: &Envelope<'_>,
         context: &mut ApplyContext<'_>,
-    ) -> Verdict {
-        let verdict = match request {
-            _ if self.registry.level() < Level::GATEWAYS => Err(Code::UnknownKind),
-            Request::Session(SessionRequest::OwnerRenew(it)) => {
-                self.renew_owner(call, it.owner, None, context).map(|owner| {
-                    let token = self.registry.session_ttl(owner).as_millis() as u64;
-                    Verdict::Now(Outcome::Done { token })
-                })
-            }
-            Request::Lock(LockRequest::LockAcquireAs(it)) => self.acquire_as(call, it, context),
-            Request::Lock(LockRequest::LockConvertAs(it)) => self.convert_as(call, it, context),
-            Request::Lock(LockRequest::LockReleaseAs(it)) => self.release_as(call, it, context),
-            Request::Lock(LockRequest::LockCancelAs(it)) => self.cancel_as(call, it, context),
-            Request::Queue(QueueRequest::QueueReceiveAs(it)) => {
-                enclosed(QueueReceive::KIND, it.request, it.name)
-                    .and_then(|receive| self.serve_as(call, it.owner, it.leases, &receive, context))
-            }
-            Request::Queue(QueueRequest::QueueSettleAs(it)) => {
-                enclosed(QueueSettle::KIND, it.request, it.name)
-                    .and_then(|settle| self.serve_as(call, it.owner, it.leases, &settle, context))
-            }
-            Request::Cache(CacheRequest::CacheOnce(it)) => self.write_once(call, it, context),
-            _ => unreachable!("only a gateway's requests are routed here"),
+    ) -> Result<Verdict, Code> {
+        if self.registry.level() < Level::GATEWAYS {
+            return Err(Code::UnknownKind);
+        }
+        if let Some(code) = envelope.flaw {
+            return Err(code);
+        }
+
+        let key = envelope.key.unwrap_or(NO_KEY);
+        let Some(owner) = &envelope.owner else {
+            return self.write_once(call, key, command, context);
         };
-        verdict.unwrap_or_else(|code| Verdict::Now(Outcome::refused(code)))
+        match &command.op {
+            Op::Session(SessionOp::RenewOwner) => {
+                let owner = self.renew_owner(call, owner, context)?;
+                let token = self.registry.session_ttl(owner).as_millis() as u64;
+                Ok(Verdict::Now(Outcome::Done { token }))
+            }
+            Op::Lock(LockOp::Acquire(it)) => self.acquire_as(call, owner, key, it, context),
+            Op::Lock(LockOp::Convert(it)) => self.convert_as(call, owner, key, it, context),
+            Op::Lock(LockOp::Release(it)) => self.release_as(call, owner, it, context),
+            Op::Lock(LockOp::CancelAcquire { name, transaction }) => {
+                self.cancel_as(call, owner, key, (name, *transaction), context)
+            }
+            op => {
+                assert!(op.footprint().wait_ms == 0, "only lock requests wait for an owner");
+                let session = self.renew_owner(call, owner, context)?;
+                Ok(self.serve(SessionCall { session, ..call }, op, context))
+            }
+        }
     }
 
-    /// Renews the session or lease `id`, and returns its slot. If no such owner exists, creates a
-    /// lease from `lease`, which is (TTL in milliseconds, kind). Fails with `OwnerUnknown` if the
-    /// owner is missing and `lease` is `None`.
+    /// Renews a session or lease, and returns its slot. If no such owner exists, creates the lease
+    /// that the command asks for, or fails with `OwnerUnknown`.
     fn renew_owner(
         &mut self,
         call: SessionCall,
-        id: [u8; 16],
-        lease: Option<(u32, Lease)>,
+        owner: &command::Owner,
         context: &mut ApplyContext<'_>,
     ) -> Result<u32, Code> {
-        let Some(owner) = self.live_session(SessionId(id), context) else {
-            let (ttl_ms, lease) = lease.ok_or(Code::OwnerUnknown)?;
+        let id = SessionId(owner.id);
+        let Some(slot) = self.live_session(id, context) else {
+            if owner.lease_ms == 0 {
+                return Err(Code::OwnerUnknown);
+            }
+            let lease = if owner.has_callers_key { Lease::Keyed } else { Lease::Plain };
             let principal = self.registry.principal(call.session);
-            return self.registry.create_lease(SessionId(id), ttl_ms, lease, principal);
+            return self.registry.create_lease(id, owner.lease_ms, lease, principal);
         };
-        if owner == call.session {
+        if slot == call.session {
             return Err(Code::BadMessage);
         }
-        self.registry.save_session(owner);
-        self.registry.renew(owner);
-        Ok(owner)
-    }
 
-    /// Applies a gateway's non-waiting queue request as if the owner `id`, a session or lease, had
-    /// sent it.
-    fn serve_as(
-        &mut self,
-        call: SessionCall,
-        id: [u8; 16],
-        leases: u8,
-        request: &Request<'_>,
-        context: &mut ApplyContext<'_>,
-    ) -> Result<Verdict, Code> {
-        assert!(request.wait_ms() == 0, "only lock requests wait for an owner");
-        // Give a new lease the maximum TTL. Each receive or visibility extension renews the lease,
-        // so it outlasts the visibility timeouts of its messages.
-        let lease = (leases > 0).then_some((LEASE_MS_MAX, Lease::Plain));
-        let session = self.renew_owner(call, id, lease, context)?;
-        Ok(self.serve(SessionCall { session, ..call }, request, context))
+        self.registry.save_session(slot);
+        self.registry.renew(slot);
+        Ok(slot)
     }
 
     fn acquire_as(
         &mut self,
         call: SessionCall,
-        it: &LockAcquireAs<'_>,
+        named: &command::Owner,
+        key: [u8; 16],
+        acquire: &LockAcquireFor<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        let Request::Lock(LockRequest::LockAcquireFor(acquire)) =
-            enclosed(LockAcquireFor::KIND, it.request, it.name)?
-        else {
-            unreachable!("the request was decoded as this kind")
-        };
-        if (1..SESSION_TTL_MS_MIN).contains(&it.ttl_ms) {
-            return Err(Code::BadMessage);
-        }
-        let lease = if it.is_callers_key > 0 { Lease::Keyed } else { Lease::Plain };
-        let owner = self.renew_owner(
-            call,
-            it.owner,
-            (it.ttl_ms > 0).then_some((it.ttl_ms, lease)),
-            context,
-        )?;
-        // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls.
-        // Raise a `wait_ms` of 0 to 1 in that case, so that the acquire joins the queue.
-        let wait_ms = it.wait_ms.max(u32::from(it.keep_ms > 0));
-        let (has_key, is_single) = (it.key != NO_KEY, acquire.begun_ms == 0);
-        let may_come_late =
-            it.is_callers_key > 0 && self.registry.level() >= Level::PROVISIONAL_GRANTS;
+        let owner = self.renew_owner(call, named, context)?;
+
         // Decide whether to store an idempotency record. A single-lock acquire usually needs none,
         // because a retry finds its grant by the transaction's number. But if the caller chose the
         // key, a duplicate may arrive after the release, and must not take the lock again. For a
-        // session (`ttl_ms` is 0), only a record prevents that.
-        let is_recorded = has_key && (!is_single || (may_come_late && it.ttl_ms == 0));
+        // session (`lease_ms` is 0), only a record prevents that.
+        let has_key = key != NO_KEY;
+        let is_single = acquire.begun_ms == 0;
+        let may_come_late =
+            named.has_callers_key && self.registry.level() >= Level::PROVISIONAL_GRANTS;
+        let is_recorded = has_key && (!is_single || (may_come_late && named.lease_ms == 0));
         if may_come_late && !is_recorded {
-            let recorded = self.registry.recorded(self.registry.principal(owner), it.key);
+            let recorded = self.registry.recorded(self.registry.principal(owner), key);
             if recorded == Some(Outcome::refused(CANCELLED)) {
                 return Err(Code::KeyUsed);
             }
         }
-        let proxy = Proxy::new(it.key, is_recorded, it.keep_ms);
+
+        // With `keep_ms`, the caller wants to keep a place in the lock's wait queue between polls.
+        // Raise a `wait_ms` of 0 to 1 in that case, so that the acquire joins the queue.
+        let wait_ms = acquire.wait_ms.max(u32::from(named.keep_ms > 0));
+        let acquire = LockAcquireFor { wait_ms, ..*acquire };
+
+        let name = acquire.name;
+        let proxy = Proxy::new(key, is_recorded, named.keep_ms);
         let holder = holder_of(owner, acquire.transaction);
         let has_grant = is_recorded
             && is_single
-            && self.locks.live_grant(&self.registry, it.name, holder).is_some();
-        let (caller, acquire) =
-            (SessionCall { session: owner, ..call }, LockAcquireFor { wait_ms, ..acquire });
-        self.attempt(
-            Attempt { call, owner, name: it.name, wait_ms, proxy, has_grant },
-            context,
-            |machine, context| match has_key && is_single {
-                true => {
-                    machine.locks.acquire_once(&mut machine.registry, caller, &acquire, context)
-                }
-                false => machine.serve(caller, &acquire.into(), context),
-            },
-        )
+            && self.locks.live_grant(&self.registry, name, holder).is_some();
+        let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant };
+
+        let caller = SessionCall { session: owner, ..call };
+        self.attempt(attempt, context, |machine, context| {
+            let Machine { locks, registry, .. } = machine;
+            match has_key && is_single {
+                true => locks.acquire_once(registry, caller, &acquire, context),
+                false => locks.request(registry, caller, &LockOp::Acquire(acquire), context),
+            }
+        })
     }
 
     fn convert_as(
         &mut self,
         call: SessionCall,
-        it: &LockConvertAs<'_>,
+        named: &command::Owner,
+        key: [u8; 16],
+        convert: &LockConvert<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        let &LockConvertAs { key, fence, wait_ms, mode, name, .. } = it;
-        let owner = self.renew_owner(call, it.owner, None, context)?;
-        let convert = LockConvert { call: it.call, fence, wait_ms, mode, name }.into();
+        let owner = self.renew_owner(call, named, context)?;
+
+        let &LockConvert { wait_ms, name, .. } = convert;
         let proxy = Proxy::new(key, key != NO_KEY, 0);
         let attempt = Attempt { call, owner, name, wait_ms, proxy, has_grant: false };
         self.attempt(attempt, context, |machine, context| {
-            machine.serve(SessionCall { session: owner, ..call }, &convert, context)
+            let caller = SessionCall { session: owner, ..call };
+            machine.locks.request(
+                &mut machine.registry,
+                caller,
+                &LockOp::Convert(*convert),
+                context,
+            )
         })
     }
 
@@ -208,6 +196,7 @@ impl Machine {
         if let Some(verdict) = self.take_over_wait(&attempt, context)? {
             return Ok(verdict);
         }
+
         let Attempt { call, owner, name, wait_ms, proxy, has_grant } = attempt;
         let principal = self.registry.principal(owner);
         if proxy.is_recorded && !has_grant {
@@ -222,12 +211,14 @@ impl Machine {
                 None => {}
             }
         }
+
         if wait_ms > 0 && proxy.key == NO_KEY {
             return Err(Code::BadMessage);
         }
         if wait_ms > 0 && self.registry.has_all_waits(owner) {
             return Err(Code::WaitersFull);
         }
+
         let verdict = request(self, context);
         match &verdict {
             Verdict::Now(granted @ Outcome::Done { .. }) if proxy.is_recorded => {
@@ -257,12 +248,14 @@ impl Machine {
             self.advance(&[left], context);
             return Ok(None);
         }
+
         if *self.registry.waiter(waiter).wait.name != *attempt.name {
             return Err(Code::BadMessage);
         }
         if attempt.wait_ms == 0 {
             return Err(Code::LockHeld);
         }
+
         self.registry.attach_call(waiter, attempt.call, attempt.wait_ms, context);
         Ok(Some(Verdict::Later(waiter)))
     }
@@ -272,32 +265,38 @@ impl Machine {
     fn cancel_as(
         &mut self,
         call: SessionCall,
-        it: &LockCancelAs<'_>,
+        named: &command::Owner,
+        key: [u8; 16],
+        (name, transaction): (&[u8], u64),
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
         if self.registry.level() < Level::PROVISIONAL_GRANTS {
             return Err(Code::UnknownKind);
         }
-        if it.key == NO_KEY {
+        if key == NO_KEY {
             return Err(Code::BadMessage);
         }
-        let owner = self.renew_owner(call, it.owner, None, context)?;
-        if let Some(waiter) = self.registry.proxied_wait(owner, it.key) {
-            if *self.registry.waiter(waiter).wait.name != *it.name {
+        let owner = self.renew_owner(call, named, context)?;
+
+        if let Some(waiter) = self.registry.proxied_wait(owner, key) {
+            if *self.registry.waiter(waiter).wait.name != *name {
                 return Err(Code::BadMessage);
             }
             let left = self.end_wait(waiter, Outcome::refused(Code::KeyUsed), context);
             self.advance(&[left], context);
         }
-        let grant =
-            self.locks.live_grant(&self.registry, it.name, holder_of(owner, it.transaction));
-        let held = grant
-            .and_then(|slot| self.locks.cancel_grant(&mut self.registry, slot, it.key, context));
-        let principal = self.registry.principal(owner);
+
+        let held = match self.locks.live_grant(&self.registry, name, holder_of(owner, transaction))
+        {
+            Some(grant) => self.locks.cancel_grant(&mut self.registry, grant, key, context),
+            None => None,
+        };
+
         // Record the cancellation, so that a delayed duplicate of the acquire is refused. If the
         // record table is full, skip this, so that a caller can always leave the wait queue.
+        let principal = self.registry.principal(owner);
         if held.is_none() && !self.registry.are_records_full() {
-            self.registry.record(principal, it.key, &Outcome::refused(CANCELLED));
+            self.registry.record(principal, key, &Outcome::refused(CANCELLED));
         }
         Ok(Verdict::Now(Outcome::Done { token: held.unwrap_or(0) }))
     }
@@ -305,51 +304,45 @@ impl Machine {
     fn release_as(
         &mut self,
         call: SessionCall,
-        it: &LockReleaseAs<'_>,
+        named: &command::Owner,
+        release: &Release<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        let owner = self.renew_owner(call, it.owner, None, context)?;
-        let outcome = self.locks.release_for(&mut self.registry, owner, it, context);
-        if it.scope == ReleaseScope::Owner && matches!(outcome, Outcome::Done { .. }) {
+        let owner = self.renew_owner(call, named, context)?;
+        let outcome = self.locks.release_for(&mut self.registry, owner, release, context);
+        if release.scope == ReleaseScope::Owner && matches!(outcome, Outcome::Done { .. }) {
             self.end_session(owner, context);
         }
         Ok(Verdict::Now(outcome))
     }
 
+    /// Applies a write, unless an idempotency record has the outcome of an earlier attempt.
     fn write_once(
         &mut self,
         call: SessionCall,
-        once: &CacheOnce<'_>,
+        key: [u8; 16],
+        write: &Command<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        use CacheRequest::{
-            CacheAppend, CacheBatch, CacheDelete, CacheIncrement, CachePut, CacheTouch,
-        };
-        let write = enclosed(Kind(once.kind), once.request, once.name)?;
-        let (Request::Lock(LockRequest::LockGuarded(_))
-        | Request::Cache(
-            CachePut(_) | CacheDelete(_) | CacheTouch(_) | CacheIncrement(_) | CacheAppend(_)
-            | CacheBatch(_),
-        )) = write
-        else {
-            return Err(Code::BadMessage);
-        };
-        let (principal, key) = (self.registry.principal(call.session), SessionId(once.key));
-        if let Some(outcome) = self.registry.recorded(principal, once.key) {
+        let principal = self.registry.principal(call.session);
+        if let Some(outcome) = self.registry.recorded(principal, key) {
             return Ok(Verdict::Now(outcome));
         }
-        if self.registry.remembers(key) && !self.registry.is_foreign(key, principal) {
-            return self.write_in_key_session(once, &write, context);
+        let session = SessionId(key);
+        if self.registry.remembers(session) && !self.registry.is_foreign(session, principal) {
+            return self.write_in_key_session(key, write, context);
         }
-        let deletes = matches!(write, Request::Cache(CacheRequest::CacheDelete(_)));
+
+        let deletes = write.guard().is_none() && matches!(write.op, Op::Cache(CacheOp::Delete(_)));
         if self.registry.are_records_full() || (self.registry.are_records_short() && !deletes) {
             return Err(Code::StateFull);
         }
-        let verdict = self.operate(call, &write, context);
+
+        let verdict = self.operate_guarded(call, write, context);
         match &verdict {
             // These refusals are temporary, so they are not recorded: a retry may succeed.
             Verdict::Now(Outcome::Refused { code: Code::StateFull, .. }) | Verdict::NotYet => {}
-            Verdict::Now(outcome) => self.registry.record(principal, once.key, outcome),
+            Verdict::Now(outcome) => self.registry.record(principal, key, outcome),
             Verdict::Later(_) => unreachable!("no write waits"),
         }
         Ok(verdict)
@@ -362,17 +355,19 @@ impl Machine {
     #[cold]
     fn write_in_key_session(
         &mut self,
-        once: &CacheOnce<'_>,
-        write: &Request<'_>,
+        key: [u8; 16],
+        write: &Command<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        if once.key == once.call.session {
+        if write.call.is_some_and(|call| call.session == key) {
             return Err(Code::BadMessage);
         }
-        let first = Call { session: once.key, sequence: 1, answered_below: 1 };
+
+        let first = Call { session: key, sequence: 1, answered_below: 1 };
         let applied = self.call(first, context, |machine, session, context| {
-            machine.operate(SessionCall { session, sequence: 1 }, write, context)
+            machine.operate_guarded(SessionCall { session, sequence: 1 }, write, context)
         });
+
         match applied {
             Applied::Done(Outcome::Refused { code: Code::Busy, .. }) => Ok(Verdict::NotYet),
             Applied::Done(Outcome::Refused {
@@ -385,16 +380,6 @@ impl Machine {
             _ => Err(Code::KeyUsed),
         }
     }
-}
-
-/// Decodes and validates a nested request, and sets its wait time to 0. The request must refer to
-/// `name`, by which the outer request was routed to this shard.
-fn enclosed<'a>(kind: Kind, body: &'a [u8], name: &[u8]) -> Result<Request<'a>, Code> {
-    let mut request = Request::read(kind, body)?;
-    request.set_call(Call { session: [u8::MAX; 16], sequence: 1, answered_below: 1 });
-    request.set_wait_ms(0);
-    request.validate()?;
-    if request.name() == Some(name) { Ok(request) } else { Err(Code::BadMessage) }
 }
 
 /// Builds the `Owner` with which to look up a transaction's grant. The lookup ignores the

@@ -1,10 +1,11 @@
-//! Routes a client's request to its service.
+//! Routes a client's command to its service.
 //!
-//! [`wire::Request`] validates everything that can be decided from the request alone. The gateway
-//! validates a request before proposing it, and applying validates the same bytes again. That costs
-//! a few nanoseconds, and ensures that no leader can put an out-of-range value into the state.
+//! The decoder validates everything that can be decided from the request alone. A leader validates
+//! a request before proposing it, and applying validates the same bytes again. That costs a few
+//! nanoseconds, and ensures that no leader can put an out-of-range value into the state.
 //!
-//! Each service has a `request` method that handles every kind of its family.
+//! A command's envelope is handled first: its owner or idempotency key in `proxied.rs`, and then
+//! its guard in `guarded.rs`. Each service has a `request` method for the operations of its family.
 
 use crate::ids::SessionId;
 use crate::level::Level;
@@ -12,170 +13,128 @@ use crate::machine::cache::List;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::CallStatus;
 use crate::machine::{Applied, ApplyContext, Machine, Outcome, Probe};
+use wire::Code;
 use wire::auth::PrincipalId;
-use wire::cache::redis::Epoch;
-use wire::message::{
-    CacheExecute, CacheRequest, LockGuarded, LockRequest, QueueRequest, SessionRequest,
-};
-use wire::{Code, Request};
+use wire::command::{CacheOp, Command, Execute, Op, SessionOp};
 
 impl Machine {
-    /// Applies a client's request. `probe` is the hash of a put's key, if it is known.
+    /// Applies a client's command. `probe` is the hash of a plain put's key, if it is known.
     #[inline(always)]
     pub(in crate::machine) fn request(
         &mut self,
-        request: &Request<'_>,
+        command: &Command<'_>,
         probe: Option<Probe>,
         context: &mut ApplyContext<'_>,
     ) -> Applied {
-        if self.refuses_write(request) {
+        if self.refuses_write(command) {
             return Applied::Done(Outcome::refused(Code::Busy));
         }
-        if let Some(call) = request.call() {
-            return self.call(call, context, |machine, session, context| {
-                let caller = SessionCall { session, sequence: call.sequence };
-                match (request, probe) {
-                    (Request::Cache(CacheRequest::CachePut(put)), Some(probe))
-                        if machine.level() >= Level::BOUNDED_WORK
-                            && !machine.has_owners()
-                            && !machine.cache.may_block() =>
-                    {
-                        Verdict::Now(machine.cache.put_hashed(&mut machine.registry, put, probe))
-                    }
-                    _ => machine.operate(caller, request, context),
-                }
-            });
-        }
-        Applied::Done(match *request {
-            Request::Session(SessionRequest::SessionOpen(it)) => {
-                self.open(SessionId(it.session), it.ttl_ms, PrincipalId::ANONYMOUS, context)
-            }
-            Request::Session(SessionRequest::SessionOpenFor(it))
-                if self.registry.level() >= Level::PRINCIPALS =>
+        let Some(call) = command.call else {
+            return Applied::Done(self.open_or_close(&command.op, context));
+        };
+
+        self.call(call, context, |machine, session, context| {
+            if let Some(probe) = probe
+                && let Op::Cache(CacheOp::Put(put)) = &command.op
+                && machine.level() >= Level::BOUNDED_WORK
+                && !machine.has_owners()
+                && !machine.cache.may_block()
             {
-                self.open(SessionId(it.session), it.ttl_ms, PrincipalId(it.principal), context)
+                return Verdict::Now(machine.cache.put_hashed(&mut machine.registry, put, probe));
             }
-            Request::Session(SessionRequest::SessionClose(it)) => {
-                self.close(SessionId(it.session), context)
-            }
-            // A leader never proposes a read, nor a request that is not addressed to a shard.
-            // Refuse either if it appears in the log anyway.
-            _ => Outcome::refused(Code::UnknownKind),
+            machine.operate(SessionCall { session, sequence: call.sequence }, command, context)
         })
     }
 
-    pub(super) fn operate(
+    /// Applies a command that is not a call.
+    fn open_or_close(&mut self, op: &Op<'_>, context: &mut ApplyContext<'_>) -> Outcome {
+        match *op {
+            Op::Session(SessionOp::Open { session, ttl_ms, principal })
+                if principal.is_none() || self.registry.level() >= Level::PRINCIPALS =>
+            {
+                let principal = principal.unwrap_or(PrincipalId::ANONYMOUS);
+                self.open(SessionId(session), ttl_ms, principal, context)
+            }
+            Op::Session(SessionOp::Close { session }) => self.close(SessionId(session), context),
+            // A leader never proposes a read, nor a request that is not addressed to a shard.
+            // Refuse either if it appears in the log anyway.
+            _ => Outcome::refused(Code::UnknownKind),
+        }
+    }
+
+    fn operate(
         &mut self,
         caller: SessionCall,
-        request: &Request<'_>,
+        command: &Command<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        if self.registry.level() < Level::BOUNDED_WORK
-            && let Some(code) = self.expire_due_at_once(*request, context)
-        {
-            return Verdict::Now(Outcome::refused(code));
-        }
-        match request {
-            Request::Lock(LockRequest::LockGuarded(it)) => {
-                self.operate_guarded(caller, it, context)
+        let verdict = match &command.envelope {
+            None => return self.operate_plainly(caller, &command.op, context),
+            Some(envelope) if envelope.owner.is_some() || envelope.key.is_some() => {
+                self.operate_proxied(caller, command, envelope, context)
             }
-            Request::Cache(CacheRequest::CacheBatch(it)) => {
-                match self.apply_batch(caller, it, context) {
-                    Outcome::Refused { code: Code::Busy, .. } => Verdict::NotYet,
-                    outcome => Verdict::Now(outcome),
-                }
-            }
-            Request::Cache(CacheRequest::CacheApply(it)) => {
-                self.apply_list(List { ops: it.ops, ..List::default() })
-            }
-            Request::Cache(CacheRequest::CacheExecute(it)) => self.execute(caller, it),
-            Request::Cache(CacheRequest::CacheHold(it)) => {
-                self.cache.step_hold(&mut self.registry, it)
-            }
-            Request::Session(SessionRequest::OwnerRenew(_))
-            | Request::Cache(CacheRequest::CacheOnce(_))
-            | Request::Queue(QueueRequest::QueueReceiveAs(_) | QueueRequest::QueueSettleAs(_))
-            | Request::Lock(
-                LockRequest::LockAcquireAs(_)
-                | LockRequest::LockConvertAs(_)
-                | LockRequest::LockReleaseAs(_)
-                | LockRequest::LockCancelAs(_),
-            ) => self.operate_proxied(caller, request, context),
-            _ => self.serve(caller, request, context),
-        }
+            Some(_) => Ok(self.operate_guarded(caller, command, context)),
+        };
+        verdict.unwrap_or_else(|code| Verdict::Now(Outcome::refused(code)))
     }
 
-    /// Applies a list of operations. It needs the shard's range, which a leader logs soon after the
-    /// shard starts.
-    fn apply_list(&mut self, list: List<'_>) -> Verdict {
-        self.range()
-            .map_or(Verdict::NotYet, |range| self.cache.apply(&mut self.registry, range, list))
-    }
-
-    /// Applies a `CacheExecute`, once the call that it follows has been applied. A sender that has
-    /// seen that call's reply no longer names it, so a call whose outcome is forgotten counts as
-    /// not applied.
-    #[inline(never)]
-    fn execute(&mut self, caller: SessionCall, request: &CacheExecute<'_>) -> Verdict {
-        let &CacheExecute { epoch, after, ops, conditions, .. } = request;
-        if after != 0
-            && !matches!(
-                self.registry.recall(caller.session, after),
-                CallStatus::Done(Outcome::Receipts(_))
-            )
-        {
-            return Verdict::NotYet;
-        }
-        self.apply_list(List { ops, conditions, epoch: Some(Epoch(epoch)) })
-    }
-
-    /// Applies a write that is guarded by a lock, provided that the lock is still held.
-    #[cold]
-    fn operate_guarded(
+    #[inline(always)]
+    fn operate_plainly(
         &mut self,
         caller: SessionCall,
-        guarded: &LockGuarded<'_>,
+        op: &Op<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        match self.guarded(guarded) {
-            // Refuse a guarded `QueueSend`, because it returns receipts, which the reply to a
-            // guarded write cannot carry.
-            Ok(Request::Queue(QueueRequest::QueueSend(_))) => {
-                Verdict::Now(Outcome::refused(Code::BadMessage))
+        if self.registry.level() < Level::BOUNDED_WORK {
+            let refusal = self.expire_due_at_once(op, context);
+            if let Some(code) = refusal {
+                return Verdict::Now(Outcome::refused(code));
             }
-            Ok(write) => {
-                let verdict = self.serve(caller, &write, context);
-                self.locks.spare_fill(&mut self.registry, guarded.fence);
-                verdict
-            }
-            Err(code @ Code::GuardStale) => {
-                Verdict::Now(self.registry.refused_under(caller.session, guarded.fence, code))
-            }
-            Err(code) => Verdict::Now(Outcome::refused(code)),
         }
+        self.serve(caller, op, context)
     }
 
+    /// Applies an operation whose envelope has been handled.
     #[inline(always)]
     pub(in crate::machine) fn serve(
         &mut self,
         caller: SessionCall,
-        request: &Request<'_>,
+        op: &Op<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        match request {
-            Request::Lock(request) => {
-                self.locks.request(&mut self.registry, caller, request, context)
+        match op {
+            Op::Lock(op) => self.locks.request(&mut self.registry, caller, op, context),
+            Op::Queue(op) => self.queues.request(&mut self.registry, caller, op, context),
+            Op::Cache(CacheOp::Execute(list)) => self.execute(caller, list),
+            Op::Cache(op) => self.cache.request(&mut self.registry, op),
+            Op::Batch(batch) => match self.apply_batch(caller, batch, context) {
+                Outcome::Refused { code: Code::Busy, .. } => Verdict::NotYet,
+                outcome => Verdict::Now(outcome),
+            },
+            Op::Session(SessionOp::Cancel { sequence }) => {
+                Verdict::Now(self.cancel(caller.session, *sequence, context))
             }
-            Request::Queue(request) => {
-                self.queues.request(&mut self.registry, caller, request, context)
-            }
-            Request::Cache(request) => self.cache.request(&mut self.registry, *request),
-            Request::Session(SessionRequest::CallCancel(it)) => {
-                Verdict::Now(self.cancel(caller.session, it.waits, context))
-            }
-            Request::Session(_) | Request::Connection(_) | Request::Admin(_) => {
+            Op::Session(_) | Op::Connection(_) | Op::Admin(_) | Op::Read(_) | Op::Invalid(_) => {
                 Verdict::Now(Outcome::refused(Code::UnknownKind))
             }
         }
+    }
+
+    /// Applies a list of cache operations, once the call that it follows has been applied. A sender
+    /// that has seen that call's reply no longer names it, so a call whose outcome is forgotten
+    /// counts as not applied.
+    #[inline(never)]
+    fn execute(&mut self, caller: SessionCall, list: &Execute<'_>) -> Verdict {
+        let &Execute { ops, conditions, epoch, after } = list;
+        if after != 0 {
+            let earlier = self.registry.recall(caller.session, after);
+            if !matches!(earlier, CallStatus::Done(Outcome::Receipts(_))) {
+                return Verdict::NotYet;
+            }
+        }
+
+        // A leader logs the shard's range soon after the shard starts.
+        let Some(range) = self.range() else { return Verdict::NotYet };
+        self.cache.apply(&mut self.registry, range, List { ops, conditions, epoch })
     }
 }

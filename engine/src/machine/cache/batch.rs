@@ -8,22 +8,19 @@ use crate::machine::Outcome;
 use crate::machine::sessions::SessionRegistry;
 use alloc::vec::Vec;
 use wire::Code;
-use wire::message::{CacheIncrement, CachePut, CacheRequest, CacheTouch};
+use wire::command::CacheOp;
+use wire::message::{CacheIncrement, CachePut, CacheTouch};
 
 impl Cache {
     /// True if the entry that `write` stores fits its pool's budget, together with the entries of
     /// the batch's earlier writes. `taken` accumulates the bytes written to each pool.
-    pub(in crate::machine) fn has_room(
-        &self,
-        write: &CacheRequest<'_>,
-        taken: &mut Vec<u64>,
-    ) -> bool {
+    pub(in crate::machine) fn has_room(&self, write: &CacheOp<'_>, taken: &mut Vec<u64>) -> bool {
         let (key, value_bytes) = match *write {
-            CacheRequest::CachePut(CachePut { key, value, .. }) => (key, value.len()),
-            CacheRequest::CacheIncrement(CacheIncrement { key, .. }) => (key, NUMBER_BYTES_MAX),
+            CacheOp::Put(CachePut { key, value, .. }) => (key, value.len()),
+            CacheOp::Increment(CacheIncrement { key, .. }) => (key, NUMBER_BYTES_MAX),
             // A touch rewrites the entry, which may move it into its namespace's pool, so it needs
             // room there. With a single pool, the entry already fits.
-            CacheRequest::CacheTouch(CacheTouch { key, .. }) if self.pools.len() > 1 => {
+            CacheOp::Touch(CacheTouch { key, .. }) if self.pools.len() > 1 => {
                 (key, self.entries.find(key).map_or(0, |slot| self.entries[slot].value().len()))
             }
             _ => return true,
@@ -43,7 +40,7 @@ impl Cache {
     pub(in crate::machine) fn validate_write(
         &mut self,
         registry: &mut SessionRegistry,
-        write: &CacheRequest<'_>,
+        write: &CacheOp<'_>,
         earlier: &mut Growth,
     ) -> Result<(), Outcome> {
         if self.must_wait(write) {
@@ -51,15 +48,11 @@ impl Cache {
         }
 
         let (key, expect, must_exist) = match write {
-            CacheRequest::CachePut(it) => (it.key, Precondition::of(it.expect, it.version), false),
-            CacheRequest::CacheDelete(it) => {
-                (it.key, Precondition::of(it.expect, it.version), true)
-            }
-            CacheRequest::CacheCheck(it) => {
-                (it.key, Precondition::of(it.expect, it.version), false)
-            }
-            CacheRequest::CacheTouch(it) => (it.key, Precondition::Any, true),
-            CacheRequest::CacheIncrement(it) => (it.key, Precondition::Any, false),
+            CacheOp::Put(it) => (it.key, Precondition::of(it.expect, it.version), false),
+            CacheOp::Delete(it) => (it.key, Precondition::of(it.expect, it.version), true),
+            CacheOp::Check(it) => (it.key, Precondition::of(it.expect, it.version), false),
+            CacheOp::Touch(it) => (it.key, Precondition::Any, true),
+            CacheOp::Increment(it) => (it.key, Precondition::Any, false),
             _ => return Err(Outcome::refused(Code::UnknownKind)),
         };
 
@@ -73,13 +66,11 @@ impl Cache {
 
         // Only a put or an increment can make an entry larger.
         let value_bytes = match write {
-            CacheRequest::CachePut(it) => it.value.len(),
-            CacheRequest::CacheIncrement(increment) => {
-                match self.sum(found, increment.by.cast_signed()) {
-                    Some(sum) => alloc::format!("{sum}").len(),
-                    None => return Err(Outcome::refused(Code::NotANumber)),
-                }
-            }
+            CacheOp::Put(it) => it.value.len(),
+            CacheOp::Increment(increment) => match self.sum(found, increment.by.cast_signed()) {
+                Some(sum) => alloc::format!("{sum}").len(),
+                None => return Err(Outcome::refused(Code::NotANumber)),
+            },
             _ => return Ok(()),
         };
         let is_full = self.is_full_after(registry, found, key, value_bytes, Some(earlier));

@@ -68,10 +68,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cell::Cell;
 use wire::cache::ChangeKind;
-use wire::cache::namespaces::Policy;
 use wire::cache::redis::Epoch;
+use wire::command::{CacheOp, Configure};
 use wire::limits::VALUE_BYTES_MAX;
-use wire::message::{self, CacheIncrement, CacheRequest};
+use wire::message::{self, CacheIncrement};
 use wire::{Code, Detail};
 
 /// The bytes charged for an entry in addition to its key and value, at feature levels below
@@ -397,68 +397,40 @@ impl Cache {
         Some(self.entries[self.entries.find(key)?].deadline)
     }
 
-    /// Applies a cache request.
-    pub(super) fn request(
-        &mut self,
-        registry: &mut SessionRegistry,
-        request: CacheRequest<'_>,
-    ) -> Verdict {
-        if self.must_wait(&request) {
+    /// Applies a cache operation.
+    pub(super) fn request(&mut self, registry: &mut SessionRegistry, op: &CacheOp<'_>) -> Verdict {
+        if self.must_wait(op) {
             return Verdict::NotYet;
         }
 
-        Verdict::Now(match request {
-            CacheRequest::CachePut(it) => self.put_hashed(registry, &it, self.probe(it.key)),
-            CacheRequest::CacheDelete(it) => {
+        Verdict::Now(match op {
+            CacheOp::Put(it) => self.put_hashed(registry, it, self.probe(it.key)),
+            CacheOp::Delete(it) => {
                 self.delete(registry, it.key, Precondition::of(it.expect, it.version))
             }
-            CacheRequest::CacheTouch(it) => self.touch(registry, it.key, it.ttl_ms),
-            CacheRequest::CacheIncrement(it) => self.increment(registry, &it),
-            CacheRequest::CacheAppend(it) => self.append(registry, it.key, it.value),
-            CacheRequest::CacheOwn(it) => self.own(registry, &it),
-            CacheRequest::CacheWriteBack(write_back) => {
+            CacheOp::Touch(it) => self.touch(registry, it.key, it.ttl_ms),
+            CacheOp::Increment(it) => self.increment(registry, it),
+            CacheOp::Append(it) => self.append(registry, it.key, it.value),
+            CacheOp::Check(it) => {
+                self.check(registry, it.key, Precondition::of(it.expect, it.version))
+            }
+            CacheOp::Own(it) => self.own(registry, it),
+            CacheOp::Update(it) => self.update(registry, it),
+            CacheOp::WriteBack(write_back) => {
                 // The near cache has already accepted the value, so a shortage must not lose it.
                 let shortage = core::mem::take(&mut registry.shortage);
-                let outcome = self.write_back(registry, &write_back);
+                let outcome = self.write_back(registry, write_back);
                 registry.shortage = shortage;
                 outcome
             }
-            CacheRequest::CacheUpdate(it) => self.update(registry, &it),
-            CacheRequest::CacheConfigure(request) => {
-                let setter = registry.setter(request.call);
-                self.configure(registry, request.namespace, Policy::of(&request), None, setter)
+            CacheOp::Configure(Configure { call, namespace, policy, on_full }) => {
+                let setter = registry.setter(*call);
+                self.configure(registry, namespace, *policy, *on_full, setter)
             }
-            CacheRequest::CacheSetPolicy(request) => {
-                let setter = registry.setter(request.call);
-                let policy = Policy::set_by(&request);
-                self.configure(registry, request.namespace, policy, Some(request.on_full), setter)
+            CacheOp::Hold(it) => return self.step_hold(registry, it),
+            CacheOp::Execute(_) => {
+                unreachable!("a list needs the shard's range, which `apply/` has")
             }
-            CacheRequest::CacheCheck(it) => {
-                self.check(registry, it.key, Precondition::of(it.expect, it.version))
-            }
-            // Reads are never applied from the log.
-            CacheRequest::CacheGet(_)
-            | CacheRequest::CacheList(_)
-            | CacheRequest::CacheWatch(_)
-            | CacheRequest::CacheFill(_)
-            | CacheRequest::CacheLookup(_)
-            | CacheRequest::CacheFollow(_)
-            | CacheRequest::CacheAnnounce(_)
-            | CacheRequest::CacheRead(_)
-            | CacheRequest::CacheFetch(_)
-            | CacheRequest::CacheFetchIn(_)
-            | CacheRequest::CacheUsage(_)
-            | CacheRequest::CacheNamespaces(_)
-            | CacheRequest::CacheNeverEvicting(_)
-            | CacheRequest::CacheShow(_)
-            | CacheRequest::CacheAskOwner(_)
-            | CacheRequest::CacheReport(_)
-            // `apply/` handles these.
-            | CacheRequest::CacheApply(_)
-            | CacheRequest::CacheExecute(_)
-            | CacheRequest::CacheHold(_)
-            | CacheRequest::CacheOnce(_)
-            | CacheRequest::CacheBatch(_) => Outcome::refused(Code::UnknownKind),
         })
     }
 

@@ -399,7 +399,7 @@ impl Cache {
 
     /// Lists the namespaces that have a policy, optionally only those with the given `OnFull`
     /// setting.
-    pub(super) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
+    pub(in crate::machine) fn list_namespaces(&self, only: Option<OnFull>) -> View<'static> {
         let mut rows = Vec::new();
         let all =
             self.namespaces.iter().filter(|(_, it)| only.is_none_or(|only| only == it.on_full));

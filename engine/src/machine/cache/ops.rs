@@ -18,7 +18,7 @@ use super::{COMMON, Cache, ChangeKind, Lookup};
 use crate::machine::collections::table::Probe;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::SessionRegistry;
-use crate::machine::{Outcome, ReadAsk, ReadAt, View};
+use crate::machine::{Outcome, ReadAt, View};
 use crate::time::{Duration, Elapsed};
 use alloc::vec::Vec;
 use wire::cache::ops::{self, Entry, Failure, IfValue, Keyed, NO_EXPIRY, Op};
@@ -26,7 +26,6 @@ use wire::cache::redis::Epoch;
 use wire::cache::{Fetched, read_keys, redis};
 use wire::layout::Range;
 use wire::limits::{APPLY_BYTES_MAX, APPLY_OPS_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX};
-use wire::message::{CacheFetch, CacheFetchIn};
 use wire::queues::Receipt;
 use wire::{Code, name};
 
@@ -329,21 +328,9 @@ impl Cache {
 }
 
 impl<'a> Fetch<'a> {
-    /// Decodes a `CacheFetch` or a `CacheFetchIn`. Returns `None` for another kind, or if the keys
-    /// are invalid.
-    pub(in crate::machine) fn of(ask: ReadAsk<'a>) -> Option<Fetch<'a>> {
-        let (key, more, epoch, hold) = match ask.kind {
-            CacheFetch::KIND => {
-                let fetch = CacheFetch::decode(ask.body).ok()?;
-                (fetch.key, fetch.more, None, 0)
-            }
-            CacheFetchIn::KIND => {
-                let fetch = CacheFetchIn::decode(ask.body).ok()?;
-                (fetch.key, fetch.more, Some(Epoch(fetch.epoch)), fetch.hold)
-            }
-            _ => return None,
-        };
-
+    /// Decodes the keys of a read. Returns `None` if they are invalid.
+    pub(in crate::machine) fn of(fetch: &wire::command::Fetch<'a>) -> Option<Fetch<'a>> {
+        let &wire::command::Fetch { key, more, epoch, hold } = fetch;
         if more.len() > APPLY_OPS_MAX * (NAME_BYTES_MAX + 2) {
             return None;
         }

@@ -36,11 +36,10 @@ use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table::Row;
 use crate::machine::sessions::{SessionRegistry, Timer};
 use crate::time::{Elapsed, millis};
+use wire::Code;
+use wire::command::CacheOp;
 use wire::limits::OWNED_LEASE_MS;
-use wire::message::{
-    CacheOwn, CacheRequest, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction,
-};
-use wire::{Code, Request};
+use wire::message::{CacheOwn, CacheUpdate, CacheWriteBack, NearCacheMode, WriteBackAction};
 
 /// The outcome of a successful write after which the caller does not own the entry.
 const UNOWNED: Outcome = Outcome::Done { token: 0 };
@@ -91,11 +90,9 @@ impl Cache {
     /// True if a write must wait because its key is owned or blocked. Only write-backs may change
     /// such an entry.
     #[inline]
-    pub(super) fn must_wait(&self, write: &CacheRequest<'_>) -> bool {
+    pub(super) fn must_wait(&self, write: &CacheOp<'_>) -> bool {
         let is_taken = |key| self.owner_of(key).is_some() || self.is_blocked(key);
-        (self.owned() > 0 || self.may_block())
-            && !matches!(write, CacheRequest::CacheWriteBack(_))
-            && Request::Cache(*write).name().is_some_and(is_taken)
+        (self.owned() > 0 || self.may_block()) && write.key().is_some_and(is_taken)
     }
 
     /// Writes an entry, and makes the near cache its owner if the policy and the limit on owners

@@ -1,10 +1,9 @@
 //! Read tracking for S3-FIFO: how often each entry was read, and whether its last read is recent.
 //!
 //! Eviction uses the clock algorithm: a *hand* cycles over the entries, lowers their read counts,
-//! and evicts those at
-//! 0. Counts alone do not protect hot keys. If every entry was read, the hand clears all counts and
-//!    comes round again within a millisecond, so it may evict a hot key before that key's next
-//!    read.
+//! and evicts those at 0. Counts alone do not protect hot keys. If every entry was read, the hand
+//! clears all counts and comes round again within a millisecond, so it may evict a hot key before
+//! that key's next read.
 //!
 //! So each read also stamps its entry with the pool's generation. A generation ends once an eighth
 //! of the pool's entries have been read or added in it, however long that takes. The entries of the

@@ -9,40 +9,17 @@ use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
 use crate::machine::collections::table::Row as _;
 use crate::machine::pagination::{ListPage, PageLimits};
 use crate::machine::sessions::{SessionRegistry, left_ms};
-use crate::machine::{ReadAsk, ReadAt, View};
+use crate::machine::{ReadAt, View};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::cache::{Change, Row, near_cache_number, read_keys};
 use wire::limits::{NAME_BYTES_MAX, READ_KEYS_MAX, VALUE_BYTES_MAX};
-use wire::message::{
-    CacheChanges, CacheList, CacheRead, CacheRequest, CacheRows, CacheState, CacheWatch, OnFull,
-};
-use wire::{Code, Request, name};
+use wire::message::{CacheChanges, CacheList, CacheRead, CacheRows, CacheState, CacheWatch};
+use wire::{Code, name};
 
 impl Cache {
     /// Serves a read that covers many entries.
     // Not inlined, to keep the caller's path for single-key reads fast.
-    #[inline(never)]
-    pub(in crate::machine) fn serve_read(
-        &self,
-        registry: &SessionRegistry,
-        ask: ReadAsk<'_>,
-        at: ReadAt,
-    ) -> View<'_> {
-        match Request::read(ask.kind, ask.body) {
-            Ok(Request::Cache(CacheRequest::CacheList(it))) => self.list(registry, &it, at),
-            Ok(Request::Cache(CacheRequest::CacheWatch(it))) => self.watch(registry, &it),
-            Ok(Request::Cache(CacheRequest::CacheRead(it))) => {
-                self.read_together(registry, &it, at)
-            }
-            Ok(Request::Cache(CacheRequest::CacheNamespaces(_))) => self.list_namespaces(None),
-            Ok(Request::Cache(CacheRequest::CacheNeverEvicting(_))) => {
-                self.list_namespaces(Some(OnFull::Refuse))
-            }
-            _ => View::Refused(Code::UnknownKind),
-        }
-    }
-
     /// The sequence number of the last change to any cache entry, or 0 if no change is known.
     pub(in crate::machine) fn last_change(&self) -> u64 {
         self.changes.last()
@@ -75,7 +52,7 @@ impl Cache {
     }
 
     /// Reads several entries atomically. If any of them cannot be read now, the whole read fails.
-    fn read_together(
+    pub(in crate::machine) fn read_together(
         &self,
         registry: &SessionRegistry,
         read: &CacheRead<'_>,
@@ -105,7 +82,12 @@ impl Cache {
     }
 
     /// Lists one page of the keys that start with a prefix.
-    fn list(&self, registry: &SessionRegistry, list: &CacheList<'_>, at: ReadAt) -> View<'static> {
+    pub(in crate::machine) fn list(
+        &self,
+        registry: &SessionRegistry,
+        list: &CacheList<'_>,
+        at: ReadAt,
+    ) -> View<'static> {
         if self.holds.is_applying() {
             return View::Refused(Code::Busy);
         }
@@ -135,7 +117,11 @@ impl Cache {
     }
 
     /// Serves a watch: returns the changes to its keys since its cursor.
-    fn watch(&self, registry: &SessionRegistry, watch: &CacheWatch<'_>) -> View<'static> {
+    pub(in crate::machine) fn watch(
+        &self,
+        registry: &SessionRegistry,
+        watch: &CacheWatch<'_>,
+    ) -> View<'static> {
         // Every change so far has a number below `end`.
         let end = registry.issued() + 1;
         let mut cursor = end;

@@ -71,9 +71,7 @@ use self::codec::{LoadingLock, PartialLock};
 use self::grant::Grant;
 use self::permits::Permits;
 use self::retained::{LockExtras, held_until};
-use self::rules::{
-    lease_deadline, refusal_unless_exclusive, with_default_options, without_transaction,
-};
+use self::rules::{lease_deadline, refusal_unless_exclusive};
 
 use self::expiry::LockLookup;
 use super::collections::slab::{List, Slab};
@@ -94,8 +92,9 @@ use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use wire::command::{LockOp, Release};
 use wire::locks::history::EndReason;
-use wire::message::{LockAcquireFor, LockMode, LockRelease, LockReleaseWith, LockRequest};
+use wire::message::{LockAcquireFor, LockMode};
 use wire::{Code, Detail};
 
 /// The maximum number of a lock's grants that are searched linearly. A lock with more grants uses
@@ -227,49 +226,24 @@ impl Locks {
         &mut self.locks.rows_mut()[lock].waitlist
     }
 
-    /// Applies a lock request.
+    /// Applies a lock operation.
     pub(super) fn request(
         &mut self,
         registry: &mut SessionRegistry,
         call: SessionCall,
-        request: &LockRequest<'_>,
+        op: &LockOp<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        match request {
-            LockRequest::LockAcquire(it) => {
-                self.acquire(registry, call, &without_transaction(*it), context)
+        match op {
+            LockOp::Acquire(it) => self.acquire(registry, call, it, context),
+            LockOp::Release(Release { name, fence, value, .. }) => {
+                Verdict::Now(self.release(registry, call.session, name, *fence, *value, context))
             }
-            LockRequest::LockAcquireIn(it) => {
-                self.acquire(registry, call, &with_default_options(*it), context)
-            }
-            LockRequest::LockAcquireFor(it) => self.acquire(registry, call, it, context),
-            LockRequest::LockRelease(LockRelease { name, fence, .. }) => {
-                Verdict::Now(self.release(registry, call.session, name, *fence, None, context))
-            }
-            LockRequest::LockReleaseWith(LockReleaseWith { name, fence, value, .. }) => {
-                let outcome =
-                    self.release(registry, call.session, name, *fence, Some(value), context);
-                Verdict::Now(outcome)
-            }
-            LockRequest::LockConvert(it) => self.convert(registry, call, it, context),
-            LockRequest::LockTake(it) => self.take(registry, call, it, context),
-            LockRequest::LockHandOver(it) => {
-                Verdict::Now(self.hand_over(registry, call, it, context))
-            }
-            LockRequest::LockResume(it) => Verdict::Now(self.resume(registry, call, it, context)),
-            // These do not reach here: `apply/` unwraps `LockGuarded` and the `…As` calls, and
-            // reads are never proposed.
-            LockRequest::LockGuarded(_)
-            | LockRequest::LockAcquireAs(_)
-            | LockRequest::LockConvertAs(_)
-            | LockRequest::LockReleaseAs(_)
-            | LockRequest::LockCancelAs(_)
-            | LockRequest::LockListOwned(_)
-            | LockRequest::LockValue(_)
-            | LockRequest::LockShow(_)
-            | LockRequest::LockJournal(_)
-            | LockRequest::LockWatch(_)
-            | LockRequest::LockList(_) => Verdict::Now(Outcome::refused(Code::UnknownKind)),
+            LockOp::Convert(it) => self.convert(registry, call, it, context),
+            LockOp::Revoke(it) => self.take(registry, call, it, context),
+            LockOp::HandOver(it) => Verdict::Now(self.hand_over(registry, call, it, context)),
+            LockOp::Resume(it) => Verdict::Now(self.resume(registry, call, it, context)),
+            LockOp::CancelAcquire { .. } => unreachable!("it has an owner, which `apply/` handles"),
         }
     }
 

@@ -8,7 +8,7 @@ use super::show::{count, since_ms};
 use super::{Locks, owner_of};
 use crate::ids::SessionId;
 use crate::machine::sessions::{SessionRegistry, WaitRequest, Waiter};
-use crate::machine::{Outcome, ReadAsk, ReadAt, View};
+use crate::machine::{Outcome, ReadAt, View};
 use alloc::vec::Vec;
 use wire::Code;
 use wire::message::{LockMode, LockNotice, LockWatch};
@@ -19,13 +19,10 @@ impl Locks {
     pub(in crate::machine) fn watch(
         &self,
         registry: &SessionRegistry,
-        ask: ReadAsk<'_>,
+        watch: &LockWatch<'_>,
         at: ReadAt,
     ) -> View<'static> {
-        let Ok(LockWatch { session, fence, waiters_min, name, .. }) = LockWatch::decode(ask.body)
-        else {
-            return View::Refused(Code::BadMessage);
-        };
+        let &LockWatch { session, fence, waiters_min, name, .. } = watch;
         let Some(session) = registry.find_session(SessionId(session)) else {
             return View::Refused(Code::SessionUnknown);
         };

@@ -18,8 +18,9 @@ use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Claim, Owner, SessionRegistry, Timer, Transaction};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::Elapsed;
+use wire::command::Release;
 use wire::locks::history::EndReason;
-use wire::message::{LockAcquireFor, LockMode, LockReleaseAs, ReleaseScope};
+use wire::message::{LockAcquireFor, LockMode, ReleaseScope};
 
 impl Locks {
     /// Acquires a lock. If the transaction already holds it, the call is a retry: it extends the
@@ -125,11 +126,10 @@ impl Locks {
         &mut self,
         registry: &mut SessionRegistry,
         owner: u32,
-        release: &LockReleaseAs<'_>,
+        release: &Release<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Outcome {
-        let &LockReleaseAs { fence, scope, stores, name, value, .. } = release;
-        let value = (stores > 0).then_some(value);
+        let &Release { name, fence, value, scope } = release;
         let outcome = self.release(registry, owner, name, fence, value, context);
 
         // To end the whole grant, release its remaining acquires as if they were one.

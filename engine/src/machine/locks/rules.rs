@@ -2,7 +2,7 @@
 
 use crate::time::{Elapsed, millis};
 use wire::Code;
-use wire::message::{LockAcquire, LockAcquireFor, LockAcquireIn, LockMode};
+use wire::message::LockMode;
 
 /// Returns the error code for an operation that needs an exclusive grant, or `None` if `held` is
 /// exclusive.
@@ -21,44 +21,4 @@ pub(super) fn lease_deadline(lease_ms: u32, now: Elapsed) -> Elapsed {
         return Elapsed::MAX;
     }
     now + millis(lease_ms)
-}
-
-/// Converts an acquire without a transaction to the general form. The session itself becomes the
-/// owner.
-#[inline(always)]
-pub(super) fn without_transaction(
-    LockAcquire { call, wait_ms, lease_ms, mode, name }: LockAcquire<'_>,
-) -> LockAcquireFor<'_> {
-    let acquire = LockAcquireIn {
-        call,
-        transaction: 0,
-        begun_ms: 0,
-        wait_ms,
-        lease_ms,
-        ahead_max: u32::MAX,
-        mode,
-        name,
-    };
-    with_default_options(acquire)
-}
-
-/// Converts an acquire to the general form, with defaults for the fields that
-/// `Level::EXTENDED_LOCKS` added.
-#[inline(always)]
-pub(super) fn with_default_options(acquire: LockAcquireIn<'_>) -> LockAcquireFor<'_> {
-    let LockAcquireIn { call, transaction, begun_ms, wait_ms, lease_ms, .. } = acquire;
-    LockAcquireFor {
-        call,
-        transaction,
-        begun_ms,
-        wait_ms,
-        lease_ms,
-        hold_min_ms: 0,
-        ahead_max: acquire.ahead_max,
-        permits: 0,
-        weight: 0,
-        mode: acquire.mode,
-        name: acquire.name,
-        note: &[],
-    }
 }

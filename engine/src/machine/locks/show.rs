@@ -22,14 +22,12 @@ use crate::machine::pagination::{ListPage, PageLimits};
 use crate::machine::sessions::{
     Owned, Owner, Resource, SessionRegistry, WaitRequest, Waiter, left_ms, millis_since,
 };
-use crate::machine::{ReadAsk, ReadAt, View};
+use crate::machine::{ReadAt, View};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::locks::{Party, Row};
-use wire::message::{
-    LockFilter, LockList, LockListOwned, LockMode, LockRequest, LockRows, LockState,
-};
-use wire::{Code, Request, detail};
+use wire::message::{LockFilter, LockList, LockListOwned, LockMode, LockRows, LockState};
+use wire::{Code, detail};
 
 /// The maximum number of rows in one page of an owner's grants.
 const OWNED_ROWS_MAX: usize = 256;
@@ -47,26 +45,13 @@ const FREE: LockState<'static> = LockState {
 };
 
 impl Locks {
-    /// Answers a read request about locks.
-    pub(in crate::machine) fn answer_read(
+    /// The state of one lock, with its holders and waiters.
+    pub(in crate::machine) fn show(
         &self,
         registry: &SessionRegistry,
-        ask: ReadAsk<'_>,
-        at: ReadAt,
+        name: &[u8],
+        now: Elapsed,
     ) -> View<'static> {
-        match Request::read(ask.kind, ask.body) {
-            Ok(Request::Lock(LockRequest::LockShow(it))) => self.show(registry, it.name, at.clock),
-            Ok(Request::Lock(LockRequest::LockList(it))) => self.list(registry, &it, at),
-            Ok(Request::Lock(LockRequest::LockListOwned(it))) => {
-                self.list_owned(registry, &it, at.clock)
-            }
-            Ok(Request::Lock(LockRequest::LockJournal(it))) => registry.read_history(&it, at.clock),
-            _ => View::Refused(Code::UnknownKind),
-        }
-    }
-
-    /// The state of one lock, with its holders and waiters.
-    fn show(&self, registry: &SessionRegistry, name: &[u8], now: Elapsed) -> View<'static> {
         let Some(lock_slot) = self.locks.find(name) else { return state_answer(&FREE) };
         let lock = &self.locks[lock_slot];
         let Lock { mode, grants, waitlist, extras, .. } = lock;
@@ -105,7 +90,12 @@ impl Locks {
     }
 
     /// Lists one page of locks or of waiters.
-    fn list(&self, registry: &SessionRegistry, list: &LockList<'_>, at: ReadAt) -> View<'static> {
+    pub(in crate::machine) fn list(
+        &self,
+        registry: &SessionRegistry,
+        list: &LockList<'_>,
+        at: ReadAt,
+    ) -> View<'static> {
         let slots = match list.listed {
             LockFilter::Held | LockFilter::Awaited => self.locks.slots(),
             LockFilter::Waits => registry.waiter_slots(),
@@ -135,7 +125,7 @@ impl Locks {
 
     /// Lists one page of an owner's grants. The cursor is a fencing token, so it stays valid after
     /// a leader change.
-    fn list_owned(
+    pub(in crate::machine) fn list_owned(
         &self,
         registry: &SessionRegistry,
         list: &LockListOwned,

@@ -85,8 +85,8 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use wire::Code;
+use wire::command::QueueOp;
 use wire::limits::LABEL_BYTES_MAX;
-use wire::message::QueueRequest;
 use wire::queues::{Policy, Receipt, SubQueue, Totals};
 
 /// One shard's queues and their messages.
@@ -355,32 +355,28 @@ impl Queues {
         if ask.options().is_overflow { &mut row.overflow } else { &mut row.waitlist }
     }
 
-    /// Applies a queue request.
+    /// Applies a queue operation.
     pub(super) fn request(
         &mut self,
         registry: &mut SessionRegistry,
         call: SessionCall,
-        request: &QueueRequest<'_>,
+        op: &QueueOp<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
         let done = |token| Outcome::Done { token };
-        let outcome = match request {
-            QueueRequest::QueuePop(pop) => {
+        let outcome = match op {
+            QueueOp::Pop(pop) => {
                 let ask = WaitRequest::Pop { visibility_ms: pop.visibility_ms };
                 return self.receive(registry, call, pop.name, pop.wait_ms, ask, context);
             }
-            QueueRequest::QueuePush(push) => {
+            QueueOp::Push(push) => {
                 let pushed = self.push(registry, push, context);
                 pushed.map(done).or_else(|refusal| self.refuse(registry, refusal))
             }
-            QueueRequest::QueueAck(it) => {
-                self.ack(registry, call.session, it, context).map(|()| done(0))
-            }
-            QueueRequest::QueueNack(it) => {
-                self.nack(registry, call.session, it, context).map(|()| done(0))
-            }
+            QueueOp::Ack(it) => self.ack(registry, call.session, it, context).map(|()| done(0)),
+            QueueOp::Nack(it) => self.nack(registry, call.session, it, context).map(|()| done(0)),
             _ if registry.level() < Level::TOPICS => Err(Code::UnknownKind),
-            QueueRequest::QueueReceive(receive) => {
+            QueueOp::Receive(receive) => {
                 if registry.level() >= Level::TOPIC_INCARNATIONS {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
@@ -388,33 +384,22 @@ impl Queues {
                 let ask = WaitRequest::Receive(ReceiveOptions::of(receive));
                 return self.receive(registry, call, receive.name, receive.wait_ms, ask, context);
             }
-            QueueRequest::QueueSend(send) => {
+            QueueOp::Send(send, None) => {
                 let sent = self.send(registry, send, None, context);
                 sent.or_else(|refusal| self.refuse(registry, refusal))
             }
-            QueueRequest::QueueSendKeyed(send) => {
-                let sent = self.send_keyed(registry, send, context);
+            QueueOp::Send(send, Some(key)) => {
+                let sent = self.send_keyed(registry, send, *key, context);
                 sent.or_else(|refusal| self.refuse(registry, refusal))
             }
-            QueueRequest::QueueSettle(it) => self.ack_or_nack(registry, call.session, it, context),
-            QueueRequest::QueueChange(it) => self.change(registry, it, context),
-            QueueRequest::QueueConfigure(it) => self.configure(registry, it, context).map(done),
-            QueueRequest::QueueSubscribe(it) => {
-                self.subscribe(registry, call.session, it, context).map(done)
-            }
-            QueueRequest::QueueSchedule(it) if self.is_held(it.name) => Err(Code::Busy),
-            QueueRequest::QueueSchedule(it) => self.schedule(registry, it).map(|()| done(0)),
-            QueueRequest::QueueMark(it) => self.mark(registry, it).map(|()| done(0)),
-            QueueRequest::QueueQuota(it) => self.set_quota(registry, it).map(|()| done(0)),
-            // None of these reaches this function. `apply/proxied.rs` unwraps `QueueReceiveAs` and
-            // `QueueSettleAs`. The others are reads, which are never proposed.
-            QueueRequest::QueueReceiveAs(_)
-            | QueueRequest::QueueSettleAs(_)
-            | QueueRequest::QueueShow(_)
-            | QueueRequest::QueuePeek(_)
-            | QueueRequest::QueueList(_)
-            | QueueRequest::SubscriptionShow(_)
-            | QueueRequest::SubscriptionList(_) => Err(Code::UnknownKind),
+            QueueOp::Settle(it) => self.ack_or_nack(registry, call.session, it, context),
+            QueueOp::Change(it) => self.change(registry, it, context),
+            QueueOp::Configure(it) => self.configure(registry, it, context).map(done),
+            QueueOp::Subscribe(it) => self.subscribe(registry, call.session, it, context).map(done),
+            QueueOp::Schedule(it) if self.is_held(it.name) => Err(Code::Busy),
+            QueueOp::Schedule(it) => self.schedule(registry, it).map(|()| done(0)),
+            QueueOp::Mark(it) => self.mark(registry, it).map(|()| done(0)),
+            QueueOp::Quota(it) => self.set_quota(registry, it).map(|()| done(0)),
         };
 
         match outcome {
@@ -433,21 +418,21 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         by: u32,
-        write: &QueueRequest<'_>,
+        write: &QueueOp<'_>,
         pushed: &mut Pushed,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
         match write {
-            QueueRequest::QueuePush(push) => self
+            QueueOp::Push(push) => self
                 .validate_push(registry, push, self.queues.find(push.name), pushed)
                 .map_err(|refusal| self.note_refusal(registry, refusal)),
-            QueueRequest::QueueSend(send) => self
+            QueueOp::Send(send, None) => self
                 .validate_send_in_batch(registry, send, pushed)
                 .map_err(|refusal| self.note_refusal(registry, refusal)),
-            QueueRequest::QueueAck(ack) => self
+            QueueOp::Ack(ack) => self
                 .delivered(registry, Some(by), ack.name, ack.id, ack.delivery, context)
                 .map(drop),
-            QueueRequest::QueueNack(nack) => self
+            QueueOp::Nack(nack) => self
                 .delivered(registry, Some(by), nack.name, nack.id, nack.delivery, context)
                 .map(drop),
             _ => Err(Code::UnknownKind),

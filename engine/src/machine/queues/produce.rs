@@ -14,8 +14,9 @@ use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
+use wire::command::SendKey;
 use wire::limits::SEND_MESSAGES_MAX;
-use wire::message::{QueuePush, QueueSend, QueueSendKeyed};
+use wire::message::{QueuePush, QueueSend};
 use wire::queues::{Draft, Event, Receipt, Row, SendStatus, SubQueue, Unique};
 
 /// The routing key that the messages of a `QueueSendKeyed` batch share.
@@ -92,10 +93,10 @@ impl Queues {
     pub(super) fn send_keyed(
         &mut self,
         registry: &mut SessionRegistry,
-        send: &QueueSendKeyed<'_>,
+        send: &QueueSend<'_>,
+        SendKey { prefix, key }: SendKey<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Outcome, Refusal> {
-        let &QueueSendKeyed { call, version, name, prefix, key, drafts } = send;
         if key.is_empty() {
             return Err(Code::BadMessage.into());
         }
@@ -104,10 +105,10 @@ impl Queues {
         // `key` is the deduplication id of the batch's first message. If this partition remembers
         // it, the request is a retry. The earlier attempt may have put some of the messages in
         // other partitions (see `BatchKey::is_retry`), and those must not be queued here again.
-        let is_retry = self.queues.find(name).and_then(recall).is_some();
+        let is_retry = self.queues.find(send.name).and_then(recall).is_some();
 
         let batch = Some(&BatchKey { prefix, key, is_retry });
-        self.send(registry, &QueueSend { call, version, name, drafts }, batch, context)
+        self.send(registry, send, batch, context)
     }
 
     /// Appends several messages.

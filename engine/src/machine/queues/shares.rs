@@ -7,9 +7,9 @@ use crate::limits::{NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, TOPIC_C
 use crate::machine::tenancy::{SharedTable, Tally};
 use crate::share::Fill;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
+use wire::command::QueueOp;
 use wire::message::{
-    QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueRequest, QueueSchedule, QueueSend,
-    QueueSendKeyed, QueueSubscribe,
+    QueueConfigure, QueuePop, QueuePush, QueueReceive, QueueSchedule, QueueSend, QueueSubscribe,
 };
 use wire::queues::subscription::Address;
 use wire::queues::{PolicyAction, SubQueue, SubscriptionAction};
@@ -73,27 +73,26 @@ impl Queues {
     /// memory is a lower bound, because messages are not decoded here.
     pub(in crate::machine) fn growth(
         &self,
-        request: &QueueRequest<'_>,
+        op: &QueueOp<'_>,
         add: &mut dyn FnMut(SharedTable, u64),
     ) {
-        use QueueRequest as Q;
+        use QueueOp as Q;
         let new_queues = |name| u64::from(self.queues.find(name).is_none());
 
-        match *request {
-            Q::QueuePush(QueuePush { name, payload: bytes, .. })
-            | Q::QueueSend(QueueSend { name, drafts: bytes, .. })
-            | Q::QueueSendKeyed(QueueSendKeyed { name, drafts: bytes, .. }) => {
+        match *op {
+            Q::Push(QueuePush { name, payload: bytes, .. })
+            | Q::Send(QueueSend { name, drafts: bytes, .. }, _) => {
                 add(SharedTable::Queues, new_queues(name));
                 add(SharedTable::QueueMemory, HANDLE_BYTES as u64);
                 add(SharedTable::QueueDisk, bytes.len() as u64);
             }
-            Q::QueuePop(QueuePop { name, wait_ms: 1.., .. }) => {
+            Q::Pop(QueuePop { name, wait_ms: 1.., .. }) => {
                 add(SharedTable::Queues, new_queues(name))
             }
-            Q::QueueReceive(QueueReceive { name, wait_ms: 1.., side, .. }) => {
+            Q::Receive(QueueReceive { name, wait_ms: 1.., side, .. }) => {
                 add(SharedTable::Queues, self.find(name, side).is_none().into());
             }
-            Q::QueueSchedule(QueueSchedule { name, label, when, .. }) if !when.is_empty() => {
+            Q::Schedule(QueueSchedule { name, label, when, .. }) if !when.is_empty() => {
                 let queue = self.find(name, SubQueue::Live);
                 let key = queue.map(|queue| LabelKey::new(queue, 0, label));
                 let is_new = key.is_none_or(|key| self.schedules.table.find(key.get()).is_none());
@@ -103,24 +102,30 @@ impl Queues {
                     add(SharedTable::QueueMemory, SCHEDULE_BYTES as u64);
                 }
             }
-            Q::QueueMark(it) if !self.has_offset(it.name, it.reader) => {
+            Q::Mark(it) if !self.has_offset(it.name, it.reader) => {
                 add(SharedTable::QueueMemory, MEMO_BYTES as u64);
             }
-            Q::QueueConfigure(it) => self.topic_growth(&it, add),
-            Q::QueueSubscribe(QueueSubscribe {
-                how: SubscriptionAction::Set,
-                version: 0,
-                name,
-                ..
+            Q::Configure(it) => self.topic_growth(&it, add),
+            Q::Subscribe(QueueSubscribe {
+                how: SubscriptionAction::Set, version: 0, name, ..
             }) => {
                 let topic = Address::parse(name).and_then(|it| self.coordinator(it.topic));
                 let partitions = topic.map_or(0, |(_, it)| it.policy.partitions.into());
                 add(SharedTable::Partitions, partitions);
             }
-            Q::QueueQuota(it) if !it.quota.is_empty() => {
+            Q::Quota(it) if !it.quota.is_empty() => {
                 add(SharedTable::QueueNamespaces, self.find_quota(it.namespace).is_err().into());
             }
-            _ => {}
+            Q::Pop(_)
+            | Q::Receive(_)
+            | Q::Ack(_)
+            | Q::Nack(_)
+            | Q::Settle(_)
+            | Q::Change(_)
+            | Q::Subscribe(_)
+            | Q::Schedule(_)
+            | Q::Mark(_)
+            | Q::Quota(_) => {}
         }
     }
 

@@ -8,16 +8,15 @@ use super::labels::MemoKind;
 use super::messages::{MessageState, QueueMessage};
 use super::{Queue, Queues};
 use crate::limits::QUEUE_ROWS_SHOWN_MAX;
+use crate::machine::ReadAt;
 use crate::machine::pagination::{ListPage, PageLimits};
 use crate::machine::sessions::SessionRegistry;
-use crate::machine::{NOTHING, ReadAsk, ReadAt, View};
 use crate::status::MachineStatus;
 use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use wire::Request;
 use wire::limits::{RECEIVE_MESSAGES_MAX, VALUE_BYTES_MAX};
-use wire::message::{QueueList, QueuePeek, QueueRequest, QueueRows, QueueShow};
+use wire::message::{QueueList, QueuePeek, QueueShow};
 use wire::queues::{Body, Draft, Label, QueueReport, QueueState, Row, SubQueue, Tally};
 
 pub(super) const LIST_LIMITS: PageLimits = PageLimits { slots: 1024, rows: 256, bytes: 64 << 10 };
@@ -161,31 +160,12 @@ impl Queues {
         (views, next)
     }
 
-    /// Answers a read request that needs no message bodies.
-    pub(in crate::machine) fn answer_read(
+    pub(in crate::machine) fn list(
         &self,
         registry: &SessionRegistry,
-        ask: ReadAsk<'_>,
+        list: &QueueList<'_>,
         at: ReadAt,
-    ) -> View<'static> {
-        let (cursor, rows) = match Request::read(ask.kind, ask.body) {
-            Ok(Request::Queue(QueueRequest::QueueShow(it))) => self.show(registry, &it, at),
-            Ok(Request::Queue(QueueRequest::QueueList(it))) => self.list(registry, &it, at),
-            Ok(Request::Queue(QueueRequest::SubscriptionShow(it))) => {
-                (0, self.show_subscription(registry, it.name, at.clock))
-            }
-            Ok(Request::Queue(QueueRequest::SubscriptionList(it))) => {
-                self.list_subscriptions(registry, &it, at)
-            }
-            _ => return NOTHING,
-        };
-
-        let mut body = Vec::new();
-        QueueRows { cursor, rows: &rows }.encode(&mut body);
-        View::Answer { kind: QueueRows::KIND, body }
-    }
-
-    fn list(&self, registry: &SessionRegistry, list: &QueueList<'_>, at: ReadAt) -> (u64, Vec<u8>) {
+    ) -> (u64, Vec<u8>) {
         let is_listed = |slot, row: &Queue| {
             let is_match = row.side == SubQueue::Live && row.name.starts_with(list.prefix);
             is_match
@@ -203,7 +183,12 @@ impl Queues {
         (page.cursor, page.rows)
     }
 
-    fn show(&self, registry: &SessionRegistry, show: &QueueShow<'_>, at: ReadAt) -> (u64, Vec<u8>) {
+    pub(in crate::machine) fn show(
+        &self,
+        registry: &SessionRegistry,
+        show: &QueueShow<'_>,
+        at: ReadAt,
+    ) -> (u64, Vec<u8>) {
         let name = show.name;
         let now = at.clock;
         let has_ended =

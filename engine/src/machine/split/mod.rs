@@ -36,7 +36,7 @@ pub(super) use self::allotment::Allotment;
 pub use self::drops::SplitCursor;
 pub use self::settings::ShardSettings;
 
-use super::{Applied, Corrupt, Machine, Outcome, ReadAsk};
+use super::{Applied, Corrupt, Machine, Outcome};
 use crate::budget::node::Shortage;
 use crate::entry::kind;
 use crate::ids::SessionId;
@@ -44,6 +44,7 @@ use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader, u32_bytes};
+use wire::command::{Command, Read};
 use wire::layout::{Layout, Range, SHARDS_MAX};
 use wire::{Code, Kind, Request};
 
@@ -197,30 +198,21 @@ impl Machine {
     /// True if a read must be refused as `busy`: the shard is paused, or a split has moved the name
     /// to another shard.
     #[inline]
-    pub fn refuses(&self, ask: ReadAsk<'_>) -> bool {
-        self.split.cut.is_some() && self.refuses_after_cut(ask)
+    pub fn refuses(&self, read: &Read<'_>) -> bool {
+        self.split.cut.is_some() && self.refuses_after_cut(read)
     }
 
     #[inline(never)]
-    fn refuses_after_cut(&self, ask: ReadAsk<'_>) -> bool {
-        let name = match ask.key() {
-            [] => Request::read(ask.kind, ask.body).ok().and_then(|request| request.name()),
-            key => Some(key),
-        };
-        self.is_paused() || name.is_some_and(|name| !self.owns(name))
+    fn refuses_after_cut(&self, read: &Read<'_>) -> bool {
+        self.is_paused() || read.name().is_some_and(|name| !self.owns(name))
     }
 
     /// True if a write must be refused because a split has moved its name to another shard. Only
     /// the request's own name is checked, because any writes nested in the request have the same
     /// hash tag.
     #[inline]
-    pub(super) fn refuses_write(&self, request: &Request<'_>) -> bool {
-        self.split.cut.is_some() && self.is_for_foreign_name(request)
-    }
-
-    #[inline(never)]
-    fn is_for_foreign_name(&self, request: &Request<'_>) -> bool {
-        request.name().is_some_and(|name| !self.owns(name))
+    pub(super) fn refuses_write(&self, command: &Command<'_>) -> bool {
+        self.split.cut.is_some() && command.name.is_some_and(|name| !self.owns(name))
     }
 
     /// The cluster's number of shards at bootstrap, which is used to address cross-shard messages.

@@ -8,13 +8,14 @@
 //! review the diff.
 
 use super::kit::*;
-use crate::machine::{Applied, Machine, MachineConfig, Outcome, ReadAsk, ReadAt, View};
+use crate::machine::{Applied, Machine, MachineConfig, Outcome, ReadAt, View};
 use crate::secret::Secret;
 use crate::time::millis;
 use goldenscript::{ArgumentConsumer, Command, Context, Runner};
 use std::error::Error;
 use std::fmt::Write as _;
 use std::str::FromStr;
+use wire::command::Encoded;
 use wire::message::*;
 use wire::{Call, Kind};
 
@@ -96,9 +97,9 @@ impl Play {
             "value" => {
                 let (mut body, name) = (Vec::new(), word(args)?.as_bytes());
                 LockValue { name }.encode(&mut body);
-                let ask = ReadAsk { kind: LockValue::KIND, body: &body };
+                let ask = Encoded { kind: LockValue::KIND, body: &body };
                 let at = ReadAt { clock: self.kit.now, tenure: 0 };
-                return Ok(match self.kit.machine.read(None, ask, at) {
+                return Ok(match self.kit.machine.read(None, &ask.read(), at) {
                     View::Entry { version: 0, .. } => "none\n".into(),
                     View::Entry { version, value } => {
                         format!("{} of fence {version}\n", String::from_utf8_lossy(value))

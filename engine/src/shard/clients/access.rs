@@ -12,6 +12,7 @@
 //! - A tenant stays as long as the policy has its principal, so reconnecting does not refill the
 //!   token buckets of its rate quotas.
 
+use super::rates::Class;
 use super::rates::{Exceeded, Rates};
 use crate::anonymous::{AnonymousClients, Label};
 use crate::ids::{ConnId, SessionId};
@@ -21,11 +22,12 @@ use crate::time::Time;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
+use wire::Code;
 use wire::auth::{
     ANONYMOUS, Credential, Denial, Policy, PrincipalId, Quota, Rights, TokenHash, Verb,
 };
+use wire::command::Command;
 use wire::request::Facts;
-use wire::{Code, Request};
 
 /// The number of connections that a session may have even when its principal's connection quota is
 /// used up. It is two so that a client can reconnect while the server has not yet noticed that the
@@ -228,13 +230,13 @@ impl Tenant {
         }
     }
 
-    /// Checks a request, and any requests nested in it, against the principal's rights.
+    /// Checks a command against the principal's rights.
     ///
     /// # Errors
     /// The first requirement that is not met.
     #[inline]
-    pub fn check<'a>(&self, request: &Request<'a>) -> Result<(), Denial<'a>> {
-        self.rights.check(request)
+    pub fn check<'a>(&self, command: &Command<'a>) -> Result<(), Denial<'a>> {
+        self.rights.check_command(command)
     }
 }
 
@@ -367,7 +369,7 @@ impl Access {
         &mut self,
         now: Time,
         id: TenantId,
-        request: &Request<'_>,
+        command: &Command<'_>,
         facts: &Facts,
         bytes: u32,
     ) -> Result<bool, Exceeded> {
@@ -375,7 +377,10 @@ impl Access {
         if !rates.is_limited() {
             return Ok(false);
         }
-        rates.admit(now, facts, bytes).inspect(|_| rates.charge_list(now, request))
+
+        let charges_reply = rates.admit(now, Class::of(command, facts), bytes)?;
+        rates.charge_list(now, command);
+        Ok(charges_reply)
     }
 
     /// Charges a reply's size to a tenant's bytes-per-second quota.

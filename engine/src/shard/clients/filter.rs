@@ -4,28 +4,24 @@
 //! A filtered page may be short or even empty. It keeps its cursor, so the client can still fetch
 //! the next page.
 
-use crate::machine::ReadAsk;
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
 use wire::auth::rules::{CACHE_READ, CACHE_VISIBLE, LOCK_LISTED, LOCK_VISIBLE, QUEUE_VISIBLE};
 use wire::auth::{Need, Rights, Scope, Verbs};
 use wire::cache::{self, namespaces};
+use wire::command::Read;
 use wire::detail::Member;
 use wire::locks::history::{Deadlock, Rows};
-use wire::message::{
-    CacheChanges, CacheList, CacheNamespaces, CacheNeverEvicting, CachePolicies, CacheRows,
-    CacheWatch, LockJournal, LockList, LockListOwned, LockPast, LockRows, QueueList, QueueRows,
-    SubscriptionList,
-};
+use wire::message::{CacheChanges, CachePolicies, CacheRows, LockPast, LockRows, QueueRows};
 use wire::queues::{QueueState, Row, SubscriptionState};
-use wire::{Detail, Kind, WireError, locks};
+use wire::{Detail, WireError, locks};
 
-/// Filters the body of the reply to `ask` down to what a principal with these rights may see.
-pub fn reply(rights: &Rights, ask: ReadAsk<'_>, body: Vec<u8>) -> Vec<u8> {
-    match listed_by(ask.kind).filter(|verbs| !rights.allows_all(*verbs)) {
+/// Filters the body of the reply to `read` down to what a principal with these rights may see.
+pub fn reply(rights: &Rights, read: &Read<'_>, body: Vec<u8>) -> Vec<u8> {
+    match listed_by(read).filter(|verbs| !rights.allows_all(*verbs)) {
         None => body,
         Some(verbs) => Filter { rights, verbs }
-            .reply(ask.kind, &body)
+            .reply(read, &body)
             .expect("the state machine has just encoded it"),
     }
 }
@@ -36,17 +32,29 @@ pub fn detail<'a>(rights: &Rights, detail: &Detail<'a>) -> Option<Detail<'a>> {
     Filter { rights, verbs: LOCK_VISIBLE }.cycle(detail)
 }
 
-/// The permissions that let a principal see a row in the reply to this kind of request. `None` if
-/// the reply is not a listing.
-fn listed_by(kind: Kind) -> Option<Verbs> {
-    Some(match kind {
-        LockList::KIND | LockJournal::KIND => LOCK_LISTED,
-        LockListOwned::KIND => LOCK_VISIBLE,
-        QueueList::KIND | SubscriptionList::KIND => QUEUE_VISIBLE,
-        CacheList::KIND | CacheWatch::KIND => CACHE_READ,
-        CacheNamespaces::KIND | CacheNeverEvicting::KIND => CACHE_VISIBLE,
-        _ => return None,
-    })
+/// The permissions that let a principal see a row in the reply to a read. `None` if the reply has
+/// only what the request named, for which the principal's rights have been checked.
+fn listed_by(read: &Read<'_>) -> Option<Verbs> {
+    match read {
+        Read::Locks(_) | Read::LockHistory(_) => Some(LOCK_LISTED),
+        Read::OwnedLocks(_) => Some(LOCK_VISIBLE),
+        Read::Queues(_) | Read::Subscriptions(_) => Some(QUEUE_VISIBLE),
+        Read::Keys(_) | Read::Changes(_) => Some(CACHE_READ),
+        Read::Namespaces { .. } => Some(CACHE_VISIBLE),
+        Read::Entry { .. }
+        | Read::Fill { .. }
+        | Read::Entries(_)
+        | Read::Fetch(_)
+        | Read::Usage { .. }
+        | Read::Directory(_)
+        | Read::LockValue { .. }
+        | Read::Lock { .. }
+        | Read::LockNotice(_)
+        | Read::Queue(_)
+        | Read::Messages(_)
+        | Read::Subscription { .. }
+        | Read::Policy => None,
+    }
 }
 
 struct Filter<'a> {
@@ -65,13 +73,13 @@ impl Filter<'_> {
         self.rights.meets(Need { verbs: self.verbs, scope: Scope::Listing(&[name, b"/"].concat()) })
     }
 
-    fn reply(&self, asked: Kind, body: &[u8]) -> Result<Vec<u8>, WireError> {
+    fn reply(&self, read: &Read<'_>, body: &[u8]) -> Result<Vec<u8>, WireError> {
         let mut out = Vec::new();
         let mut kept = Vec::new();
         let rows = &mut kept;
 
-        match asked {
-            LockList::KIND | LockListOwned::KIND => {
+        match read {
+            Read::Locks(_) | Read::OwnedLocks(_) => {
                 let page = LockRows::decode(body)?;
                 let all = locks::read_rows(page.rows)?;
                 for row in all.iter().filter(|row| self.shows(row.name)) {
@@ -79,12 +87,12 @@ impl Filter<'_> {
                 }
                 LockRows { rows, ..page }.encode(&mut out);
             }
-            LockJournal::KIND => {
+            Read::LockHistory(_) => {
                 let history = LockPast::decode(body)?;
                 self.history(Rows::read(history.told, history.rows)?, rows);
                 LockPast { rows, ..history }.encode(&mut out);
             }
-            QueueList::KIND => {
+            Read::Queues(_) => {
                 let page = QueueRows::decode(body)?;
                 let all = QueueState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
                 for row in all.iter().filter(|row| self.shows(row.name)) {
@@ -92,7 +100,7 @@ impl Filter<'_> {
                 }
                 QueueRows { rows, ..page }.encode(&mut out);
             }
-            SubscriptionList::KIND => {
+            Read::Subscriptions(_) => {
                 let page = QueueRows::decode(body)?;
                 let all = SubscriptionState::each(page.rows).collect::<Result<Vec<_>, _>>()?;
                 for row in all.iter().filter(|row| self.shows(row.state.name)) {
@@ -100,7 +108,7 @@ impl Filter<'_> {
                 }
                 QueueRows { rows, ..page }.encode(&mut out);
             }
-            CacheList::KIND => {
+            Read::Keys(_) => {
                 let page = CacheRows::decode(body)?;
                 let all = cache::read_rows(page.rows)?;
                 for row in all.iter().filter(|row| self.shows(row.key)) {
@@ -108,7 +116,7 @@ impl Filter<'_> {
                 }
                 CacheRows { rows, ..page }.encode(&mut out);
             }
-            CacheWatch::KIND => {
+            Read::Changes(_) => {
                 let page = CacheChanges::decode(body)?;
                 let all = cache::read_changes(page.rows)?;
                 for row in all.iter().filter(|row| self.shows(row.key)) {
@@ -116,7 +124,7 @@ impl Filter<'_> {
                 }
                 CacheChanges { rows, ..page }.encode(&mut out);
             }
-            CacheNamespaces::KIND | CacheNeverEvicting::KIND => {
+            Read::Namespaces { .. } => {
                 let all = namespaces::read_rows(CachePolicies::decode(body)?.rows)?;
                 for row in all.iter().filter(|row| self.shows_namespace(row.name)) {
                     row.write(rows);

@@ -12,12 +12,10 @@ use crate::time::Time;
 use wire::auth::Quota;
 use wire::cache::ops::Keyed;
 use wire::cache::read_keys;
-use wire::message::{
-    CacheAnnounce, CacheFetch, CacheFetchIn, CacheFollow, CacheRequest, CacheWriteBack, Heartbeat,
-    LayoutFollow, LockCancelAs, LockHandOver, LockWatch, OwnerRenew, PushesRead, Topology,
-};
+use wire::command::Command;
+use wire::command::{Keys, Op, Read};
+use wire::message::ConnectionRequest;
 use wire::request::Facts;
-use wire::{Kind, Request};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// The number of fractional bits in the fixed-point `Bucket::price`, so that a byte can cost less
@@ -96,12 +94,12 @@ impl Rates {
     /// Charges a request of `bytes` bytes to the rate quotas. Returns whether its reply must be
     /// charged too. A refused request costs nothing.
     #[inline]
-    pub(super) fn admit(&mut self, now: Time, facts: &Facts, bytes: u32) -> Result<bool, Exceeded> {
-        if !is_reserved(facts) {
+    pub(super) fn admit(&mut self, now: Time, class: Class, bytes: u32) -> Result<bool, Exceeded> {
+        if class == Class::Ordinary {
             self.requests.check(now).map_err(Exceeded::Requests)?;
             self.bytes.check(now).map_err(Exceeded::Bytes)?;
             self.requests.take(now, 1);
-        } else if facts.kind() == Heartbeat::KIND {
+        } else if class == Class::Free {
             return Ok(false);
         } else {
             self.reserve.check(now).map_err(Exceeded::Requests)?;
@@ -119,16 +117,10 @@ impl Rates {
     /// key after the first. A gateway combines its callers' commands into such lists, so each item
     /// must count as a request.
     #[inline]
-    pub(super) fn charge_list(&mut self, now: Time, request: &Request<'_>) {
-        let more = match request {
-            Request::Cache(
-                CacheRequest::CacheFetch(CacheFetch { more, .. })
-                | CacheRequest::CacheFetchIn(CacheFetchIn { more, .. }),
-            ) => read_keys(more).map_or(0, |keys| keys.len()),
-            Request::Cache(request) => match request.operations() {
-                Some(ops) => Keyed::each(ops).skip(1).count(),
-                None => return,
-            },
+    pub(super) fn charge_list(&mut self, now: Time, command: &Command<'_>) {
+        let more = match (&command.op, command.op.footprint().keys) {
+            (Op::Read(Read::Fetch(fetch)), _) => read_keys(fetch.more).map_or(0, |keys| keys.len()),
+            (_, Keys::List(ops)) => Keyed::each(ops).skip(1).count(),
             _ => return,
         };
         self.requests.take(now, more as u64);
@@ -141,43 +133,36 @@ impl Rates {
     }
 }
 
-/// True if a request is charged to the reserve token bucket instead of the ordinary one. The
-/// reserve is for releases, renewals, and the leader lookups that they need. It lets a principal at
-/// its quota keep its locks, and release those that other principals wait for.
-#[inline]
-fn is_reserved(facts: &Facts) -> bool {
-    facts.gives_back || renews(facts.kind())
+/// The token bucket to which a request is charged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Class {
+    Ordinary,
+    /// The reserve is for releases, renewals, and the leader lookups that they need. It lets a
+    /// principal at its quota keep its locks, and release those that other principals wait for.
+    Reserve,
+    /// A heartbeat costs nothing.
+    Free,
 }
 
-#[inline]
-fn renews(kind: Kind) -> bool {
-    matches!(
-        kind,
-        Heartbeat::KIND
-            | OwnerRenew::KIND
-            | LockHandOver::KIND
-            | LockCancelAs::KIND
-            // `LockWatch` counts as a renewal, because a gateway uses it to confirm that a renewed
-            // lock is still held.
-            | LockWatch::KIND
-            | CacheFollow::KIND
-            | CacheAnnounce::KIND
-            | CacheWriteBack::KIND
-            | Topology::KIND
-            | PushesRead::KIND
-            | LayoutFollow::KIND
-    )
+impl Class {
+    #[inline]
+    pub(super) fn of(command: &Command<'_>, facts: &Facts) -> Class {
+        match &command.op {
+            Op::Connection(ConnectionRequest::Heartbeat(_)) => Class::Free,
+            op if facts.gives_back || op.footprint().renews => Class::Reserve,
+            _ => Class::Ordinary,
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use wire::message::{CacheGet, LockRelease};
 
     const START: Time = Time(7 * SECOND_NS);
 
-    fn burst(rates: &mut Rates, now: Time, facts: &Facts) -> usize {
-        (0..10_000).take_while(|_| rates.admit(now, facts, 100).is_ok()).count()
+    fn burst(rates: &mut Rates, now: Time, class: Class) -> usize {
+        (0..10_000).take_while(|_| rates.admit(now, class, 100).is_ok()).count()
     }
 
     #[test]
@@ -185,7 +170,7 @@ mod tests {
         for rate in [1, 3, 7, 1000] {
             let mut rates = Rates::new(&Quota { requests_per_second: rate, ..Quota::default() });
             for now in [START, Time(100 * SECOND_NS)] {
-                assert_eq!(burst(&mut rates, now, CacheGet::FACTS), rate as usize);
+                assert_eq!(burst(&mut rates, now, Class::Ordinary), rate as usize);
             }
         }
     }
@@ -193,17 +178,17 @@ mod tests {
     #[test]
     fn releases_are_bounded_by_their_own_bucket_and_heartbeats_by_none() {
         let mut rates = Rates::new(&Quota { requests_per_second: 10, ..Quota::default() });
-        assert_eq!(burst(&mut rates, START, CacheGet::FACTS), 10);
-        assert_eq!(burst(&mut rates, START, LockRelease::FACTS), 1040);
-        assert_eq!(burst(&mut rates, START, Heartbeat::FACTS), 10_000);
+        assert_eq!(burst(&mut rates, START, Class::Ordinary), 10);
+        assert_eq!(burst(&mut rates, START, Class::Reserve), 1040);
+        assert_eq!(burst(&mut rates, START, Class::Free), 10_000);
     }
 
     #[test]
     fn a_reply_that_is_larger_than_the_bucket_is_paid_off_before_the_next_request() {
         let mut rates = Rates::new(&Quota { bytes_per_second: 1000, ..Quota::default() });
-        assert_eq!(rates.admit(START, CacheGet::FACTS, 100), Ok(true));
+        assert_eq!(rates.admit(START, Class::Ordinary, 100), Ok(true));
         rates.on_reply(START, 3000);
-        let mut after = |ms: u64| rates.admit(Time(START.0 + ms * 1_000_000), CacheGet::FACTS, 100);
+        let mut after = |ms: u64| rates.admit(Time(START.0 + ms * 1_000_000), Class::Ordinary, 100);
         assert_eq!(after(0), Err(Exceeded::Bytes(QUOTA_RETRY_MS_MAX)));
         assert_eq!(after(2000), Err(Exceeded::Bytes(101)));
         assert_eq!(after(2101), Ok(true));

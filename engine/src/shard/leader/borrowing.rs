@@ -6,8 +6,6 @@
 
 use super::base::Context;
 use super::base::stage::{Awaited, Proposal};
-use super::cache::keys::keys_written;
-use super::queues::may_push;
 use crate::budget::node::Shortage;
 use crate::budget::{Demand, Grant, PerResource, RESOURCES, Report};
 use crate::entry::kind;
@@ -18,11 +16,9 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time};
-use wire::cache::ops::{Keyed, Op};
-use wire::message::{CacheAppend, CachePut, CacheRequest, CacheUpdate};
-use wire::message::{SessionOpen, SessionOpenFor};
+use wire::command::Command;
+use wire::command::{Op, SessionOp};
 use wire::peer::BudgetReport;
-use wire::{Kind, Request};
 
 /// The largest credit, in bytes of requests.
 const CREDIT_BYTES_MAX: u64 = 64 << 10;
@@ -91,10 +87,10 @@ impl Borrowing {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
         self.credit -= proposal.body.len() as i64;
-        self.credit < 0 && self.inspect(cx, step, proposal, request)
+        self.credit < 0 && self.inspect(cx, step, proposal, command)
     }
 
     #[cold]
@@ -103,13 +99,13 @@ impl Borrowing {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
         self.credit = 0;
         let State::Data(machine) = &cx.replica.state else { return false };
         let critical = cx.replica.storing_nodes().find(|node| step.shared.rooms.is_critical(*node));
         if let Some(node) =
-            critical.filter(|_| carries_data(proposal, request) && !machine.adds_nothing(request))
+            critical.filter(|_| command.carries_data() && !machine.adds_nothing(command))
         {
             let text = alloc::format!(
                 "node {node} is close to its memory budget, and nothing was done. Retry, lower the load, or raise --memory"
@@ -119,7 +115,7 @@ impl Borrowing {
         }
         let is_slowed = step.shared.throttle.rate.is_some();
         if is_slowed
-            && carries_data(proposal, request)
+            && command.carries_data()
             && !step.shared.throttle.admits(step.now, proposal.body.len())
         {
             let text =
@@ -128,11 +124,16 @@ impl Borrowing {
             return true;
         }
         let lacks_sessions = machine.shortage().has(Shortage::SESSIONS);
-        if lacks_sessions && self.refuses_session(machine, step, proposal) {
-            return true;
+        if lacks_sessions && matches!(command.op, Op::Session(SessionOp::Open { .. })) {
+            let is_refused = self.refuses_session(machine, step, proposal);
+            if is_refused {
+                return true;
+            }
         }
-        let (pushes, is_waiting) = (may_push(proposal, request), self.wake_at < Time::MAX);
-        let pins = keys_written(request).any(|key| machine.may_pin(key));
+
+        let pushes = command.may_push();
+        let is_waiting = self.wake_at < Time::MAX;
+        let pins = command.keys_written().any(|key| machine.may_pin(key));
         let unapplied =
             if is_waiting { 0 } else { cx.replica.raft.log().bytes_after(cx.replica.applied) };
         let bytes = unapplied + proposal.body.len() as u64;
@@ -150,7 +151,7 @@ impl Borrowing {
             return false;
         }
         // Later writes of keys and messages wait too, so that they keep their order.
-        let waits = pushes || keys_written(request).next().is_some();
+        let waits = pushes || command.keys_written().next().is_some();
         if waits {
             cx.hold_back(step, Awaited::Loan, proposal);
         }
@@ -164,8 +165,7 @@ impl Borrowing {
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
     ) -> bool {
-        let opens = matches!(proposal.kind, SessionOpen::KIND | SessionOpenFor::KIND);
-        if !opens || machine.session_ttl(proposal.call.session).is_some() {
+        if machine.session_ttl(proposal.call.session).is_some() {
             return false;
         }
         if step.now >= self.open_at {
@@ -280,21 +280,4 @@ impl Borrowing {
 fn send(from: GroupId, report: &Report, envelopes: &mut Envelopes) {
     let message = BudgetReport { group: from.0, report: &report.encode() };
     envelopes.put(GroupId::META, BudgetReport::KIND, |b| message.encode(b));
-}
-
-/// True if a write carries a value or a message.
-fn carries_data(proposal: &Proposal<'_>, request: &Request<'_>) -> bool {
-    if let Request::Cache(request) = request
-        && let Some(ops) = request.operations()
-    {
-        return Keyed::each(ops)
-            .map_while(Result::ok)
-            .any(|it| matches!(it.op, Op::Put(..) | Op::Append(_)));
-    }
-    let kind = match request {
-        Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
-        _ => proposal.kind,
-    };
-    matches!(kind, CachePut::KIND | CacheAppend::KIND | CacheUpdate::KIND)
-        || may_push(proposal, request)
 }

@@ -24,11 +24,8 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use alloc::collections::{BTreeMap, VecDeque};
 use wire::auth::PrincipalId;
-use wire::message::{
-    CacheBatch, CacheConfigure, CacheOnce, CacheRequest, CacheSetPolicy, LockGuarded, LockRequest,
-    QueueAck, QueueNack, QueueQuota, QueueRequest, QueueSettleAs, SessionOpenFor, SessionRequest,
-};
-use wire::{Kind, Request, batch};
+use wire::command::Command;
+use wire::command::{LockOp, Op, SessionOp};
 
 /// The reason why a write is not proposed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,10 +66,10 @@ struct Pending {
 }
 
 impl Pending {
-    fn of(index: Index, principal: PrincipalId, request: &Request<'_>) -> Pending {
-        let usage = usage_of(request);
-        let lock = request.name().filter(|_| usage.locks > 0).map(wire::crc::sum);
-        Pending { index, principal, claim: claim_of(request), usage, lock }
+    fn of(index: Index, principal: PrincipalId, command: &Command<'_>) -> Pending {
+        let usage = usage_of(command);
+        let lock = command.name.filter(|_| usage.locks > 0).map(wire::crc::sum);
+        Pending { index, principal, claim: claim_of(command), usage, lock }
     }
 }
 
@@ -82,19 +79,18 @@ impl Principals {
     pub fn new(replica: &Replica) -> Principals {
         let mut principals = Principals::default();
         let State::Data(machine) = &replica.state else { return principals };
-        let requests = unapplied(replica)
-            .flat_map(|entry| entry.requests().map(move |it| (entry.header.index, it)));
-        for (index, request) in requests.filter(|(_, it)| may_add(it.facts().kind())) {
-            let principal = match request {
-                Request::Session(SessionRequest::SessionOpenFor(it)) => {
-                    Some(PrincipalId(it.principal))
-                }
-                _ => request.call().map(|call| SessionId(call.session)).and_then(|session| {
+
+        let commands = unapplied(replica)
+            .flat_map(|entry| entry.commands().map(move |command| (entry.header.index, command)));
+        for (index, command) in commands {
+            let principal = match command.op {
+                Op::Session(SessionOp::Open { principal, .. }) => principal,
+                _ => command.call.map(|call| SessionId(call.session)).and_then(|session| {
                     principals.claimant(session).or_else(|| machine.principal_of(session))
                 }),
             };
             if let Some(principal) = principal.filter(|it| *it != PrincipalId::ANONYMOUS) {
-                principals.note(Pending::of(index, principal, &request));
+                principals.on_proposed(index, principal, &command);
             }
         }
         principals
@@ -109,23 +105,29 @@ impl Principals {
         &mut self,
         replica: &Replica,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> Result<(), Refusal> {
         if !self.pending.is_empty() {
             self.forget_applied(replica.applied);
         }
-        let (machine, sender) = (replica.state.machine(), &proposal.sender);
+
+        let machine = replica.state.machine();
+        let sender = &proposal.sender;
+        let footprint = command.op.footprint();
         self.check_session(machine, proposal.call.session, sender.principal)?;
-        if let Some(owner) = owner_of(request) {
-            self.check_session(machine, SessionId(owner), sender.principal)?;
+        if let Some(other) = command.owner().map(|owner| owner.id).or(footprint.session) {
+            self.check_session(machine, SessionId(other), sender.principal)?;
         }
-        if may_ack_or_nack(proposal.kind) {
-            check_deliveries(replica, request, sender.principal)?;
+
+        command.try_each_op(|op| match op.footprint().delivery {
+            Some(delivery) => check_delivery(replica, delivery, sender.principal),
+            None => Ok(()),
+        })?;
+        if footprint.limits.is_some() && sender.standing != Standing::Unrestricted {
+            check_limit(replica, &command.op, sender.principal)?;
         }
-        if sets_limit(proposal.kind) && sender.standing != Standing::Unrestricted {
-            check_limit(replica, request, sender.principal)?;
-        }
-        if is_limited(sender) { self.check_quotas(machine, sender, request) } else { Ok(()) }
+
+        if is_limited(sender) { self.check_quotas(machine, sender, command) } else { Ok(()) }
     }
 
     #[inline(always)]
@@ -148,35 +150,39 @@ impl Principals {
         &self,
         machine: &Machine,
         sender: &Sender,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> Result<(), Refusal> {
         assert!(sender.is_authenticated(), "an anonymous client has no quota");
-        let wanted = usage_of(request);
+        let wanted = usage_of(command);
         if wanted == Usage::default() {
             return Ok(());
         }
+
         let mut used = machine.usage(sender.principal);
         let in_flight = self.in_flight.get(&sender.principal);
         used.add(in_flight.copied().unwrap_or_default());
-        let limit = if wanted.locks > 0 && (1..=used.locks).contains(&sender.locks_max) {
+
+        // A quota of 0 means no limit.
+        let is_at = |quota, used| quota > 0 && used >= quota;
+        let limit = if wanted.locks > 0 && is_at(sender.locks_max, used.locks) {
             Limit::Locks
         } else if wanted.waiters > 0
-            && (1..=used.waiters).contains(&sender.waiters_max)
-            && !self.finds_lock_free(machine, request)
+            && is_at(sender.waiters_max, used.waiters)
+            && !self.finds_lock_free(machine, command)
         {
             Limit::Waiters
         } else {
             return Ok(());
         };
-        if machine.adds_nothing(request) { Ok(()) } else { Err(Refusal::Quota(limit)) }
+        if machine.adds_nothing(command) { Ok(()) } else { Err(Refusal::Quota(limit)) }
     }
 
     /// True if an acquire will not wait: the lock admits it now, and no unapplied entry acquires
     /// the same lock.
     #[cold]
-    fn finds_lock_free(&self, machine: &Machine, request: &Request<'_>) -> bool {
-        let lock = request.name().map(wire::crc::sum);
-        machine.grants_at_once(request) && self.pending.iter().all(|it| it.lock != lock)
+    fn finds_lock_free(&self, machine: &Machine, command: &Command<'_>) -> bool {
+        let lock = command.name.map(wire::crc::sum);
+        machine.grants_at_once(command) && self.pending.iter().all(|it| it.lock != lock)
     }
 
     /// Records an authenticated write that was proposed at `index`, so that checks of later writes
@@ -184,8 +190,8 @@ impl Principals {
     /// because it may get one before then. Cache requests need not be recorded, because they claim
     /// no session id and use no lock or waiter quota.
     #[inline(never)]
-    pub fn on_proposed(&mut self, index: Index, principal: PrincipalId, request: &Request<'_>) {
-        let pending = Pending::of(index, principal, request);
+    pub fn on_proposed(&mut self, index: Index, principal: PrincipalId, command: &Command<'_>) {
+        let pending = Pending::of(index, principal, command);
         if pending.claim.is_some() || pending.usage != Usage::default() {
             self.note(pending);
         }
@@ -204,8 +210,8 @@ impl Principals {
     fn forget_applied(&mut self, applied: Index) {
         while let Some(first) = self.pending.front().filter(|first| first.index <= applied) {
             let Pending { index, principal, claim, usage, .. } = *first;
-            if let Some(id) = claim.filter(|id| self.claims.get(id).is_some_and(|it| it.1 == index))
-            {
+            let is_last = |id: &SessionId| self.claims.get(id).is_some_and(|(_, at)| *at == index);
+            if let Some(id) = claim.filter(is_last) {
                 self.claims.remove(&id);
             }
             self.in_flight.get_mut(&principal).expect("it was noted").subtract(usage);
@@ -233,141 +239,68 @@ fn is_other(owner: Option<PrincipalId>, principal: PrincipalId) -> bool {
     owner.is_some_and(|owner| owner != principal && owner != PrincipalId::ANONYMOUS)
 }
 
-/// True if an entry of this kind may create a session or a lease, or add to a principal's locks or
-/// waiters.
-fn may_add(kind: Kind) -> bool {
-    matches!(kind, SessionOpenFor::KIND | QueueSettleAs::KIND)
-        || Request::facts_of(kind).is_some_and(|facts| facts.grants)
-}
-
-/// Returns the other session or lease that a write acts on, as opposed to the session that sends
-/// the write.
-#[inline]
-fn owner_of(request: &Request<'_>) -> Option<[u8; 16]> {
-    match request {
-        Request::Session(SessionRequest::OwnerRenew(it)) => Some(it.owner),
-        Request::Lock(LockRequest::LockResume(it)) => Some(it.from),
-        Request::Lock(LockRequest::LockAcquireAs(it)) => Some(it.owner),
-        Request::Lock(LockRequest::LockConvertAs(it)) => Some(it.owner),
-        Request::Lock(LockRequest::LockReleaseAs(it)) => Some(it.owner),
-        Request::Lock(LockRequest::LockCancelAs(it)) => Some(it.owner),
-        Request::Queue(QueueRequest::QueueReceiveAs(it)) => Some(it.owner),
-        Request::Queue(QueueRequest::QueueSettleAs(it)) => Some(it.owner),
-        _ => None,
-    }
-}
-
 /// The id of the session or lease that a write may create. The id is returned even if the lease
 /// already exists, because the lease may expire before the write is applied, and the write would
 /// then create it again.
 #[inline(always)]
-fn claim_of(request: &Request<'_>) -> Option<SessionId> {
-    let id = match request {
-        Request::Session(SessionRequest::SessionOpenFor(it)) => it.session,
-        Request::Lock(LockRequest::LockAcquireAs(it)) if it.ttl_ms > 0 => it.owner,
-        Request::Queue(QueueRequest::QueueReceiveAs(it)) if it.leases > 0 => it.owner,
-        Request::Queue(QueueRequest::QueueSettleAs(it)) if it.leases > 0 => it.owner,
-        _ => return None,
-    };
-    Some(SessionId(id))
+fn claim_of(command: &Command<'_>) -> Option<SessionId> {
+    match command.op {
+        Op::Session(SessionOp::Open { session, principal: Some(_), .. }) => {
+            Some(SessionId(session))
+        }
+        _ => command.owner().filter(|owner| owner.lease_ms > 0).map(|owner| SessionId(owner.id)),
+    }
 }
 
 /// An upper bound on the locks and waiters that a write adds to its principal's usage.
-fn usage_of(request: &Request<'_>) -> Usage {
-    use LockRequest::{LockAcquire, LockAcquireAs, LockAcquireFor, LockAcquireIn};
-    let (acquires, keeps_place) = match request {
-        Request::Lock(LockAcquire(_) | LockAcquireIn(_) | LockAcquireFor(_)) => (true, false),
-        Request::Lock(LockAcquireAs(it)) => (true, it.keep_ms > 0),
-        _ => (false, false),
-    };
-    Usage { locks: acquires.into(), waiters: (keeps_place || request.wait_ms() > 0).into() }
+fn usage_of(command: &Command<'_>) -> Usage {
+    let acquires = matches!(command.op, Op::Lock(LockOp::Acquire(_)));
+    let keeps_place = command.owner().is_some_and(|owner| owner.keep_ms > 0);
+    let waits = keeps_place || command.op.footprint().wait_ms > 0;
+    Usage { locks: acquires.into(), waiters: waits.into() }
 }
 
-/// True if a write of this kind is, or may enclose, a `QueueAck` or `QueueNack`. Those two need an
-/// ownership check because, unlike `QueueSettle`, they can end a delivery that was made to another
-/// session.
-#[inline]
-fn may_ack_or_nack(kind: Kind) -> bool {
-    matches!(
-        kind,
-        QueueAck::KIND | QueueNack::KIND | LockGuarded::KIND | CacheBatch::KIND | CacheOnce::KIND
-    )
-}
-
-/// Refuses an ack or nack of a message that was delivered to another principal. The recursion is
-/// bounded, because the permission check has already limited how deeply the request nests.
+/// Refuses an ack or nack of a message that was delivered to another principal.
 ///
 /// An unknown delivery gives `Undecided` until the leader has applied an entry of its own term,
 /// because an earlier leader's entry that is not applied yet may make that delivery. After that, an
 /// unknown delivery passes this check, and is left to the state machine.
-fn check_deliveries(
+fn check_delivery(
     replica: &Replica,
-    request: &Request<'_>,
+    (id, delivery): (u64, u32),
     principal: PrincipalId,
 ) -> Result<(), Refusal> {
-    let check_enclosed = |kind, body| {
-        let enclosed = may_ack_or_nack(kind).then(|| Request::read(kind, body).ok()).flatten();
-        enclosed.map_or(Ok(()), |it| check_deliveries(replica, &it, principal))
-    };
-    match *request {
-        Request::Queue(
-            QueueRequest::QueueAck(QueueAck { id, delivery, .. })
-            | QueueRequest::QueueNack(QueueNack { id, delivery, .. }),
-        ) => match replica.state.machine().principal_of_delivery(id, delivery) {
-            None if replica.raft.log().term_at(replica.applied) != Some(replica.raft.term()) => {
-                Err(Refusal::Undecided)
-            }
-            owner if is_other(owner, principal) => Err(Refusal::Foreign),
-            _ => Ok(()),
-        },
-        Request::Lock(LockRequest::LockGuarded(LockGuarded { kind, request, .. }))
-        | Request::Cache(CacheRequest::CacheOnce(CacheOnce { kind, request, .. })) => {
-            check_enclosed(Kind(kind), request)
+    match replica.state.machine().principal_of_delivery(id, delivery) {
+        None if replica.raft.log().term_at(replica.applied) != Some(replica.raft.term()) => {
+            Err(Refusal::Undecided)
         }
-        Request::Cache(CacheRequest::CacheBatch(it)) => batch::split(it.writes)
-            .flatten()
-            .try_for_each(|(kind, body)| check_enclosed(kind, body)),
+        owner if is_other(owner, principal) => Err(Refusal::Foreign),
         _ => Ok(()),
     }
-}
-
-#[inline]
-fn sets_limit(kind: Kind) -> bool {
-    matches!(kind, QueueQuota::KIND | CacheConfigure::KIND | CacheSetPolicy::KIND)
 }
 
 /// Refuses a tenant's attempt to raise a queue quota or cache budget set by another principal.
 /// Returns `Undecided` if an unapplied entry sets a limit in the same namespace, because that entry
 /// may lower the limit.
 #[cold]
-fn check_limit(
-    replica: &Replica,
-    request: &Request<'_>,
-    tenant: PrincipalId,
-) -> Result<(), Refusal> {
-    let entries = unapplied(replica).filter(|entry| sets_limit(entry.header.kind));
+fn check_limit(replica: &Replica, op: &Op<'_>, tenant: PrincipalId) -> Result<(), Refusal> {
+    // An operation that sets a limit has an entry of its own, so runs need not be searched.
+    let namespace = op.footprint().limits;
     let mut earlier =
-        entries.filter_map(|entry| Request::read(entry.header.kind, entry.payload).ok());
-    if earlier.any(|it| namespace_of(&it) == namespace_of(request)) {
+        unapplied(replica).filter_map(|entry| Command::view(entry.header.kind, entry.payload).ok());
+
+    if earlier.any(|command| command.op.footprint().limits == namespace) {
         Err(Refusal::Undecided)
-    } else if replica.state.machine().raises_foreign_limit(tenant, request) {
+    } else if replica.state.machine().raises_foreign_limit(tenant, op) {
         Err(Refusal::ForeignLimit)
     } else {
         Ok(())
     }
 }
 
-fn namespace_of<'a>(request: &Request<'a>) -> Option<&'a [u8]> {
-    match request {
-        Request::Queue(QueueRequest::QueueQuota(it)) => Some(it.namespace),
-        Request::Cache(CacheRequest::CacheConfigure(it)) => Some(it.namespace),
-        Request::Cache(CacheRequest::CacheSetPolicy(it)) => Some(it.namespace),
-        _ => None,
-    }
-}
-
 fn unapplied(replica: &Replica) -> impl Iterator<Item = Entry<'_>> {
-    let (log, last) = (replica.raft.log(), replica.raft.last_index());
+    let log = replica.raft.log();
+    let last = replica.raft.last_index();
     assert!(replica.applied <= last, "the log reaches the applied state");
     (replica.applied.0 + 1..=last.0).filter_map(move |at| log.entry(Index(at)))
 }

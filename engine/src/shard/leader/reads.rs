@@ -7,10 +7,9 @@
 
 use super::Leader;
 use super::base::deferred::Item;
-use super::base::reads::{Query, Served, read};
-use super::services::Services;
+use super::base::reads::{Query, Served, serve};
 use crate::limits::CACHE_SCANS_TURN_MAX;
-use crate::machine::{PREFETCH_MAX, Probe, ReadAsk};
+use crate::machine::{PREFETCH_MAX, Probe};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
@@ -18,8 +17,10 @@ use crate::shard::replica::reads::ReadBarrier;
 use crate::shard::step::Step;
 use crate::time::Time;
 use alloc::boxed::Box;
+use wire::Code;
 use wire::auth::PrincipalId;
-use wire::{Code, Request};
+use wire::command::Encoded;
+use wire::command::Read;
 
 impl Leader {
     /// Delays a read until it passes its read barrier. That happens no earlier than the end of this
@@ -30,7 +31,7 @@ impl Leader {
         replica: &mut Replica,
         step: &mut Step<'_>,
         query: &Query<'_>,
-        request: &Request<'_>,
+        read: &Read<'_>,
     ) {
         let Query { caller, principal, level, ask, deadline } = *query;
         let shared = self.barrier.filter(|(at, _)| *at == step.now).map(|(_, until)| until);
@@ -38,14 +39,18 @@ impl Leader {
             return replica.refuse(step, caller);
         };
         self.barrier = Some((step.now, until));
+
         if !replica.is_at(level) {
             return replica.refuse_above(step, caller, level);
         }
-        if principal != PrincipalId::ANONYMOUS && self.services.is_foreign(request, principal) {
+        if principal != PrincipalId::ANONYMOUS
+            && self.services.is_foreign(&read.footprint(), principal)
+        {
             return step.responder().deny_foreign(caller);
         }
-        self.services.on_read(&mut self.base.with(replica), step, request, principal);
-        self.base.reads.hold(caller, ask, until, deadline);
+
+        self.services.on_read(&mut self.base.with(replica), step, read, principal);
+        self.base.reads.hold(caller, ask, read, until, deadline);
     }
 
     /// Answers the waiting reads that have passed their read barrier or reached their deadline,
@@ -55,20 +60,26 @@ impl Leader {
         if self.base.reads.is_empty() {
             return;
         }
-        let (mut warm, mut nth) = (core::mem::take(&mut replica.warm), PREFETCH_MAX);
-        let (passed, serves) = (replica.passed(), !self.base.outage.is_pending());
+
+        let mut warm = core::mem::take(&mut replica.warm);
+        let passed = replica.passed();
+        let serves = !self.base.outage.is_pending();
+        let mut nth = PREFETCH_MAX;
         let mut scans = 0;
         for _ in 0..self.base.reads.len() {
-            let Some((read, ask)) = self.base.reads.first() else { break };
+            let Some((read, _)) = self.base.reads.first() else { break };
             if !(serves && passed(read.until)) && step.now < read.deadline {
                 break;
             }
+
+            // Load the keys of the next few reads into the CPU cache together.
             if nth == PREFETCH_MAX {
                 nth = 0;
-                replica.state.warm(self.base.reads.asks().map(ReadAsk::key), &mut warm);
+                replica.state.warm(self.base.reads.asks().map(|ask| ask.read().key()), &mut warm);
             }
             nth += 1;
-            if Services::is_scan(ask) {
+
+            if read.scans {
                 scans += 1;
                 if scans > CACHE_SCANS_TURN_MAX {
                     step.responder().error(read.caller, Code::Busy, Hint::retry(5));
@@ -76,6 +87,7 @@ impl Leader {
                     continue;
                 }
             }
+
             self.serve_first(replica, step, warm.probe(nth - 1), read.caller, read.deadline);
         }
         replica.warm = warm;
@@ -113,17 +125,14 @@ impl Leader {
         let Some((_, ask)) = self.base.reads.first() else { return };
         if served == Served::Quiet {
             self.watches.begin(step, caller, ask, deadline);
-            return self.watches.note_upgrade(&replica.state, ask);
+            return self.watches.note_upgrade(&replica.state, &ask.read());
         }
-        let (kind, body): (_, Box<[u8]>) = (ask.kind, ask.body.into());
+
+        let kind = ask.kind;
+        let body: Box<[u8]> = ask.body.into();
         if served == Served::ExpiryPending {
-            return self.await_expiry(
-                replica,
-                step,
-                caller,
-                ReadAsk { kind, body: &body },
-                deadline,
-            );
+            let ask = Encoded { kind, body: &body };
+            return self.await_expiry(replica, step, caller, ask, deadline);
         }
         self.base.deferred.put(Item::Read { caller, deadline, kind, body }, &mut step.shared.conns);
     }
@@ -135,11 +144,12 @@ impl Leader {
         replica: &mut Replica,
         step: &mut Step<'_>,
         caller: Caller,
-        ask: ReadAsk<'_>,
+        ask: Encoded<'_>,
         deadline: Time,
     ) {
         self.base.with(replica).propose_tick(step);
-        self.base.reads.hold(caller, ask, ReadBarrier::Applied(self.base.ticked), deadline);
+        let until = ReadBarrier::Applied(self.base.ticked);
+        self.base.reads.hold(caller, ask, &ask.read(), until, deadline);
     }
 
     /// Sends deferred replies, one connection after the other, as far as this iteration's budget
@@ -148,7 +158,11 @@ impl Leader {
     pub fn serve_deferred(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         for _ in 0..self.base.deferred.ready() {
             let Some((conn, mut items)) = self.base.deferred.take_ready() else { continue };
-            while items.front().is_some_and(|item| self.serve_item(replica, step, item)) {
+            while let Some(item) = items.front() {
+                let is_sent = self.serve_item(replica, step, item);
+                if !is_sent {
+                    break;
+                }
                 items.pop_front();
             }
             if !items.is_empty() {
@@ -162,17 +176,21 @@ impl Leader {
     fn serve_item(&mut self, replica: &mut Replica, step: &mut Step<'_>, item: &Item) -> bool {
         let (caller, deadline, ask) = match *item {
             Item::Read { caller, deadline, kind, ref body } => {
-                (caller, deadline, ReadAsk { kind, body })
+                (caller, deadline, Encoded { kind, body })
             }
             Item::Messages { caller, ref wanted } => {
                 let cx = &mut self.base.with(replica);
                 return self.services.deliver(cx, step, caller, wanted) != Served::Deferred;
             }
         };
-        if self.services.refuses_read(replica, step, caller, ask) {
+
+        let read = &ask.read();
+        let is_refused = self.services.refuses_read(replica, step, caller, read);
+        if is_refused {
             return true;
         }
-        match read(&replica.state, replica.read_at(step.now), step, caller, None, ask, deadline) {
+
+        match serve(&replica.state, replica.read_at(step.now), step, caller, None, read, deadline) {
             Served::Yes => {}
             Served::Deferred => return false,
             Served::ExpiryPending => self.await_expiry(replica, step, caller, ask, deadline),

@@ -12,6 +12,7 @@ use crate::limits::{RUN_BODY_BYTES_MAX, RUN_BYTES_MAX};
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
 use crate::time::Time;
+use wire::command::Command;
 use wire::{Call, Request};
 
 /// The run that a leader proposed last.
@@ -36,11 +37,11 @@ impl Run {
         replica: &mut Replica,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> Option<Index> {
         let Proposal { kind, body, .. } = *proposal;
         let joins =
-            body.len() <= RUN_BODY_BYTES_MAX && run::admits(kind) && replica.is_at(Level::RUNS);
+            body.len() <= RUN_BODY_BYTES_MAX && run::admits(command) && replica.is_at(Level::RUNS);
         let raft = &mut replica.raft;
         let packed_bytes_max = body.len() + PACKED_EXTRA_BYTES_MAX;
         if !step.has_room(if joins { packed_bytes_max } else { body.len() }) {
@@ -64,7 +65,7 @@ impl Run {
             step.take_room(0);
         }
 
-        let bytes = raft.grow(|out| request.pack(&mut self.previous, out));
+        let bytes = raft.grow(|out| Request::repack(kind, body, &mut self.previous, out));
         self.calls += 1;
         self.room -= bytes;
         step.shared.proposed += bytes;

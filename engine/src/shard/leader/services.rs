@@ -6,14 +6,14 @@
 
 use super::base::Context;
 use super::base::deferred::Wanted;
-use super::base::reads::{Served, read};
+use super::base::reads::{Served, serve};
 use super::base::stage::{Awaited, Proposal};
 use super::cache::evictions::Evictions;
 use super::cache::near::{NearCaches, hides_cached_key};
 use super::locks::Deadlocks;
 use super::queues::Queues;
 use crate::ids::{GroupId, Index, NodeId, SessionId};
-use crate::machine::{Probe, ReadAsk};
+use crate::machine::Probe;
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
@@ -21,14 +21,11 @@ use crate::shard::replica::state::State;
 use crate::shard::replica::status::Counters;
 use crate::shard::step::Step;
 use crate::time::Time;
+use wire::Code;
 use wire::auth::PrincipalId;
-use wire::message::{
-    CacheAnnounce, CacheAskOwner, CacheFill, CacheFollow, CacheGet, CacheList, CacheLookup,
-    CacheNamespaces, CacheNeverEvicting, CacheReport, CacheRequest, CacheShow, CacheWatch,
-    LockListOwned, LockWatch, QueueList, QueuePeek, QueueShow, SubscriptionList,
-};
+use wire::command::Command;
+use wire::command::{DirectoryRead, Footprint, Read};
 use wire::peer::PageMissing;
-use wire::{Code, Request};
 
 /// The leader state of locks, queues and the cache.
 pub struct Services {
@@ -65,20 +62,10 @@ impl Services {
         }
     }
 
-    /// Returns whether a request refers to a near cache that belongs to another principal.
+    /// Returns whether an operation refers to a near cache that belongs to another principal.
     #[inline]
-    pub fn is_foreign(&self, request: &Request<'_>, principal: PrincipalId) -> bool {
-        let near_cache = match request {
-            Request::Cache(CacheRequest::CacheFill(it)) => it.agent,
-            Request::Cache(CacheRequest::CacheLookup(it)) => it.agent,
-            Request::Cache(CacheRequest::CacheFollow(it)) => it.agent,
-            Request::Cache(CacheRequest::CacheAnnounce(it)) => it.agent,
-            Request::Cache(CacheRequest::CacheReport(it)) => it.agent,
-            Request::Cache(CacheRequest::CacheOwn(it)) => it.agent,
-            Request::Cache(CacheRequest::CacheUpdate(it)) => it.agent,
-            _ => return false,
-        };
-        self.near_caches.is_foreign(SessionId(near_cache), principal)
+    pub fn is_foreign(&self, footprint: &Footprint<'_>, principal: PrincipalId) -> bool {
+        footprint.near_cache.is_some_and(|id| self.near_caches.is_foreign(SessionId(id), principal))
     }
 
     // ---- Writes ----
@@ -91,11 +78,11 @@ impl Services {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        Queues::refuses(cx.replica, step, proposal, request)
-            || self.evictions.awaits_room(cx, step, proposal, request)
-            || self.near_caches.awaits_invalidation(cx, step, proposal, request)
+        Queues::refuses(cx.replica, step, proposal, command)
+            || self.evictions.awaits_room(cx, step, proposal, command)
+            || self.near_caches.awaits_invalidation(cx, step, proposal, command)
     }
 
     /// Like `intercepts`, but for a staged write whose wait for `awaited` has just ended.
@@ -104,24 +91,24 @@ impl Services {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
         awaited: Awaited,
     ) -> bool {
         match awaited {
             // Check again, because near caches may still have other keys of this write.
             Awaited::Invalidation(_) => {
-                self.near_caches.awaits_invalidation_again(cx, step, proposal, request)
+                self.near_caches.awaits_invalidation_again(cx, step, proposal, command)
             }
-            Awaited::Loan => self.intercepts(cx, step, proposal, request),
+            Awaited::Loan => self.intercepts(cx, step, proposal, command),
             Awaited::Transfer | Awaited::Room => {
-                self.near_caches.awaits_invalidation(cx, step, proposal, request)
+                self.near_caches.awaits_invalidation(cx, step, proposal, command)
             }
         }
     }
 
     #[inline]
-    pub fn on_proposed(&mut self, request: &Request<'_>, index: Index) {
-        self.near_caches.note_written(request, index);
+    pub fn on_proposed(&mut self, command: &Command<'_>, index: Index) {
+        self.near_caches.note_written(command, index);
     }
 
     /// Returns the next near-cache invalidation that has completed, if any. The caller must
@@ -179,28 +166,12 @@ impl Services {
         &mut self,
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
-        request: &Request<'_>,
+        read: &Read<'_>,
         principal: PrincipalId,
     ) {
-        if let Request::Cache(CacheRequest::CacheFollow(it)) = request {
-            self.near_caches.on_follow(cx, step, it, principal);
+        if let Read::Directory(DirectoryRead::Follow(poll)) = read {
+            self.near_caches.on_follow(cx, step, poll, principal);
         }
-    }
-
-    /// True if a read may have to scan many keys or messages.
-    #[inline]
-    pub fn is_scan(ask: ReadAsk<'_>) -> bool {
-        matches!(
-            ask.kind,
-            CacheList::KIND
-                | CacheWatch::KIND
-                | CacheNamespaces::KIND
-                | CacheNeverEvicting::KIND
-                | QueueList::KIND
-                | SubscriptionList::KIND
-                | QueuePeek::KIND
-                | QueueShow::KIND
-        )
     }
 
     /// Refuses a read that would report a key as missing while a near cache may still serve it.
@@ -209,10 +180,10 @@ impl Services {
         replica: &Replica,
         step: &mut Step<'_>,
         caller: Caller,
-        ask: ReadAsk<'_>,
+        read: &Read<'_>,
     ) -> bool {
         let hides =
-            hides_cached_key(step.now, &mut self.near_caches.directory, &replica.state, ask);
+            hides_cached_key(step.now, &mut self.near_caches.directory, &replica.state, read);
         if hides {
             step.responder().error(caller, Code::Busy, Hint::retry(5));
         }
@@ -231,49 +202,54 @@ impl Services {
         deadline: Time,
     ) -> Served {
         let Some((_, ask)) = cx.base.reads.first() else { return Served::Yes };
+        let read = &ask.read();
         let replica = &*cx.replica;
+
         // Reply `Busy` if a split has paused the shard, or has moved the read's name to another
-        // shard. `CacheGet` skips this check, because the state machine does the same check when it
-        // reads the key.
-        if ask.kind != CacheGet::KIND
-            && matches!(&replica.state, State::Data(machine) if machine.refuses(ask))
+        // shard. A plain read of a key skips this check, because the state machine repeats it.
+        if !matches!(read, Read::Entry { .. })
+            && matches!(&replica.state, State::Data(machine) if machine.refuses(read))
         {
             step.responder().error(caller, Code::Busy, Hint::retry(5));
             return Served::Yes;
         }
-        if !self.near_caches.directory.is_idle() && self.refuses_read(replica, step, caller, ask) {
-            return Served::Yes;
+        if !self.near_caches.directory.is_idle() {
+            let is_refused = self.refuses_read(replica, step, caller, read);
+            if is_refused {
+                return Served::Yes;
+            }
         }
-        match ask.kind {
-            CacheFollow::KIND
-            | CacheAnnounce::KIND
-            | CacheShow::KIND
-            | CacheAskOwner::KIND
-            | CacheReport::KIND => {
-                self.near_caches.serve_by_directory(replica, step, caller, deadline, ask);
-                Served::Yes
+
+        match *read {
+            Read::Directory(read) => {
+                self.near_caches.serve_by_directory(replica, step, caller, deadline, read);
             }
-            LockWatch::KIND | LockListOwned::KIND if reads_foreign(replica, step, caller, ask) => {
-                step.responder().deny_foreign(caller);
-                Served::Yes
-            }
-            QueuePeek::KIND if step.now < deadline => {
+            Read::Messages(_) if step.now < deadline => {
                 let wanted = Wanted::Peeked(ask.body.into());
                 self.answer_with(cx, step, caller, wanted);
-                Served::Yes
             }
-            CacheLookup::KIND
-                if self.near_caches.parks(replica, step.now, caller, deadline, ask) =>
+            Read::Fill { fill, keeps_absence } => {
+                let is_parked = keeps_absence
+                    && self.near_caches.parks(replica, step.now, caller, deadline, &fill);
+                if !is_parked {
+                    return self
+                        .near_caches
+                        .serve_fill(replica, step, probe, read, caller, deadline);
+                }
+            }
+            _ if read
+                .footprint()
+                .session
+                .is_some_and(|id| is_foreign(replica, step, caller, id)) =>
             {
-                Served::Yes
-            }
-            CacheFill::KIND | CacheLookup::KIND => {
-                self.near_caches.serve_fill(replica, step, probe, ask, caller, deadline)
+                step.responder().deny_foreign(caller);
             }
             _ => {
-                read(&replica.state, replica.read_at(step.now), step, caller, probe, ask, deadline)
+                let at = replica.read_at(step.now);
+                return serve(&replica.state, at, step, caller, probe, read, deadline);
             }
         }
+        Served::Yes
     }
 
     // ---- Peers and time ----
@@ -320,16 +296,10 @@ impl Services {
     }
 }
 
-/// True if a read names another principal's session. The check runs when the read is served and not
-/// when it arrives, so that it sees the same state that answers the read.
+/// True if a session that a read names is another principal's. The check runs when the read is
+/// served and not when it arrives, so that it sees the same state that answers the read.
 #[inline(never)]
-fn reads_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, ask: ReadAsk<'_>) -> bool {
-    assert!(matches!(ask.kind, LockWatch::KIND | LockListOwned::KIND), "it names a session");
+fn is_foreign(replica: &Replica, step: &Step<'_>, caller: Caller, session: [u8; 16]) -> bool {
     let principal = step.shared.conns.tenant_of(caller.conn).principal;
-    let session = match ask.kind {
-        _ if principal == PrincipalId::ANONYMOUS => return false,
-        LockWatch::KIND => LockWatch::decode(ask.body).map(|it| it.session),
-        _ => LockListOwned::decode(ask.body).map(|it| it.owner),
-    };
-    replica.state.is_foreign(SessionId(session.expect("it was validated on arrival")), principal)
+    principal != PrincipalId::ANONYMOUS && replica.state.is_foreign(SessionId(session), principal)
 }

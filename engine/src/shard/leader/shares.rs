@@ -19,8 +19,8 @@ use crate::shard::replica::Replica;
 use crate::share::Fill;
 use crate::time::{Duration, Time};
 use alloc::collections::{BTreeMap, VecDeque};
-use wire::Request;
 use wire::auth::PrincipalId;
+use wire::command::Command;
 
 /// Limits the CPU time spent on recounting a tenant's rows. Once a count shows that the tenant has
 /// used up its share, its writes are refused without a recount for this duration times the number
@@ -30,7 +30,7 @@ const REFUSAL_PER_STEP: Duration = Duration::from_millis(2);
 /// A tenant's write.
 pub struct Write<'a> {
     pub holder: Holder<'a>,
-    pub request: &'a Request<'a>,
+    pub command: &'a Command<'a>,
 }
 
 #[derive(Default)]
@@ -78,22 +78,30 @@ impl Shares {
         write: &Write<'_>,
         fill_of: impl Fn(SharedTable) -> Fill,
     ) -> Result<(), SharedTable> {
-        let (machine, last) = (replica.state.machine(), replica.raft.last_index());
+        let machine = replica.state.machine();
+        let last = replica.raft.last_index();
+
         // Once the whole log is applied, release all of `unapplied`. That includes writes that were
         // admitted but never proposed, whose recorded index lies past the end of the log.
         let applied = if replica.applied == last { Index(u64::MAX) } else { replica.applied };
-        while let Some(&(_, table, amount)) = self.unapplied.front().filter(|it| it.0 <= applied) {
+        while let Some(&(index, table, amount)) = self.unapplied.front()
+            && index <= applied
+        {
             self.tables[table as usize].unapplied -= amount;
             self.unapplied.pop_front();
         }
-        let (earlier, mut result) = (self.unapplied.len(), Ok(()));
-        machine.growth(write.holder.principal, write.request, &mut |table, amount| {
+
+        // Reserve space in each table that the write grows, up to the first that has no room.
+        let earlier = self.unapplied.len();
+        let mut result = Ok(());
+        machine.growth(write.holder.principal, write.command, &mut |table, amount| {
             if amount == 0 || result.is_err() {
                 return;
             }
             let accounts = &mut self.tables[table as usize];
-            if accounts.admits(now, machine, write, Demand { table, amount, fill: fill_of(table) })
-            {
+            let demand = Demand { table, amount, fill: fill_of(table) };
+            let is_admitted = accounts.admits(now, machine, write, demand);
+            if is_admitted {
                 accounts.unapplied += amount;
                 self.unapplied.push_back((Index(last.0 + 1), table, amount));
             } else {
@@ -103,10 +111,12 @@ impl Shares {
         if result.is_ok() {
             return result;
         }
+
+        // The write is refused or adds nothing, so it needs none of that space.
         for (_, table, amount) in self.unapplied.drain(earlier..) {
             self.tables[table as usize].unapplied -= amount;
         }
-        if machine.adds_nothing(write.request) { Ok(()) } else { result }
+        if machine.adds_nothing(write.command) { Ok(()) } else { result }
     }
 }
 
@@ -123,6 +133,9 @@ impl Accounts {
     fn admits(&mut self, now: Time, machine: &Machine, write: &Write<'_>, demand: Demand) -> bool {
         let Demand { table, amount, fill: applied } = demand;
         let fill = Fill { used: applied.used + self.unapplied, ..applied };
+
+        // No count is needed if the write fits even if all rows are the tenant's, or if it does not
+        // fit even if none is.
         if amount <= fill.room(fill.used) {
             self.tenants.clear();
             return true;
@@ -130,12 +143,20 @@ impl Accounts {
         if amount > fill.room(0) {
             return false;
         }
+
         let fits = |account: &Account| {
             let growth = applied.used.saturating_sub(account.used_before);
             amount <= fill.room(account.tally.own + account.added.max(growth))
         };
-        let (tally, used_before, added) = (Tally::default(), applied.used, self.unapplied);
-        let begin = |refused_until| Account { tally, used_before, added, refused_until };
+        let added = self.unapplied;
+        let begin = |refused_until| Account {
+            tally: Tally::default(),
+            used_before: applied.used,
+            added,
+            refused_until,
+        };
+
+        // Count again if the estimate from the last count would refuse the write.
         let account = self.tenants.entry(write.holder.principal).or_insert_with(|| begin(None));
         if account.tally.is_complete && !fits(account) {
             if account.refused_until.is_some_and(|until| now < until) {
@@ -143,6 +164,7 @@ impl Accounts {
             }
             *account = begin(account.refused_until);
         }
+
         if !account.tally.is_complete {
             account.tally = machine.count(table, write.holder, account.tally);
             account.used_before = applied.used;
@@ -151,9 +173,13 @@ impl Accounts {
                 account.refused_until = (!fits(account)).then_some(until);
             }
         }
+
+        // While a count is incomplete, an earlier refusal stays in force.
         let is_admitted =
             fits(account) && (account.tally.is_complete || account.refused_until.is_none());
-        account.added += if is_admitted { amount } else { 0 };
+        if is_admitted {
+            account.added += amount;
+        }
         is_admitted
     }
 }

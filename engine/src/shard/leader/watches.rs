@@ -28,10 +28,10 @@
 
 use super::base::Context;
 use super::base::deferred::Item;
-use super::base::reads::{Served, read};
+use super::base::reads::{Served, serve};
 use crate::ids::ConnId;
 use crate::limits::{WATCHES_CLIENT_MAX, WATCHES_MAX, WATCHES_TURN_MAX};
-use crate::machine::{Applied, Outcome, ReadAsk};
+use crate::machine::{Applied, Outcome};
 use crate::secret::Secret;
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
@@ -42,11 +42,11 @@ use crate::time::{Time, millis};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
-use wire::message::{
-    CacheChanges, CacheWatch, LockGuarded, LockMode, LockNotice, LockRequest, LockWatch,
-};
-use wire::request::Family;
-use wire::{Code, Kind, Request};
+use wire::command::Command;
+use wire::command::Encoded;
+use wire::command::{LockOp, Op, Read};
+use wire::message::{CacheChanges, CacheWatch, LockMode, LockNotice, LockWatch};
+use wire::{Code, Kind};
 
 /// The key of a lock watch: (hash of the lock's name, fencing token of the watched grant). A token
 /// of 0 watches for any change to the lock.
@@ -95,6 +95,12 @@ pub struct Watches {
     secret: Secret,
 }
 
+impl Watch {
+    fn read(&self) -> Read<'_> {
+        Encoded { kind: self.kind, body: &self.body }.read()
+    }
+}
+
 impl Watches {
     pub fn new(secret: Secret) -> Watches {
         Watches {
@@ -127,12 +133,13 @@ impl Watches {
     }
 
     /// Turns a read that has no answer yet into a watch. The watch ends no later than `deadline`.
-    pub fn begin(&mut self, step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>, deadline: Time) {
+    pub fn begin(&mut self, step: &mut Step<'_>, caller: Caller, ask: Encoded<'_>, deadline: Time) {
         let conn = (caller.conn.index, caller.conn.generation);
         let of_client = self.conns.get(&conn).map_or(0, BTreeSet::len);
-        let (place, wait_ms) = self.place_and_wait(ask);
+        let read = &ask.read();
+        let (place, wait_ms) = self.place_and_wait(read);
         if wait_ms == 0 {
-            return reply_empty(step, caller, ask);
+            return reply_empty(step, caller, read);
         }
 
         if self.all.len() >= WATCHES_MAX || of_client >= WATCHES_CLIENT_MAX {
@@ -166,9 +173,8 @@ impl Watches {
     /// If a new watch is on a grant that is already waiting for an upgrade to exclusive, adds that
     /// grant to `upgrading`. `on_entry` cannot do so, because the upgrade request was applied
     /// before the watch existed.
-    pub fn note_upgrade(&mut self, state: &State, ask: ReadAsk<'_>) {
-        if ask.kind == LockWatch::KIND
-            && let Ok(LockWatch { name, fence, .. }) = LockWatch::decode(ask.body)
+    pub fn note_upgrade(&mut self, state: &State, read: &Read<'_>) {
+        if let Read::LockNotice(LockWatch { name, fence, .. }) = *read
             && state.machine().upgrading_fence(name) == Some(fence)
             && self.has_watch_at((self.secret.hash(name), fence))
         {
@@ -176,17 +182,16 @@ impl Watches {
         }
     }
 
-    /// Decodes a watch request into the `Place` that it watches and its maximum wait in
-    /// milliseconds.
-    fn place_and_wait(&self, ask: ReadAsk<'_>) -> (Place, u32) {
-        let validated = "the request was validated on arrival";
-        if ask.kind == CacheWatch::KIND {
-            return (CACHE_PLACE, CacheWatch::decode(ask.body).expect(validated).wait_ms);
+    /// Returns the `Place` that a read watches, and its maximum wait in milliseconds.
+    fn place_and_wait(&self, read: &Read<'_>) -> (Place, u32) {
+        match read {
+            Read::Changes(watch) => (CACHE_PLACE, watch.wait_ms),
+            Read::LockNotice(watch) => {
+                let fence = if watch.waiters_min == u32::MAX { watch.fence } else { 0 };
+                ((self.secret.hash(watch.name), fence), watch.wait_ms)
+            }
+            _ => unreachable!("only a watch can have nothing to report"),
         }
-
-        let watch = LockWatch::decode(ask.body).expect(validated);
-        let fence = if watch.waiters_min == u32::MAX { watch.fence } else { 0 };
-        ((self.secret.hash(watch.name), fence), watch.wait_ms)
     }
 
     /// Queues the cache watches for evaluation if `last`, the number of the latest cache change, is
@@ -203,8 +208,8 @@ impl Watches {
     fn advance_cursor(&mut self, number: u64) {
         let cursor = self.last_change + 1;
         let watch = self.all.get_mut(&number).expect("it was just looked at");
-        if watch.kind == CacheWatch::KIND
-            && let Ok(asked) = CacheWatch::decode(&watch.body)
+        if watch.place == CACHE_PLACE
+            && let Read::Changes(asked) = watch.read()
             && asked.cursor < cursor
         {
             let mut body = Vec::with_capacity(watch.body.len());
@@ -217,13 +222,9 @@ impl Watches {
     /// If the call that was just applied is about a lock, queues the affected watches for
     /// evaluation.
     #[cold]
-    pub fn on_call(&mut self, request: &Request<'_>, applied: &Applied) {
-        // `LockGuarded` only checks its lock.
-        if request.facts().family != Family::Lock || request.facts().kind() == LockGuarded::KIND {
-            return;
-        }
-
-        let Some(name) = request.name() else { return };
+    pub fn on_call(&mut self, command: &Command<'_>, applied: &Applied) {
+        let Op::Lock(op) = &command.op else { return };
+        let Some(name) = command.name else { return };
         let name = self.secret.hash(name);
         self.mark((name, 0));
         if let Some(fence) = self.upgrading.get(&name).copied() {
@@ -231,7 +232,7 @@ impl Watches {
         }
 
         // A call that waits on a watched grant is an upgrade, which a later entry may complete.
-        let Some(fence) = ended_by(request, applied) else { return };
+        let Some(fence) = ended_by(op, applied) else { return };
         let waits = matches!(applied, Applied::Waiting);
         let is_watched = self.mark((name, fence));
         if is_watched && waits {
@@ -321,7 +322,8 @@ impl Watches {
     #[cfg(any(test, feature = "simulator"))]
     pub fn bodies(&self) -> impl Iterator<Item = &[u8]> {
         let is_marked = |watch: &Watch| self.marked.iter().any(|(place, _)| *place == watch.place);
-        let of_locks = self.all.values().filter(|watch| watch.kind == LockWatch::KIND);
+        let of_locks =
+            self.all.values().filter(|watch| matches!(watch.read(), Read::LockNotice(_)));
         let rest = of_locks.filter(move |watch| !is_marked(watch));
         rest.map(|watch| &watch.body[..])
     }
@@ -346,13 +348,13 @@ impl Watches {
 
         for _ in 0..WATCHES_TURN_MAX {
             let Some(number) = self.next_marked() else { break };
-            let Watch { caller, kind, ref body, .. } = self.all[&number];
-            let ask = ReadAsk { kind, body };
-            match read(&cx.replica.state, at, step, caller, None, ask, Time::MAX) {
+            let watch = &self.all[&number];
+            let caller = watch.caller;
+            match serve(&cx.replica.state, at, step, caller, None, &watch.read(), Time::MAX) {
                 Served::Quiet => self.advance_cursor(number),
                 Served::Deferred => {
                     let watch = self.end(number).expect("it was just looked at");
-                    let Watch { deadline, body, .. } = watch;
+                    let Watch { deadline, kind, body, .. } = watch;
                     let item = Item::Read { caller, deadline, kind, body };
                     cx.base.deferred.put(item, &mut step.shared.conns);
                     // The output budget is used up, so the other watches wait for the next loop
@@ -368,8 +370,7 @@ impl Watches {
             if step.now >= watch.deadline {
                 step.responder().error(watch.caller, Code::DeadlineExceeded, Hint::NONE);
             } else {
-                let ask = ReadAsk { kind: watch.kind, body: &watch.body };
-                reply_empty(step, watch.caller, ask);
+                reply_empty(step, watch.caller, &watch.read());
             }
         }
     }
@@ -377,28 +378,24 @@ impl Watches {
 
 /// Returns the fencing token of the grant that a log entry targets for release or change, whether
 /// or not the attempt succeeded.
-fn ended_by(request: &Request<'_>, applied: &Applied) -> Option<u64> {
-    let Request::Lock(request) = request else { return None };
-    match request {
-        LockRequest::LockRelease(it) => Some(it.fence),
-        LockRequest::LockReleaseWith(it) => Some(it.fence),
-        LockRequest::LockConvert(it) => Some(it.fence),
-        LockRequest::LockReleaseAs(it) => Some(it.fence),
-        LockRequest::LockConvertAs(it) => Some(it.fence),
-        LockRequest::LockResume(it) => Some(it.fence),
-        LockRequest::LockHandOver(it) => Some(it.fence),
-        LockRequest::LockTake(_) => match applied {
+fn ended_by(op: &LockOp<'_>, applied: &Applied) -> Option<u64> {
+    match op {
+        LockOp::Release(it) => Some(it.fence),
+        LockOp::Convert(it) => Some(it.fence),
+        LockOp::Resume(it) => Some(it.fence),
+        LockOp::HandOver(it) => Some(it.fence),
+        LockOp::Revoke(_) => match applied {
             Applied::Done(Outcome::Done { token }) => Some(*token),
             _ => None,
         },
-        _ => None,
+        LockOp::Acquire(_) | LockOp::CancelAcquire { .. } => None,
     }
 }
 
-fn reply_empty(step: &mut Step<'_>, caller: Caller, ask: ReadAsk<'_>) {
+fn reply_empty(step: &mut Step<'_>, caller: Caller, read: &Read<'_>) {
     let mut responder = step.responder();
-    match CacheWatch::decode(ask.body) {
-        Ok(CacheWatch { cursor, .. }) if ask.kind == CacheWatch::KIND => {
+    match *read {
+        Read::Changes(CacheWatch { cursor, .. }) => {
             let changes = CacheChanges { cursor, rows: &[] };
             responder.reply(caller, CacheChanges::KIND, |b| changes.encode(b));
         }

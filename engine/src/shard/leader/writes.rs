@@ -17,12 +17,14 @@ use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::share::Fill;
+use wire::Code;
 use wire::auth::rules::TOPIC_SUBSCRIBED;
 use wire::auth::{Denial, Need, Scope};
-use wire::message::{QueueRequest, QueueSubscribe, SessionOpenFor};
+use wire::command::Command;
+use wire::command::{Op, QueueOp, SessionOp};
+use wire::message::QueueSubscribe;
 use wire::queues::SubscriptionAction;
 use wire::queues::subscription::Address;
-use wire::{Code, Request};
 
 /// The time after which a principal at its quota of locks or waiters may try again, in
 /// milliseconds.
@@ -36,31 +38,37 @@ impl Leader {
         replica: &mut Replica,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) {
         if !replica.is_at(proposal.level) {
             return replica.refuse_above(step, proposal.caller, proposal.level);
         }
-        if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request) {
-            return;
+        if proposal.sender.is_authenticated() {
+            let is_refused = self.refuses(replica, step, proposal, command);
+            if is_refused {
+                return;
+            }
         }
+
         let session = proposal.call.session;
-        if step.shared.conns.counts_as_heartbeat(
-            proposal.caller.conn,
-            (replica.group, session),
-            step.now,
-        ) {
+        let conn = proposal.caller.conn;
+        let renews =
+            step.shared.conns.counts_as_heartbeat(conn, (replica.group, session), step.now);
+        if renews {
             self.base.with(replica).touch(step.now, session);
         }
         if self.base.outage.is_pending() {
             return step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
-        if self.borrowing.delays(&mut self.base.with(replica), step, proposal, request)
-            || self.services.intercepts(&mut self.base.with(replica), step, proposal, request)
-            || self.propose(replica, step, proposal, request)
-        {
+
+        // The first of these that takes the write is responsible for its reply.
+        let is_taken = self.borrowing.delays(&mut self.base.with(replica), step, proposal, command)
+            || self.services.intercepts(&mut self.base.with(replica), step, proposal, command)
+            || self.propose(replica, step, proposal, command);
+        if is_taken {
             return;
         }
+
         if replica.raft.is_transferring() {
             return self.base.with(replica).hold_back(step, Awaited::Transfer, proposal);
         }
@@ -76,25 +84,20 @@ impl Leader {
         replica: &Replica,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        if let Request::Queue(QueueRequest::QueueSubscribe(it)) = request
-            && refuses_wider_filter(replica, step, proposal.caller, it)
-        {
-            return true;
-        }
-        let refusal = match self.principals.check(replica, proposal, request) {
-            Err(refusal) => refusal,
-            Ok(()) if self.services.is_foreign(request, proposal.sender.principal) => {
-                Refusal::Foreign
+        let caller = proposal.caller;
+        if let Op::Queue(QueueOp::Subscribe(subscribe)) = &command.op {
+            let is_refused = refuses_wider_filter(replica, step, caller, subscribe);
+            if is_refused {
+                return true;
             }
-            Ok(()) if proposal.sender.standing == Standing::Unrestricted => return false,
-            Ok(()) => match self.check_shares(replica, step, proposal, request) {
-                Ok(()) => return false,
-                Err(table) => Refusal::Share(table),
-            },
+        }
+
+        let Err(refusal) = self.check_principal(replica, step, proposal, command) else {
+            return false;
         };
-        let (mut responder, caller) = (step.responder(), proposal.caller);
+        let mut responder = step.responder();
         match refusal {
             Refusal::Foreign => responder.deny_foreign(caller),
             Refusal::Undecided => responder.error(caller, Code::Busy, Hint::retry(5)),
@@ -105,26 +108,47 @@ impl Leader {
         true
     }
 
+    #[inline]
+    fn check_principal(
+        &mut self,
+        replica: &Replica,
+        step: &Step<'_>,
+        proposal: &Proposal<'_>,
+        command: &Command<'_>,
+    ) -> Result<(), Refusal> {
+        self.principals.check(replica, proposal, command)?;
+        if self.services.is_foreign(&command.op.footprint(), proposal.sender.principal) {
+            return Err(Refusal::Foreign);
+        }
+
+        if proposal.sender.standing == Standing::Unrestricted {
+            return Ok(());
+        }
+        self.check_shares(replica, step, proposal, command).map_err(Refusal::Share)
+    }
+
     fn check_shares(
         &mut self,
         replica: &Replica,
         step: &Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> Result<(), SharedTable> {
-        let (conns, sender) = (&step.shared.conns, proposal.sender);
+        let conns = &step.shared.conns;
         let rights = &conns.tenant_of(proposal.caller.conn).rights;
-        let holder = Holder { principal: sender.principal, rights };
+        let holder = Holder { principal: proposal.sender.principal, rights };
+
         // Let a gateway (the server's client for HTTP and Redis callers) open its own session even
         // if the principal has used up its share of the session table. Without that session, the
         // gateway could not renew or release anything. The exemption is bounded, because each
         // gateway thread has only one such session per principal.
-        if proposal.kind == SessionOpenFor::KIND
+        if matches!(command.op, Op::Session(SessionOp::Open { principal: Some(_), .. }))
             && conns.access.is_gateway_session(proposal.caller.conn, proposal.call.session)
         {
             return Ok(());
         }
-        self.shares.admit(step.now, replica, &Write { holder, request }, |table| {
+
+        self.shares.admit(step.now, replica, &Write { holder, command }, |table| {
             let fill = replica.state.machine().fill_of(table);
             #[cfg(test)]
             if let Some((_, capacity)) = conns.access.small_table.filter(|it| it.0 == table) {
@@ -142,14 +166,16 @@ impl Leader {
         replica: &mut Replica,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        let Some(index) = self.run.propose(replica, step, proposal, request) else { return false };
+        let Some(index) = self.run.propose(replica, step, proposal, command) else { return false };
         assert!(index > replica.applied, "what is proposed is still to be applied");
-        self.services.on_proposed(request, index);
-        if proposal.sender.is_authenticated() && !matches!(request, Request::Cache(_)) {
-            self.principals.on_proposed(index, proposal.sender.principal, request);
+
+        self.services.on_proposed(command, index);
+        if proposal.sender.is_authenticated() && !matches!(command.op, Op::Cache(_)) {
+            self.principals.on_proposed(index, proposal.sender.principal, command);
         }
+
         let caller = step.shared.conns.timings.on_proposed(step.now, proposal.caller);
         self.base.calls.propose(index, caller, proposal.call);
         true
@@ -188,27 +214,36 @@ impl Leader {
             awaited != Awaited::Transfer || !replica.raft.is_transferring(),
             "the transfer is over"
         );
+
         let mut has_room = true;
         while let Some(staged) = self.base.stage.take(awaited) {
             let proposal = &staged.proposal();
-            let request = &Request::read(proposal.kind, proposal.body).expect("it was validated");
+            let command = &Command::view(proposal.kind, proposal.body).expect("it was validated");
+
             // Check the write again. While it was staged, another principal may have opened a
             // session with the session id that this write uses, or the sender may have used up its
             // quota.
-            if proposal.sender.is_authenticated() && self.refuses(replica, step, proposal, request)
-            {
+            let is_refused = proposal.sender.is_authenticated()
+                && self.refuses(replica, step, proposal, command);
+            if is_refused {
                 continue;
             }
+
             let cx = &mut self.base.with(replica);
             if cx.replica.raft.is_transferring() {
                 cx.hold_back(step, Awaited::Transfer, proposal);
-            } else if !self.services.intercepts_again(cx, step, proposal, request, awaited) {
-                // Once one write is refused for lack of room, refuse all later ones so that none
-                // overtakes it.
-                has_room = has_room && self.propose(replica, step, proposal, request);
-                if !has_room {
-                    step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
-                }
+                continue;
+            }
+            let is_taken = self.services.intercepts_again(cx, step, proposal, command, awaited);
+            if is_taken {
+                continue;
+            }
+
+            // Once one write is refused for lack of room, refuse all later ones so that none
+            // overtakes it.
+            has_room = has_room && self.propose(replica, step, proposal, command);
+            if !has_room {
+                step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
             }
         }
     }
@@ -218,12 +253,14 @@ impl Leader {
     #[inline]
     pub fn apply_next(&mut self, replica: &mut Replica, step: &mut Step<'_>, commit: Index) {
         let mut results = core::mem::take(&mut self.results);
-        replica.apply_next(step, commit, |request, result| {
-            if let Some(request) = request.filter(|_| !self.watches.is_empty()) {
-                self.watches.on_call(request, &result.applied);
+        replica.apply_next(step, commit, |command, result| {
+            if let Some(command) = command.filter(|_| !self.watches.is_empty()) {
+                self.watches.on_call(command, &result.applied);
             }
             results.push(result);
         });
+
+        // Each result is followed by the waiting calls that it has completed.
         let mut wakes = core::mem::take(&mut step.shared.wakes);
         let mut woken = wakes.drain(..);
         for Completion { index, applied, wakes } in results.drain(..) {
@@ -235,7 +272,10 @@ impl Leader {
             }
         }
         drop(woken);
-        (self.results, step.shared.wakes) = (results, wakes);
+
+        // Both buffers are reused.
+        self.results = results;
+        step.shared.wakes = wakes;
     }
 
     /// Replies to the next caller of the entry at `index`.
@@ -249,6 +289,7 @@ impl Leader {
     ) {
         let Some((caller, call)) = self.base.calls.take(index) else { return };
         let caller = step.shared.conns.timings.on_applied(step.now, caller, (replica.group, index));
+
         match applied {
             Applied::Done(Outcome::Done { token }) => {
                 step.responder().done(caller, token, replica.applied)
@@ -301,7 +342,8 @@ impl Leader {
 /// one tenant cannot cause a shortage for all. It includes budget that the shard has lent, which a
 /// write must be able to recall.
 fn attainable(step: &Step<'_>, table: SharedTable, fill: Fill) -> Fill {
-    let (room, share) = (&step.shared.rooms.own, step.shared.queue_share);
+    let room = &step.shared.rooms.own;
+    let share = step.shared.queue_share;
     let used = match table {
         SharedTable::Locks | SharedTable::Grants => room.used.locks,
         SharedTable::RecentSessions => room.used.sessions,
@@ -314,6 +356,7 @@ fn attainable(step: &Step<'_>, table: SharedTable, fill: Fill) -> Fill {
         }
         _ => return fill,
     };
+
     let rows = room.table_room(used) / table.row_bytes() / u64::from(step.shared.layout.count());
     Fill { capacity: fill.capacity.min(fill.used + rows), ..fill }
 }
@@ -326,6 +369,7 @@ fn refuse_as_full(replica: &Replica, step: &mut Step<'_>, caller: Caller, code: 
     if shortage == Shortage::NONE || (code != Code::StateFull && !shortage.has(Shortage::DATA)) {
         return step.responder().error(caller, code, Hint::NONE);
     }
+
     let node = replica.storing_nodes().find(|node| step.shared.rooms.shortage(*node) == shortage);
     let name = node.map_or("a node of this shard".into(), |node| alloc::format!("node {node}"));
     step.responder().explain(caller, code, &shortage.explain(&name));
@@ -348,10 +392,12 @@ fn refuses_wider_filter(
     else {
         return false;
     };
+
     let need = Need { verbs: TOPIC_SUBSCRIBED, scope: Scope::Name(address.topic) };
     if step.shared.conns.tenant_of(caller.conn).rights.meets(need) {
         return false;
     }
+
     match replica.state.machine().widens_filter(request) {
         Some(false) => return false,
         Some(true) => step.responder().deny(caller, &Denial::Lacks(need)),

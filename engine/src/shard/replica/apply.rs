@@ -9,21 +9,21 @@ use crate::ids::Index;
 use crate::machine::{Completion, LoggedCall};
 use crate::shard::step::Step;
 use arrayvec::ArrayVec;
-use wire::Request;
+use wire::command::Command;
 
 /// The number of decoded calls at which no further entry is added to them.
 const CALLS_ENOUGH: usize = 16;
 
 impl Replica {
     /// Applies at least one entry, and none after `commit`. Passes each result to `each`, with its
-    /// request if a run admits that. The waiting calls that the entries complete are added to the
+    /// command if a run admits that. The waiting calls that the entries complete are added to the
     /// step's `wakes`.
     #[inline]
     pub(in crate::shard) fn apply_next(
         &mut self,
         step: &mut Step<'_>,
         commit: Index,
-        mut each: impl FnMut(Option<&Request<'_>>, Completion),
+        mut each: impl FnMut(Option<&Command<'_>>, Completion),
     ) {
         let log = self.raft.log();
         let kinds = step.shared.kinds;
@@ -44,13 +44,13 @@ impl Replica {
                     break;
                 }
 
-                let mut add = |request| calls.push(LoggedCall { index, time, request });
+                let mut add = |command| calls.push(LoggedCall { index, time, command });
                 if kind == kind::RUN {
-                    run::calls(entry.payload).for_each(add);
-                } else if run::admits(kind)
-                    && let Ok(request) = Request::view(kinds.read(kind), entry.payload)
+                    run::commands(entry.payload).for_each(add);
+                } else if let Ok(command) = Command::view(kinds.read(kind), entry.payload)
+                    && run::admits(&command)
                 {
-                    add(request);
+                    add(command);
                 } else {
                     break;
                 }
@@ -58,8 +58,8 @@ impl Replica {
             }
 
             if self.applied >= first {
-                return machine.apply_calls(&calls, &mut self.warm, wakes, |request, result| {
-                    each(Some(request), result)
+                return machine.apply_calls(&calls, &mut self.warm, wakes, |command, result| {
+                    each(Some(command), result)
                 });
             }
         }

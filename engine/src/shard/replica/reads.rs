@@ -3,11 +3,12 @@
 
 use super::Replica;
 use crate::ids::Index;
-use crate::machine::{ReadAsk, ReadAt, View};
+use crate::machine::{ReadAt, View};
 use crate::raft::Read;
 use crate::shard::clients::caller::Caller;
 use crate::shard::step::Step;
 use crate::time::Time;
+use wire::command;
 use wire::message::CacheRead;
 
 /// A read barrier: the condition that a read waits for.
@@ -68,7 +69,6 @@ impl Replica {
         step: &mut Step<'_>,
         caller: Caller,
         read: &CacheRead<'_>,
-        ask: ReadAsk<'_>,
     ) -> bool {
         if read.at_least == 0 || self.is_forming() || self.has_diverged() {
             return false;
@@ -80,7 +80,7 @@ impl Replica {
             return false;
         }
 
-        match self.state.read(None, ask, self.read_at(step.now)) {
+        match self.state.read(None, &command::Read::Entries(*read), self.read_at(step.now)) {
             View::Entries { mark, entries } => step.responder().entries(caller, mark, &entries),
             _ => false,
         }

@@ -5,15 +5,16 @@ use crate::ids::{ClusterId, GroupId, Index, SessionId};
 use crate::level::Level;
 use crate::machine::meta::Meta;
 use crate::machine::{
-    self, Applied, Bodies, HolderCursor, LocalWait, Machine, Prefetched, Probe, ReadAsk, ReadAt,
-    Restore, Restored, Slice, SliceProgress, TransactionId, View, WaitId, Wake,
+    self, Applied, Bodies, HolderCursor, LocalWait, Machine, Prefetched, Probe, ReadAt, Restore,
+    Restored, Slice, SliceProgress, TransactionId, View, WaitId, Wake,
 };
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
-use wire::message::{AuthPolicy, AuthRead};
+use wire::command::Read;
+use wire::message::AuthPolicy;
 use wire::{Code, Kind};
 
 /// The state machine of one Raft group.
@@ -277,12 +278,12 @@ impl State {
     pub(in crate::shard) fn read(
         &self,
         probe: Option<Probe>,
-        ask: ReadAsk<'_>,
+        read: &Read<'_>,
         at: ReadAt,
     ) -> View<'_> {
         match self {
-            State::Meta(meta, _) => read_meta(meta, ask),
-            State::Data(machine) => machine.read(probe, ask, at),
+            State::Meta(meta, _) => read_meta(meta, read),
+            State::Data(machine) => machine.read(probe, read, at),
         }
     }
 
@@ -492,10 +493,10 @@ impl State {
     }
 }
 
-/// Answers a read of the meta shard. Only `AuthRead`, which returns the policy, is supported.
+/// Answers a read of the meta shard. Only the policy can be read.
 #[cold]
-fn read_meta(meta: &Meta, ask: ReadAsk<'_>) -> View<'static> {
-    if ask.kind != AuthRead::KIND {
+fn read_meta(meta: &Meta, read: &Read<'_>) -> View<'static> {
+    if *read != Read::Policy {
         return View::Refused(Code::UnknownKind);
     }
     let mut body = Vec::new();

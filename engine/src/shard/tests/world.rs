@@ -4,7 +4,6 @@ use crate::effects::Effects;
 use crate::entry;
 use crate::ids::{ConnId, GroupId, Incarnation, Index, NodeId, SessionId, Term};
 use crate::level::{Kinds, Level};
-use crate::machine::ReadAsk;
 use crate::machine::{self, Slice};
 use crate::raft::{
     Configuration, Message, PersistentState, Preference, Raft, RaftConfig, ReadMode,
@@ -21,6 +20,7 @@ use crate::time::{Duration, Time};
 use crate::wal::{Record, Wal, WalConfig};
 use std::fmt::Write as _;
 use wire::auth::PrincipalId;
+use wire::command::Encoded;
 use wire::limits::{FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use wire::message::{CacheGet, Done, Error, Value};
 use wire::peer::{Append, AppendReply, Vote, VoteReply};
@@ -121,14 +121,14 @@ impl World {
             body,
         };
         let request = Request::read(kind, body).expect("a script sends valid requests");
-        self.step(|shard, step| shard.on_write(step, &proposal, &request));
+        self.step(|shard, step| shard.on_write(step, &proposal, &request.into()));
     }
 
     pub fn read(&mut self, key: &[u8]) {
         let caller = self.caller();
         let mut body = Vec::new();
         CacheGet { key }.encode(&mut body);
-        let ask = ReadAsk { kind: CacheGet::KIND, body: &body };
+        let ask = Encoded { kind: CacheGet::KIND, body: &body };
         let query = Query {
             caller,
             principal: PrincipalId::ANONYMOUS,
@@ -136,8 +136,7 @@ impl World {
             ask,
             deadline: Time::MAX,
         };
-        let request = Request::read(ask.kind, ask.body).expect("it was just encoded");
-        self.step(|shard, step| shard.on_read(step, &query, &request));
+        self.step(|shard, step| shard.on_read(step, &query, &ask.read()));
     }
 
     /// Ends the loop iteration. Its WAL records are not durable yet.

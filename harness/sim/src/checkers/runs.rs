@@ -15,7 +15,7 @@ pub(super) fn each_entry(
     let (mut previous, mut packed, mut count) = (wire::Call::NONE, Vec::new(), 0);
     for call in run::calls(entry.payload) {
         let (kind, mut body) = (call.facts().kind(), Vec::new());
-        hold!(run::admits(kind), "a run has {call:?}");
+        hold!(run::admits(&call.into()), "a run has {call:?}");
         call.encode(&mut body);
         call.pack(&mut previous, &mut packed);
         each(&Entry { header: EntryHeader { kind, ..entry.header }, payload: &body, ..*entry })?;

@@ -323,7 +323,9 @@ fn a_snapshot_keeps_who_may_raise_or_remove_a_limit() {
             QueueQuota { call: CALL, namespace, quota: b"" }.into(),
             budget(namespace, 200).into(),
         ];
-        raises.map(|it| restored.raises_foreign_limit(PrincipalId(2), &it))
+        raises.map(|it| {
+            restored.raises_foreign_limit(PrincipalId(2), &wire::command::Command::from(it).op)
+        })
     });
     assert_eq!(denied, [[false; 2], [true; 2]]);
 }

@@ -12,9 +12,10 @@ use crate::entry::kind;
 use crate::level::Level;
 use crate::limits::{CACHE_LIST_BYTES_MAX, CACHE_SCANNED_MAX};
 use crate::machine::cache::ENTRY_OVERHEAD_BYTES;
-use crate::machine::{Applied, EvictionRound, ReadAsk, ReadAt, View, read_victims};
+use crate::machine::{Applied, EvictionRound, ReadAt, View, read_victims};
 use wire::Code;
 use wire::cache::{Change, ChangeKind, read_changes, read_rows};
+use wire::command::Encoded;
 use wire::message::{CacheChanges, CacheIncrement, CacheList, CacheRows, CacheTouch, CacheWatch};
 
 #[test]
@@ -212,7 +213,8 @@ fn a_listing_has_each_entry_once_and_is_read_in_pages() {
         let list = CacheList { cursor, rows_max: 100, prefix: b"even/" };
         let (kind, asked) = body(CacheList::KIND, |b| list.encode(b));
         let at = ReadAt { clock: kit.now, tenure: 3 };
-        let View::Answer { body, .. } = kit.machine.read(None, ReadAsk { kind, body: &asked }, at)
+        let View::Answer { body, .. } =
+            kit.machine.read(None, &Encoded { kind, body: &asked }.read(), at)
         else {
             panic!("a list is answered")
         };
@@ -235,7 +237,7 @@ fn changes(kit: &Kit, cursor: u64, prefix: &[u8]) -> Result<Option<(u64, Vec<u8>
     let watch = CacheWatch { cursor, wait_ms: 1_000, prefix };
     let (kind, asked) = body(CacheWatch::KIND, |b| watch.encode(b));
     let at = ReadAt { clock: kit.now, tenure: 3 };
-    match kit.machine.read(None, ReadAsk { kind, body: &asked }, at) {
+    match kit.machine.read(None, &Encoded { kind, body: &asked }.read(), at) {
         View::Answer { body, .. } => {
             let changes = CacheChanges::decode(&body).expect("they are changes");
             Ok(Some((changes.cursor, changes.rows.to_vec())))

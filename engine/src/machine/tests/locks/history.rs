@@ -4,8 +4,9 @@ use crate::limits::{
     LOCK_BUSY_SHOWN_MAX, LOCK_HISTORY_REVOCATIONS_MAX, LOCK_HISTORY_RINGS, LOCK_HISTORY_ROWS,
 };
 use crate::machine::tests::kit::*;
-use crate::machine::{Applied, Outcome, ReadAsk, ReadAt, View};
+use crate::machine::{Applied, Outcome, ReadAt, View};
 use wire::Detail;
+use wire::command::Encoded;
 use wire::detail::owner;
 use wire::locks::history::{Deadlock, EndReason, Rows};
 use wire::message::{HistoryReport, LockAcquireIn, LockConvert, LockJournal, LockPast, LockTake};
@@ -15,7 +16,8 @@ fn told<T>(kit: &Kit, told: HistoryReport, lock: &str, read: impl FnOnce(u64, Ro
     let (kind, body) =
         body(LockJournal::KIND, |b| LockJournal { told, lock: lock.as_bytes() }.encode(b));
     let at = ReadAt { clock: kit.now, tenure: 1 };
-    let View::Answer { body, .. } = kit.machine.read(None, ReadAsk { kind, body: &body }, at)
+    let View::Answer { body, .. } =
+        kit.machine.read(None, &Encoded { kind, body: &body }.read(), at)
     else {
         panic!("it is told at once")
     };

@@ -1,7 +1,8 @@
 //! Tests of the notifications to a lock's holder.
 
 use crate::machine::tests::kit::*;
-use crate::machine::{Applied, ReadAsk, ReadAt, View};
+use crate::machine::{Applied, ReadAt, View};
+use wire::command::Encoded;
 use wire::message::{LockConvert, LockMode, LockNotice, LockTake, LockWatch};
 use wire::{Code, Detail};
 
@@ -18,7 +19,7 @@ fn notice_for(
     let (kind, body) = body(LockWatch::KIND, |b| watch.encode(b));
     match kit.machine.read(
         None,
-        ReadAsk { kind, body: &body },
+        &Encoded { kind, body: &body }.read(),
         ReadAt { clock: kit.now, tenure: 1 },
     ) {
         View::Answer { kind: LockNotice::KIND, body } => Ok(LockNotice::decode(&body).unwrap()),

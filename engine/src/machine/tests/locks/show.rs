@@ -2,8 +2,9 @@
 
 use crate::limits::{LOCK_LIST_SLOTS_MAX, LOCK_PARTIES_SHOWN_MAX};
 use crate::machine::tests::kit::*;
-use crate::machine::{Applied, Outcome, ReadAsk, ReadAt, View};
+use crate::machine::{Applied, Outcome, ReadAt, View};
 use std::collections::BTreeMap;
+use wire::command::Encoded;
 use wire::detail::owner;
 use wire::locks::{read_parties, read_rows};
 use wire::message::{
@@ -17,7 +18,7 @@ const TENURE: u64 = 5;
 /// the read can be answered.
 fn read(kit: &Kit, (kind, body): (wire::Kind, Vec<u8>), tenure: u64) -> Option<Vec<u8>> {
     let at = ReadAt { clock: kit.now, tenure };
-    match kit.machine.read(None, ReadAsk { kind, body: &body }, at) {
+    match kit.machine.read(None, &Encoded { kind, body: &body }.read(), at) {
         View::Answer { body, .. } => Some(body),
         View::Due => None,
         other => panic!("{other:?}"),

@@ -1,15 +1,15 @@
-//! The leader's queue of reads that wait to be answered, and [`read`], which answers one from the
+//! The leader's queue of reads that wait to be answered, and [`serve`], which answers one from the
 //! applied state.
 //!
 //! A read is held until the end of the loop iteration. It is held longer if the leader lease has
 //! run out, if every read must be confirmed by a majority, or if the item that it reads has expired
 //! and the expiry is not applied yet.
 //!
-//! A read of any service is stored as its kind and its body, which the state machine interprets.
+//! A read of any service is stored as its kind and its body, and decoded again when it is answered.
 //! The bodies share one buffer that is reused.
 
 use crate::level::Level;
-use crate::machine::{Probe, ReadAsk, ReadAt, View};
+use crate::machine::{Probe, ReadAt, View};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::filter;
 use crate::shard::clients::responder::Hint;
@@ -20,7 +20,9 @@ use crate::time::Time;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use wire::auth::PrincipalId;
-use wire::message::{CacheChanges, CacheFill, CacheLookup, CacheWatch};
+use wire::command::Encoded;
+use wire::command::Read;
+use wire::message::CacheChanges;
 use wire::{Code, Kind};
 
 /// A client's validated read.
@@ -33,7 +35,7 @@ pub struct Query<'a> {
     /// The feature level that the request needs.
     pub level: Level,
     /// The request's kind and bytes.
-    pub ask: ReadAsk<'a>,
+    pub ask: Encoded<'a>,
     /// The time at which the caller gives up, or [`Time::MAX`].
     pub deadline: Time,
 }
@@ -47,6 +49,8 @@ pub struct HeldRead {
     pub until: ReadBarrier,
     /// The time at which the caller gives up; [`Time::MAX`] = never.
     pub deadline: Time,
+    /// True if the read may have to scan many keys or messages.
+    pub scans: bool,
     kind: Kind,
     body_bytes: usize,
 }
@@ -62,28 +66,38 @@ pub struct HeldReads {
 }
 
 impl HeldReads {
-    /// Queues a read to wait for the read barrier `until`.
-    pub fn hold(&mut self, caller: Caller, ask: ReadAsk<'_>, until: ReadBarrier, deadline: Time) {
-        let ReadAsk { kind, body } = ask;
-        self.held.push_back(HeldRead { caller, until, deadline, kind, body_bytes: body.len() });
+    /// Queues a read to wait for the read barrier `until`. `read` is the decoded form of `ask`.
+    #[inline]
+    pub fn hold(
+        &mut self,
+        caller: Caller,
+        ask: Encoded<'_>,
+        read: &Read<'_>,
+        until: ReadBarrier,
+        deadline: Time,
+    ) {
+        let Encoded { kind, body } = ask;
+        let scans = read.footprint().scans;
+        let body_bytes = body.len();
+        self.held.push_back(HeldRead { caller, until, deadline, scans, kind, body_bytes });
         self.bodies.extend_from_slice(body);
     }
 
     /// Returns the oldest queued read and its request, without removing it.
-    pub fn first(&self) -> Option<(HeldRead, ReadAsk<'_>)> {
+    pub fn first(&self) -> Option<(HeldRead, Encoded<'_>)> {
         let read = *self.held.front()?;
         let end = self.taken + read.body_bytes;
         assert!(end <= self.bodies.len(), "each read has its body");
-        Some((read, ReadAsk { kind: read.kind, body: &self.bodies[self.taken..end] }))
+        Some((read, Encoded { kind: read.kind, body: &self.bodies[self.taken..end] }))
     }
 
     /// Iterates over the read requests that are being held back, oldest first.
-    pub fn asks(&self) -> impl Iterator<Item = ReadAsk<'_>> {
+    pub fn asks(&self) -> impl Iterator<Item = Encoded<'_>> {
         let mut rest = &self.bodies[self.taken..];
         self.held.iter().map(move |read| {
             let (body, behind) = rest.split_at(read.body_bytes);
             rest = behind;
-            ReadAsk { kind: read.kind, body }
+            Encoded { kind: read.kind, body }
         })
     }
 
@@ -125,13 +139,13 @@ pub enum Served {
 /// Answers a read from the applied state. The caller must first wait for the read barrier, which
 /// ensures that the state is recent enough.
 #[inline]
-pub fn read(
+pub fn serve(
     state: &State,
     at: ReadAt,
     step: &mut Step<'_>,
     caller: Caller,
     probe: Option<Probe>,
-    ask: ReadAsk<'_>,
+    read: &Read<'_>,
     deadline: Time,
 ) -> Served {
     let now = step.now;
@@ -141,18 +155,18 @@ pub fn read(
         return Served::Yes;
     }
 
-    match state.read(probe, ask, at) {
+    match state.read(probe, read, at) {
         View::Entry { value, .. } if !responder.admits_reply(caller, value.len()) => {
             return Served::Deferred;
         }
         // This path does not record the near cache as a holder of the key, so a later write would
         // not invalidate its copy. Reply with a keep time of 0, which forbids caching the value.
-        View::Entry { version, value }
-            if matches!(ask.kind, CacheFill::KIND | CacheLookup::KIND) =>
-        {
+        View::Entry { version, value } if matches!(read, Read::Fill { .. }) => {
             responder.cacheable_entry(caller, version, 0, value);
         }
-        View::Refused(Code::KeyUnknown) if ask.kind == CacheLookup::KIND => {
+        View::Refused(Code::KeyUnknown)
+            if matches!(read, Read::Fill { keeps_absence: true, .. }) =>
+        {
             responder.cacheable_entry(caller, 0, 0, &[]);
         }
         View::Entry { version, value } => responder.value(caller, version, value),
@@ -164,7 +178,7 @@ pub fn read(
             let is_sent = responder.fetched(caller, mark, &entries);
             return if is_sent { Served::Yes } else { Served::Deferred };
         }
-        View::Answer { kind, body } => return answer(state, step, caller, ask, kind, body),
+        View::Answer { kind, body } => return answer(state, step, caller, read, kind, body),
         View::Refused(code) => responder.error(caller, code, Hint::NONE),
         View::RefusedFor(code, detail) => responder.detailed_error(caller, code, &detail),
         View::Quiet => return Served::Quiet,
@@ -179,14 +193,14 @@ fn answer(
     state: &State,
     step: &mut Step<'_>,
     caller: Caller,
-    ask: ReadAsk<'_>,
+    read: &Read<'_>,
     kind: Kind,
     body: Vec<u8>,
 ) -> Served {
     let whole_bytes = body.len();
-    let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, ask, body);
+    let body = filter::reply(&step.shared.conns.tenant_of(caller.conn).rights, read, body);
     let is_filtered = body.len() < whole_bytes;
-    if is_filtered && ask.kind == CacheWatch::KIND && keeps_waiting(state, ask, &body) {
+    if is_filtered && keeps_waiting(state, read, &body) {
         return Served::Quiet;
     }
 
@@ -202,11 +216,11 @@ fn answer(
 /// True if a long-polling cache watch should keep waiting, because it has found only changes that
 /// its caller may not see. An empty reply would reveal the timing of those changes, and use up the
 /// caller's quota.
-fn keeps_waiting(state: &State, ask: ReadAsk<'_>, reply: &[u8]) -> bool {
+fn keeps_waiting(state: &State, read: &Read<'_>, reply: &[u8]) -> bool {
     let is_empty = |changes: CacheChanges<'_>| {
         changes.rows.is_empty() && changes.cursor > state.machine().mark()
     };
-    CacheWatch::decode(ask.body).is_ok_and(|watch| watch.wait_ms > 0)
+    matches!(read, Read::Changes(watch) if watch.wait_ms > 0)
         && CacheChanges::decode(reply).is_ok_and(is_empty)
 }
 
@@ -226,8 +240,8 @@ mod tests {
         let mut reads = HeldReads::default();
         let mut next = 0;
         for n in 0..100 {
-            let ask = ReadAsk { kind: kind(n), body: &body(n) };
-            reads.hold(caller(n), ask, ReadBarrier::Applied(Index(n)), Time::MAX);
+            let ask = Encoded { kind: kind(n), body: &body(n) };
+            reads.hold(caller(n), ask, &Read::Policy, ReadBarrier::Applied(Index(n)), Time::MAX);
             let asks = reads.asks().map(|ask| (ask.kind, ask.body.to_vec()));
             assert!(asks.eq((next..=n).map(|n| (kind(n), body(n)))));
             if n % 3 > 0 {

@@ -6,7 +6,6 @@
 //! order of arrival. So writes cannot outrun the eviction policy. Memory use exceeds a budget by at
 //! most 1/16 of it, plus the writes that were already proposed.
 
-use super::keys::keys_written;
 use super::near::Directory;
 use crate::entry::kind;
 use crate::ids::Index;
@@ -19,8 +18,9 @@ use crate::shard::replica::state::State;
 use crate::shard::step::Step;
 use crate::time::{Duration, Time};
 use alloc::vec::Vec;
+use wire::Kind;
 use wire::bytes::Put;
-use wire::{Kind, Request};
+use wire::command::Command;
 
 /// The pause after an eviction round that found nothing to evict, or whose log entry was refused.
 const ROUND_RETRY: Duration = Duration::from_millis(10);
@@ -73,9 +73,9 @@ impl Evictions {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        self.is_active() && self.await_room(cx, step, proposal, request)
+        self.is_active() && self.await_room(cx, step, proposal, command)
     }
 
     #[cold]
@@ -84,10 +84,10 @@ impl Evictions {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
         let is_closed = self.has_waiters || cx.replica.state.machine().is_overfull();
-        if !is_closed || keys_written(request).next().is_none() {
+        if !is_closed || command.keys_written().next().is_none() {
             return false;
         }
 

@@ -2,5 +2,4 @@
 //! wait.
 
 pub mod evictions;
-pub mod keys;
 pub mod near;

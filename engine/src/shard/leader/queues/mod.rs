@@ -16,11 +16,10 @@ use crate::time::Time;
 use deliveries::Deliveries;
 use lost_pages::Inquiry;
 use schedules::QueueDuties;
-use wire::message::{
-    CacheBatch, CacheRequest, LockGuarded, QueuePush, QueueRequest, QueueSend, QueueSendKeyed,
-};
+use wire::Code;
+use wire::command::Command;
+use wire::command::{Op, QueueOp};
 use wire::peer::PageMissing;
-use wire::{Code, Kind, Request};
 
 /// The queue service's leader state.
 pub struct Queues {
@@ -44,14 +43,14 @@ impl Queues {
         replica: &Replica,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        if let Request::Queue(QueueRequest::QueueSchedule(schedule)) = request {
+        if let Op::Queue(QueueOp::Schedule(schedule)) = &command.op {
             return schedules::refuses_schedule(replica, step, proposal.caller, schedule);
         }
 
-        let refuses = may_push(proposal, request)
-            && replica.is_backlogged(step.shared.queue_share.pages_bytes);
+        let refuses =
+            command.may_push() && replica.is_backlogged(step.shared.queue_share.pages_bytes);
         if refuses {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(5));
         }
@@ -87,22 +86,4 @@ impl Queues {
         let at = self.duties.wake_at.min(self.deliveries.wake_at());
         self.inquiry.as_ref().map_or(at, |inquiry| at.min(inquiry.wake_at()))
     }
-}
-
-/// True if a write may add messages to a queue.
-#[inline]
-pub fn may_push(proposal: &Proposal<'_>, request: &Request<'_>) -> bool {
-    let kind = match request {
-        Request::Cache(CacheRequest::CacheOnce(it)) => Kind(it.kind),
-        _ => proposal.kind,
-    };
-
-    matches!(
-        kind,
-        QueuePush::KIND
-            | QueueSend::KIND
-            | QueueSendKeyed::KIND
-            | CacheBatch::KIND
-            | LockGuarded::KIND
-    )
 }

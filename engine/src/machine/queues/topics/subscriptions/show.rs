@@ -50,7 +50,7 @@ impl Queues {
 
     /// Encodes the state of the subscription's partition with this name. Returns no bytes if there
     /// is none.
-    pub(in crate::machine::queues) fn show_subscription(
+    pub(in crate::machine) fn show_subscription(
         &self,
         registry: &SessionRegistry,
         name: &[u8],
@@ -68,7 +68,7 @@ impl Queues {
         state.map_or_else(Vec::new, |it| it.to_bytes())
     }
 
-    pub(in crate::machine::queues) fn list_subscriptions(
+    pub(in crate::machine) fn list_subscriptions(
         &self,
         registry: &SessionRegistry,
         list: &SubscriptionList<'_>,

@@ -7,7 +7,8 @@ mod subscriptions;
 use crate::entry::kind;
 use crate::level::Level;
 use crate::machine::tests::kit::*;
-use crate::machine::{Applied, Machine, Outcome, QueueRoom, ReadAsk, ReadAt, ScheduleTick, View};
+use crate::machine::{Applied, Machine, Outcome, QueueRoom, ReadAt, ScheduleTick, View};
+use wire::command::Encoded;
 use wire::message::*;
 use wire::queues::*;
 use wire::{Call, Code, Request};
@@ -581,8 +582,10 @@ fn a_list_of_groups_covers_one_queue_and_restarts_under_another_leader() {
     let page = |cursor, tenure| {
         let show = QueueShow { cursor, shown: QueueReport::Groups, name: NAME };
         let (kind, ask) = body(QueueShow::KIND, |out| show.encode(out));
-        let (ask, at) = (ReadAsk { kind, body: &ask }, ReadAt { clock: kit.now, tenure });
-        let View::Answer { body, .. } = kit.machine.read(None, ask, at) else { panic!("shown") };
+        let (ask, at) = (Encoded { kind, body: &ask }, ReadAt { clock: kit.now, tenure });
+        let View::Answer { body, .. } = kit.machine.read(None, &ask.read(), at) else {
+            panic!("shown")
+        };
         let page = QueueRows::decode(body.leak()).unwrap();
         (page.cursor, Tally::each(page.rows).map(Result::unwrap).collect::<Vec<_>>())
     };

@@ -9,13 +9,13 @@ use crate::ids::{Index, SessionId};
 use crate::level::Level;
 use crate::limits::NEAR_CACHES_MAX;
 use crate::limits::{NEAR_CACHE_HORIZON_MS, NEAR_CACHE_LEASE_MS};
-use crate::machine::{Probe, ReadAsk, View, decode_lease_holders};
+use crate::machine::keys_read;
+use crate::machine::{Probe, View, decode_lease_holders};
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::leader::base::Context;
-use crate::shard::leader::base::reads::{Served, read};
+use crate::shard::leader::base::reads::{Served, serve};
 use crate::shard::leader::base::stage::Proposal;
-use crate::shard::leader::cache::keys::keys_written;
 use crate::shard::replica::Replica;
 use crate::shard::replica::state::State;
 use crate::shard::step::Step;
@@ -24,13 +24,13 @@ use crate::status::NearCacheStatus;
 use crate::time::{Duration, Elapsed, Time, millis};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use wire::Code;
 use wire::auth::PrincipalId;
 use wire::bytes::u64_bytes;
 use wire::cache::near_cache_number;
-use wire::message::{
-    CacheFill, CacheFollow, CacheLookup, CacheNews, CacheRequest, CacheState, NearCacheMode,
-};
-use wire::{Code, Request};
+use wire::command::Command;
+use wire::command::{CacheOp, DirectoryRead, Op, Read};
+use wire::message::{CacheFill, CacheFollow, CacheNews, CacheState, NearCacheMode};
 
 /// The maximum time for which a near cache's lookup is delayed until a pending write of its key is
 /// applied. That is long enough for an ordinary write. It is too short for a write that waits for a
@@ -57,7 +57,9 @@ struct Parked {
     deadline: Time,
     /// The time at which the lookup is answered even if the write is still in progress.
     until: Time,
-    body: Box<[u8]>,
+    near_cache: [u8; 16],
+    epoch: u64,
+    key: Box<[u8]>,
 }
 
 impl NearCaches {
@@ -120,9 +122,9 @@ impl NearCaches {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        !self.directory.is_idle() && self.await_invalidation(cx, step, proposal, request)
+        !self.directory.is_idle() && self.await_invalidation(cx, step, proposal, command)
     }
 
     /// Like `awaits_invalidation`, for a write that has already waited for invalidations. If the
@@ -134,9 +136,9 @@ impl NearCaches {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        let awaits = self.awaits_invalidation(cx, step, proposal, request);
+        let awaits = self.awaits_invalidation(cx, step, proposal, command);
         if awaits {
             self.directory.paused_until = step.now + LEASE;
         }
@@ -149,10 +151,10 @@ impl NearCaches {
         cx: &mut Context<'_>,
         step: &mut Step<'_>,
         proposal: &Proposal<'_>,
-        request: &Request<'_>,
+        command: &Command<'_>,
     ) -> bool {
-        let is_owned = self.recalls_owners(cx.replica, request);
-        if is_owned || self.is_early(cx.replica, request) {
+        let is_owned = self.recalls_owners(cx.replica, command);
+        if is_owned || self.is_early(cx.replica, command) {
             step.responder().error(proposal.caller, Code::Busy, Hint::retry(1));
             return true;
         }
@@ -160,7 +162,7 @@ impl NearCaches {
         // Start invalidating all keys at once. A staged write can wait for only one invalidation,
         // so its other keys are checked again when that one completes.
         let mut awaited = None;
-        for key in keys_written(request) {
+        for key in command.keys_written() {
             if !self.is_uncacheable(cx.replica, step.now, key) {
                 awaited = self.directory.invalidate(step.now, key).or(awaited);
             }
@@ -173,14 +175,14 @@ impl NearCaches {
 
     /// Asks near caches to give up ownership of the keys that a request writes. Returns true if the
     /// state machine would refuse the request because one of those keys is owned.
-    fn recalls_owners(&mut self, replica: &Replica, request: &Request<'_>) -> bool {
+    fn recalls_owners(&mut self, replica: &Replica, command: &Command<'_>) -> bool {
         let machine = replica.state.machine();
         if !machine.has_owners() {
             return false;
         }
 
-        let claimant = match request {
-            Request::Cache(CacheRequest::CacheWriteBack(write)) => {
+        let claimant = match &command.op {
+            Op::Cache(CacheOp::WriteBack(write)) => {
                 if let Some(owner) = machine.overstaying_owner(write.key) {
                     self.directory.recall(owner, write.key);
                 }
@@ -188,15 +190,13 @@ impl NearCaches {
             }
             // Do not recall a key from the near cache that is claiming it. An owner may repeat a
             // claim whose reply was lost.
-            Request::Cache(CacheRequest::CacheOwn(it)) => Some(SessionId(it.agent)),
-            Request::Cache(CacheRequest::CacheUpdate(it)) if it.claims > 0 => {
-                Some(SessionId(it.agent))
-            }
+            Op::Cache(CacheOp::Own(it)) => Some(SessionId(it.agent)),
+            Op::Cache(CacheOp::Update(it)) if it.claims > 0 => Some(SessionId(it.agent)),
             _ => None,
         };
 
         let mut is_owned = false;
-        for key in keys_written(request) {
+        for key in command.keys_written() {
             if let Some(owner) = machine.entry_owner(key).filter(|owner| Some(*owner) != claimant) {
                 self.directory.recall(owner, key);
                 is_owned = true;
@@ -211,10 +211,10 @@ impl NearCaches {
     ///
     /// The caller refuses the write as busy, so that it is retried shortly. Staging it could take
     /// much longer, because it would wait for the leases of any failed near caches to expire.
-    fn is_early(&self, replica: &Replica, request: &Request<'_>) -> bool {
+    fn is_early(&self, replica: &Replica, command: &Command<'_>) -> bool {
         let seems_uncacheable = |key| forbids_near_caching(&replica.state, key);
         self.directory.lease_holders.inherited().is_some_and(|last| replica.applied < last)
-            && keys_written(request).any(seems_uncacheable)
+            && command.keys_written().any(seems_uncacheable)
     }
 
     /// True if a write of this key need not wait for the lease holders of earlier leaders, because
@@ -233,26 +233,23 @@ impl NearCaches {
     /// Notes the keys of a write that was proposed at `index`, so that they are not cached before
     /// it is applied.
     #[inline]
-    pub fn note_written(&mut self, request: &Request<'_>, index: Index) {
+    pub fn note_written(&mut self, command: &Command<'_>, index: Index) {
         if !self.directory.is_idle() {
-            self.note_in_directory(request, index);
+            self.note_in_directory(command, index);
         }
     }
 
     #[cold]
-    fn note_in_directory(&mut self, request: &Request<'_>, index: Index) {
+    fn note_in_directory(&mut self, command: &Command<'_>, index: Index) {
         assert!(index > self.directory.leases_logged, "it is the newest entry");
-        for key in keys_written(request) {
+        for key in command.keys_written() {
             self.directory.note_written(key, index);
             self.write_hot.on_written(key);
         }
 
-        let sharing = match request {
-            Request::Cache(CacheRequest::CacheConfigure(it)) => Some(it.sharing),
-            Request::Cache(CacheRequest::CacheSetPolicy(it)) => Some(it.sharing),
-            _ => None,
-        };
-        if sharing == Some(NearCacheMode::Uncopied) {
+        if let Op::Cache(CacheOp::Configure(change)) = &command.op
+            && change.policy.sharing == NearCacheMode::Uncopied
+        {
             self.directory.cut_all_off(index);
         }
     }
@@ -342,7 +339,7 @@ impl NearCaches {
         step: &mut Step<'_>,
         caller: Caller,
         deadline: Time,
-        ask: ReadAsk<'_>,
+        read: DirectoryRead<'_>,
     ) {
         if step.now >= deadline {
             // A timed-out read gets no result, because leadership may not have been confirmed for
@@ -350,28 +347,25 @@ impl NearCaches {
             return step.responder().error(caller, Code::DeadlineExceeded, Hint::NONE);
         }
 
-        match Request::read(ask.kind, ask.body) {
-            Ok(Request::Cache(CacheRequest::CacheFollow(poll))) => {
-                self.serve_follow(replica, step, caller, &poll)
-            }
-            Ok(Request::Cache(CacheRequest::CacheAnnounce(announcement))) => {
+        match read {
+            DirectoryRead::Follow(poll) => self.serve_follow(replica, step, caller, &poll),
+            DirectoryRead::Announce(announcement) => {
                 if announcement.tenure == replica.raft.term().0 {
                     self.directory.on_announced(step.now, SessionId(announcement.agent));
                 }
                 step.responder().done(caller, 0, replica.applied);
             }
-            Ok(Request::Cache(CacheRequest::CacheShow(show))) => {
-                let shown = self.show_entry(replica, step.now, show.key);
+            DirectoryRead::Show { key } => {
+                let shown = self.show_entry(replica, step.now, key);
                 step.responder().reply(caller, CacheState::KIND, |b| shown.encode(b));
             }
-            Ok(Request::Cache(CacheRequest::CacheAskOwner(question))) => {
-                self.questions.ask(&mut self.directory, replica, step, caller, question.key);
+            DirectoryRead::AskOwner { key } => {
+                self.questions.ask(&mut self.directory, replica, step, caller, key);
             }
-            Ok(Request::Cache(CacheRequest::CacheReport(report))) => {
+            DirectoryRead::Report(report) => {
                 self.questions.on_report(replica, step, &report);
                 step.responder().done(caller, 0, replica.applied);
             }
-            _ => unreachable!("the request was validated, and is of one of these kinds"),
         }
     }
 
@@ -496,12 +490,10 @@ impl NearCaches {
         now: Time,
         caller: Caller,
         deadline: Time,
-        ask: ReadAsk<'_>,
+        fill: &CacheFill<'_>,
     ) -> bool {
-        assert!(ask.kind == CacheLookup::KIND, "a parked request is decoded as a lookup");
         assert!(self.parked.len() <= PARKED_MAX, "parked lookups are bounded");
 
-        let fill = fill_of(ask);
         let until = now + PARKED_FOR_MAX;
         let parks = self.directory.is_being_written(fill.key, replica.applied)
             && until < deadline
@@ -509,7 +501,9 @@ impl NearCaches {
             && !self.write_hot.has(fill.key)
             && !forbids_near_caching(&replica.state, fill.key);
         if parks {
-            self.parked.push(Parked { caller, deadline, until, body: ask.body.into() });
+            let &CacheFill { agent: near_cache, epoch, key } = fill;
+            let key = key.into();
+            self.parked.push(Parked { caller, deadline, until, near_cache, epoch, key });
         }
         parks
     }
@@ -521,11 +515,10 @@ impl NearCaches {
     fn serve_parked(&mut self, replica: &Replica, step: &mut Step<'_>) {
         let mut parked = core::mem::take(&mut self.parked);
         parked.retain(|lookup| {
-            let ask = ReadAsk { kind: CacheLookup::KIND, body: &lookup.body };
             let keeps_waiting = step.now < lookup.until
-                && self.directory.is_being_written(ask.key(), replica.applied);
+                && self.directory.is_being_written(&lookup.key, replica.applied);
             if !keeps_waiting {
-                self.answer_parked(replica, step, lookup, ask);
+                self.answer_parked(replica, step, lookup);
             }
             keeps_waiting
         });
@@ -535,20 +528,17 @@ impl NearCaches {
     }
 
     /// Answers a delayed lookup, or refuses it as busy if it cannot be answered now.
-    fn answer_parked(
-        &mut self,
-        replica: &Replica,
-        step: &mut Step<'_>,
-        lookup: &Parked,
-        ask: ReadAsk<'_>,
-    ) {
-        let Parked { caller, deadline, .. } = *lookup;
-        let is_hidden = hides_cached_key(step.now, &mut self.directory, &replica.state, ask);
+    fn answer_parked(&mut self, replica: &Replica, step: &mut Step<'_>, lookup: &Parked) {
+        let Parked { caller, deadline, near_cache, epoch, ref key, .. } = *lookup;
+        let fill = CacheFill { agent: near_cache, epoch, key };
+        let read = &Read::Fill { fill, keeps_absence: true };
+
+        let is_hidden = hides_cached_key(step.now, &mut self.directory, &replica.state, read);
         if is_hidden {
             return step.responder().error(caller, Code::Busy, Hint::retry(1));
         }
 
-        let served = self.serve_fill(replica, step, None, ask, caller, deadline);
+        let served = self.serve_fill(replica, step, None, read, caller, deadline);
         if served != Served::Yes {
             step.responder().error(caller, Code::Busy, Hint::retry(1));
         }
@@ -561,28 +551,28 @@ impl NearCaches {
         replica: &Replica,
         step: &mut Step<'_>,
         probe: Option<Probe>,
-        ask: ReadAsk<'_>,
+        read: &Read<'_>,
         caller: Caller,
         deadline: Time,
     ) -> Served {
         let at = replica.read_at(step.now);
-        let fill = fill_of(ask);
+        let &Read::Fill { fill, keeps_absence } = read else { unreachable!("it is a fill") };
         let ends = replica.state.machine().entry_deadline(fill.key);
-        if step.now >= deadline || (ends.is_none() && ask.kind == CacheFill::KIND) {
-            return read(&replica.state, at, step, caller, probe, ask, deadline);
+        if step.now >= deadline || (ends.is_none() && !keeps_absence) {
+            return serve(&replica.state, at, step, caller, probe, read, deadline);
         }
 
         // Only a value, or a key's absence in a lookup, can be cached. The rest are ordinary reads.
-        let (content, version, value, ends) = match (replica.state.read(probe, ask, at), ends) {
+        let (content, version, value, ends) = match (replica.state.read(probe, read, at), ends) {
             (View::Entry { version, value }, Some(ends))
                 if step.responder().admits_reply(caller, value.len()) =>
             {
                 (CachedContent::Value, version, value, ends)
             }
-            (View::Refused(Code::KeyUnknown), _) if ask.kind == CacheLookup::KIND => {
+            (View::Refused(Code::KeyUnknown), _) if keeps_absence => {
                 (CachedContent::Absence, 0, &[][..], Elapsed::MAX)
             }
-            _ => return read(&replica.state, at, step, caller, probe, ask, deadline),
+            _ => return serve(&replica.state, at, step, caller, probe, read, deadline),
         };
 
         let keep_ms = match ends {
@@ -600,19 +590,6 @@ impl NearCaches {
         step.responder().cacheable_entry(caller, version, if is_kept { keep_ms } else { 0 }, value);
         Served::Yes
     }
-}
-
-/// Decodes the fields of a [`CacheFill`] or a [`CacheLookup`] request.
-fn fill_of(ask: ReadAsk<'_>) -> CacheFill<'_> {
-    let fill = match ask.kind {
-        CacheLookup::KIND => {
-            CacheLookup::decode(ask.body).map(|CacheLookup { agent: near_cache, epoch, key }| {
-                CacheFill { agent: near_cache, epoch, key }
-            })
-        }
-        _ => CacheFill::decode(ask.body),
-    };
-    fill.expect("it was validated when it arrived")
 }
 
 /// True if the key's namespace forbids near caching in the applied state.
@@ -644,9 +621,9 @@ pub fn hides_cached_key(
     now: Time,
     directory: &mut Directory,
     state: &State,
-    ask: ReadAsk<'_>,
+    read: &Read<'_>,
 ) -> bool {
-    let keys = ask.keys().into_iter().chain([ask.key()]);
+    let keys = keys_read(read).into_iter().chain([read.key()]);
 
     // Do not stop at the first hidden key, so that all invalidations and recalls start at once.
     let mut hides_any = false;
