@@ -37,6 +37,8 @@
 //! | 23 | subscriptions of topics; snapshots of version 20 |
 //! | 24 | a backfill's copy that expires before it is filtered is discarded; a batch must fit across namespaces; a sole voter skips numbers after a crash |
 //!
+//! [`Rules`] names each behaviour that depends on the level.
+//!
 //! A build that does not support the cluster's level refuses to start. To keep a downgrade
 //! possible, an operator holds the level with `--level-max` until the new build has proved itself.
 //!
@@ -54,6 +56,10 @@
 //!   ([`Raft`](crate::raft::Raft) checks that).
 //! - A level never falls.
 
+mod rules;
+
+pub use rules::Rules;
+
 use crate::entry::kind;
 use core::fmt;
 use wire::bytes::{Reader, u32_bytes};
@@ -70,128 +76,13 @@ impl Level {
     pub const OLDEST: Level = Level(1);
     /// The highest level that this build supports.
     pub const NEWEST: Level = Level(24);
-    /// From this level on, snapshots and manifests record their feature level.
-    pub const STORED_LEVEL: Level = Level(2);
-    /// From this level on, an entry does bounded work (`machine/apply/deferred.rs`), and ended
-    /// sessions are remembered for a fixed time.
-    pub const BOUNDED_WORK: Level = Level(3);
-    /// From this level on, the meta group has more voters in a large cluster. This needs a feature
-    /// level because a leader that runs an older build would remove the additional voters.
-    pub const META_VOTERS: Level = Level(3);
 
-    /// From this level on, the log records the stickiness period: how long a replica refuses to
-    /// vote after it hears from a leader ([`raft`](crate::raft)). Read leases depend on that
-    /// period, so reads use ReadIndex at lower levels.
-    pub const LEADER_STICKINESS: Level = Level(3);
-    /// From this level on, the stored result of a refused call may include an error detail.
-    pub const ERROR_DETAILS: Level = Level(4);
-
-    /// From this level on, groups exchange cross-shard messages (`machine/outbox/`).
-    pub const OUTBOX: Level = Level(4);
-    /// From this level on, transactions can own locks.
-    pub const TRANSACTIONS: Level = Level(5);
-    /// From this level on, leaders break cross-shard deadlocks, and there are semaphores, lock
-    /// values and reads of locks.
-    pub const EXTENDED_LOCKS: Level = Level(6);
-    /// From this level on, several bugs in locks are fixed. Each use of this constant describes its
-    /// fix.
-    pub const LOCK_FIXES: Level = Level(7);
-
-    /// From this level on, near caches can hold cache entries.
-    pub const NEAR_CACHES: Level = Level(8);
-    /// From this level on, every change of a cache entry has a sequence number, including its
-    /// removal.
-    pub const CACHE_WATCHES: Level = Level(9);
-    /// From this level on, the leader chooses the cache entries to evict.
-    pub const LEADER_EVICTION: Level = Level(10);
-    /// From this level on, namespaces have policies, near caches can own entries, and the log lists
-    /// the lease holders.
-    pub const CACHE_OWNERSHIP: Level = Level(11);
-    /// From this level on, there are topics, and message bodies are stored in pages.
-    pub const TOPICS: Level = Level(12);
-    /// From this level on, queued messages are limited by the disk budget, and messages in flight
-    /// by the memory budget. Snapshots pack several queued messages into one row.
-    pub const BACKLOG_BUDGETS: Level = Level(13);
-    /// From this level on, TTLs and delays count the time for which the cluster was down.
-    pub const OUTAGES: Level = Level(14);
-    /// From this level on, the cache counts an entry's real size, and a namespace can forbid
-    /// eviction.
-    pub const EVICTION_CONTROL: Level = Level(14);
-    /// From this level on, a topic has an incarnation number, which distinguishes it from a deleted
-    /// topic of the same name. Also, servers rather than clients propagate a topic's policy to its
-    /// partitions.
-    pub const TOPIC_INCARNATIONS: Level = Level(14);
-    /// From this level on, a lock that is unavailable because of its minimum hold time can be
-    /// released by force.
-    pub const MINIMUM_HOLDS: Level = Level(14);
-    /// From this level on, losing a queue page (a file of message bodies) loses only the messages
-    /// stored in it. Also, page files have a format version, and schedules can name a time zone.
-    pub const PAGE_SALVAGE: Level = Level(14);
-    /// From this level on, the meta shard refuses a new node whose id equals a member's modulo
-    /// `NODE_ID_SPAN`.
-    pub const NODE_IDS: Level = Level(14);
-
-    /// From this level on, a gateway makes calls on behalf of an owner, and shards keep leases and
-    /// idempotency records.
-    pub const GATEWAYS: Level = Level(15);
-
-    /// From this level on, the meta shard keeps an access policy, and sessions belong to a
-    /// principal.
-    pub const PRINCIPALS: Level = Level(16);
-
-    /// From this level on, shards can split, settings can change at run time, and nodes can have
-    /// different engine counts and zones.
-    pub const SCALING: Level = Level(17);
-
-    /// From this level on, shards apply lists of cache operations, and the access policy can grant
-    /// the permission to run scripts.
-    pub const REDIS: Level = Level(18);
-
-    /// From this level on:
-    ///
-    /// - If a caller waits for a lock by polling through a gateway, a grant that is made between
-    ///   two polls is provisional: it lapses unless the caller claims it with another poll.
-    /// - An acquire with an idempotency key is granted only once, and can be cancelled.
-    /// - The state machine refuses an ack or nack of a message that was delivered to another
-    ///   principal.
-    pub const PROVISIONAL_GRANTS: Level = Level(19);
-    /// From this level on, a namespace's quota or budget records the principal that may raise it.
-    pub const QUOTA_OWNERS: Level = Level(19);
-    /// From this level on, a zone may hold several voters of a shard. Also, a replica move whose
-    /// target node is down is redirected to another node.
-    pub const ZONE_SHARING: Level = Level(19);
-
-    /// From this level on, shards lend their [budgets](crate::budget) to each other, and stop
-    /// growing while one of their nodes is short of memory or disk space.
-    pub const LENDING: Level = Level(20);
-
-    /// From this level on, a leader logs calls in [runs](crate::entry::run).
-    pub const RUNS: Level = Level(21);
-
-    /// From this level on, the Redis databases can change their layout, and large atomic groups are
-    /// staged under holds.
-    pub const LAYOUTS: Level = Level(22);
-
-    /// From this level on, topics have subscriptions, which share message bodies.
-    pub const SUBSCRIPTIONS: Level = Level(23);
-
-    /// From this level on, a backfill's copy that expires before the filter was applied to it
-    /// leaves no dead letter.
-    pub const UNFILTERED_EXPIRY: Level = Level(24);
-    /// From this level on, the writes of one batch to several namespaces that never evict must fit
-    /// together.
-    pub const JOINT_GROWTH: Level = Level(24);
-    /// From this level on, a sole voter that may have lost the end of its log skips the numbers
-    /// that it could have issued.
-    pub const SKIPPED_NUMBERS: Level = Level(24);
-    /// From this level on, an outage counts towards the minimum hold times of locks.
-    pub const HOLDS_COUNT_OUTAGES: Level = Level(24);
-    /// From this level on, a write to a cache key ends the grants of the key's fillers.
-    pub const CANCELLED_FILLS: Level = Level(24);
-    /// From this level on, a pause of the shard extends its sessions and deliveries.
-    pub const PAUSES: Level = Level(24);
-    /// From this level on, a role may have the permission `queue:subscribe`.
-    pub const SUBSCRIBERS: Level = Level(24);
+    /// Returns the newest format version that this level may write. `versions` lists the level that
+    /// introduced each, in ascending order from [`Level::OLDEST`].
+    pub fn newest_of(self, versions: &[(Level, u32)]) -> u32 {
+        let known = versions.iter().take_while(|(since, _)| *since <= self);
+        known.last().or(versions.first()).map(|(_, version)| *version).expect("there is a version")
+    }
 
     /// Encodes the payload of the log entry that raises the feature level to `self`.
     pub fn encode(self) -> [u8; 4] {

@@ -558,7 +558,7 @@ fn on_session(shard: &mut Shard, step: &mut Step<'_>, frame: Frame<'_>, command:
         && sender.is_authenticated()
         && shard.raft().is_leader()
     {
-        if shard.state().level() >= Level::PRINCIPALS {
+        if shard.state().level().rules().principals {
             let open = SessionOpenFor { session, ttl_ms, principal: sender.principal.0 };
             let mut body = Vec::new();
             open.encode(&mut body);

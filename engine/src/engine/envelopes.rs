@@ -19,7 +19,6 @@ use super::Engine;
 use super::splits::is_feed;
 use crate::effects::Effects;
 use crate::ids::GroupId;
-use crate::level::Level;
 use crate::limits::PROBE_BYTES_MAX;
 use crate::shard::Step;
 use crate::time::Time;
@@ -87,7 +86,7 @@ impl Engine {
         }
         // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only
         // once all nodes support it, so an older build never gets an envelope.
-        let is_supported = self.nodes.level() >= Level::OUTBOX;
+        let is_supported = self.nodes.level().rules().outbox;
         let leader =
             self.known[group.0 as usize].route().filter(|leader| *leader != self.config.node);
         if let Some(leader) = leader.filter(|_| is_supported) {

@@ -242,7 +242,7 @@ impl Meta {
                 Ok(forget) => self.forget(NodeId(forget.node)),
                 Err(_) => Err(Code::BadMessage),
             },
-            AuthWrite::KIND if self.level >= Level::PRINCIPALS => {
+            AuthWrite::KIND if self.level.rules().principals => {
                 let done = self.replace_policy(payload).map(|token| Outcome::Done { token });
                 return Some(done.unwrap_or_else(Outcome::refused));
             }
@@ -282,7 +282,7 @@ impl Meta {
     fn add(&mut self, add: &NodeAdd<'_>) -> Result<MetaChange, Code> {
         let node = NodeId(add.node);
         let address = core::str::from_utf8(add.address).map_err(|_| Code::BadMessage)?;
-        let has_engines = match self.level >= Level::SCALING {
+        let has_engines = match self.level.rules().scaling {
             true => (1..=ENGINES_MAX).contains(&add.engines),
             false => self.nodes().all(|known| known.engines == add.engines),
         };
@@ -319,7 +319,7 @@ impl Meta {
     /// Always false below [`Level::NODE_IDS`], because replicas on older builds would admit the
     /// node, and all replicas must agree. At those levels only the command-line tool checks.
     fn has_colliding_id(&self, node: NodeId) -> bool {
-        self.level >= Level::NODE_IDS && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
+        self.level.rules().node_ids && self.nodes.keys().any(|it| ids_collide(it.0, node.0))
     }
 
     fn drain(&mut self, node: NodeId) -> Result<MetaChange, Code> {
@@ -393,14 +393,14 @@ impl Meta {
         let start = out.len();
         out.put(&MAGIC);
 
-        let version = match self.level {
-            level if level >= Level::LAYOUTS => VERSION,
-            level if level >= Level::LENDING => VERSION_PAUSE,
-            level if level >= Level::SCALING => VERSION_GROWTH,
-            level if level >= Level::PRINCIPALS => VERSION_POLICY,
-            level if level >= Level::STORED_LEVEL => VERSION_LEVELS,
-            _ => VERSION_OLDEST,
-        };
+        let version = self.level.newest_of(&[
+            (Level::OLDEST, VERSION_OLDEST),
+            (Level::STORED_LEVEL, VERSION_LEVELS),
+            (Level::PRINCIPALS, VERSION_POLICY),
+            (Level::SCALING, VERSION_GROWTH),
+            (Level::LENDING, VERSION_PAUSE),
+            (Level::LAYOUTS, VERSION),
+        ]);
         out.put_u32(version);
         if version >= VERSION_LEVELS {
             out.put(&self.level.encode());

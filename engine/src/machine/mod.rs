@@ -114,7 +114,7 @@ use self::queues::Queues;
 use self::sessions::SessionRegistry;
 use self::split::{Allotment, SplitState};
 use crate::ids::SessionId;
-use crate::level::Level;
+use crate::level::{Level, Rules};
 use crate::secret::Secret;
 use crate::status::MachineStatus;
 use crate::time::{Duration, Elapsed};
@@ -347,6 +347,12 @@ impl Machine {
     /// The shard's feature level.
     pub fn level(&self) -> Level {
         self.registry.level()
+    }
+
+    /// The rules of the shard's feature level.
+    #[inline(always)]
+    pub fn rules(&self) -> Rules {
+        self.registry.rules()
     }
 
     /// The replicated clock: the highest time of any applied entry.

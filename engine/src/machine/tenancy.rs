@@ -138,7 +138,7 @@ impl Setter {
 
     /// The setter to record when `next` changes a limit that `self` had set.
     pub(super) fn followed_by(self, next: Setter, level: Level) -> Setter {
-        if level >= Level::QUOTA_OWNERS && self.lets_raise(next.0) { next } else { Setter::OTHERS }
+        if level.rules().quota_owners && self.lets_raise(next.0) { next } else { Setter::OTHERS }
     }
 
     pub(super) fn lets_raise(self, tenant: PrincipalId) -> bool {

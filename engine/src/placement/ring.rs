@@ -43,7 +43,7 @@ struct Point {
 /// The number of voters of the meta group in a cluster of `nodes` nodes whose data shards have
 /// `replication` voters.
 pub fn meta_voters(level: Level, nodes: usize, replication: usize) -> usize {
-    let applies = |step: &&MetaVoters| level >= Level::META_VOTERS && nodes >= step.nodes_min;
+    let applies = |step: &&MetaVoters| level.rules().meta_voters && nodes >= step.nodes_min;
     META_VOTERS.iter().find(applies).map_or(replication, |step| replication.max(step.voters))
 }
 

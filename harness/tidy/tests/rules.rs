@@ -213,7 +213,8 @@ pub fn function_size(source: &Source) -> Vec<String> {
             None => FUNCTION_LINES_MAX,
         };
         if f.lines > most {
-            let what = format!("`{}` has {} lines of code; split it (at most {most})", f.name, f.lines);
+            let what =
+                format!("`{}` has {} lines of code; split it (at most {most})", f.name, f.lines);
             found.push(at(source, f.at, &what));
         }
     }

@@ -138,7 +138,7 @@ fn required_engines(security: Option<&Security>, address: &str, time: Duration) 
     };
 
     let level = read_level();
-    level.is_none_or(|level| level < Level::SCALING).then_some(welcome.engines)
+    level.is_none_or(|level| !level.rules().scaling).then_some(welcome.engines)
 }
 
 /// Sends a roll call to the node at `address`, and returns its reply. A roll call says that the

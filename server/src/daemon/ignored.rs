@@ -50,7 +50,7 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
     // cluster (`meta.epoch()` is 0) is about to raise its level automatically, so assume that it
     // reaches `level_max`.
     let level = if meta.epoch() > 0 { meta.level() } else { config.level_max };
-    if let Some(zone) = config.zone.as_ref().filter(|_| level < Level::SCALING) {
+    if let Some(zone) = config.zone.as_ref().filter(|_| !level.rules().scaling) {
         let role = if config.is_voting { "" } else { " and --non-voting" };
         warnings.push(format!(
             "ignoring --zone {zone}{role} until the cluster has feature level {}. Upgrade every node, and remove any lower --level-max",

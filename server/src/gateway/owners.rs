@@ -40,7 +40,7 @@ impl Gateway {
     /// As [`Gateway::delegate`], but returns `None` below feature level 15.
     pub async fn delegate_if_upgraded(&self) -> Result<Option<&Delegate>, Problem> {
         if !self.is_upgraded.get() {
-            if (self.serving()?.gather)().await.nodes.level() < Level::GATEWAYS {
+            if !(self.serving()?.gather)().await.nodes.level().rules().gateways {
                 return Ok(None);
             }
             self.is_upgraded.set(true);

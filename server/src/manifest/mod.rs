@@ -103,8 +103,8 @@ fn print(m: &Manifest) -> String {
     };
     let form = Form {
         format: match m.known_nodes().map(|nodes| nodes.level()) {
-            Some(level) if level >= Level::LENDING => FORMAT,
-            Some(level) if level >= Level::STORED_LEVEL => FORMAT_LEVELS,
+            Some(level) if level.rules().lending => FORMAT,
+            Some(level) if level.rules().stored_level => FORMAT_LEVELS,
             _ => FORMAT_OLDEST,
         },
         cluster: m.cluster.to_string(),

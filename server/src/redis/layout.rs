@@ -76,7 +76,7 @@ impl Keeper {
         let epoch = meta.resp_layout().epoch;
         View {
             epoch,
-            is_current: meta.level() >= Level::LAYOUTS,
+            is_current: meta.level().rules().layouts,
             is_converting: !epoch.is_serving() || (is_choosing && epoch == Epoch::FIRST),
         }
     }
@@ -115,10 +115,10 @@ impl Keeper {
             (self.site.nodes.load(), self.asked.lock().unwrap_or_else(PoisonError::into_inner));
         let state = meta.resp_layout();
         // A new cluster goes from the lowest level straight to the highest that its nodes support.
-        if meta.level() < Level::REDIS || !meta.has_settings() {
+        if !meta.level().rules().redis || !meta.has_settings() {
             return false;
         }
-        if meta.level() < Level::LAYOUTS || state.epoch != Epoch::FIRST || !state.refusal.is_empty()
+        if !meta.level().rules().layouts || state.epoch != Epoch::FIRST || !state.refusal.is_empty()
         {
             self.is_choosing.store(false, SeqCst);
         }

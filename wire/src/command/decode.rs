@@ -1,7 +1,6 @@
 //! Turns each kind of request into its operation. A kind that is missing here does not compile.
 
 use super::*;
-use crate::auth::PrincipalId;
 use crate::cache::namespaces::Policy;
 use crate::cache::redis::Epoch;
 use crate::message::*;
@@ -113,7 +112,7 @@ operations! {
             SessionOp::Open { session, ttl_ms, principal: None }
         },
         SessionOpenFor: |SessionOpenFor { session, ttl_ms, principal }| {
-            SessionOp::Open { session, ttl_ms, principal: Some(PrincipalId(principal)) }
+            SessionOp::Open { session, ttl_ms, principal: Some(principal) }
         },
         SessionClose: |it| SessionOp::Close { session: it.session },
         CallCancel: |it| SessionOp::Cancel { sequence: it.waits },

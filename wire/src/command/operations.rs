@@ -1,7 +1,6 @@
 //! The operations. Where one kind of request is the general form of an operation, its struct
 //! serves as the operands.
 
-use crate::auth::PrincipalId;
 use crate::cache::namespaces::Policy;
 use crate::cache::redis::Epoch;
 use crate::message::*;
@@ -55,7 +54,7 @@ pub struct Batch<'a> {
 #[allow(missing_docs, reason = "the fields are described with the requests")]
 pub enum SessionOp {
     /// Opens a session. Only a leader may name its principal.
-    Open { session: [u8; 16], ttl_ms: u32, principal: Option<PrincipalId> },
+    Open { session: [u8; 16], ttl_ms: u32, principal: Option<u32> },
     /// Ends a session.
     Close { session: [u8; 16] },
     /// Cancels the session's waiting call with this sequence number.

@@ -62,7 +62,7 @@ impl Bootstrap {
             return;
         }
 
-        let engines = match members.as_ref().filter(|it| it.level() >= Level::SCALING) {
+        let engines = match members.as_ref().filter(|it| it.level().rules().scaling) {
             Some(members) => {
                 self.config.engines_asked.unwrap_or(self.engines_own.min(members.layout().count()))
             }

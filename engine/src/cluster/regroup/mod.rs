@@ -85,7 +85,7 @@ pub fn decide(record: &NodeRecord, wanted: Wanted) -> Decision {
         return Decision { record: None, limit };
     }
 
-    if level < Level::SCALING {
+    if !level.rules().scaling {
         let limit = if record.nodes.is_empty() { Limit::Bootstrap } else { Limit::Level(level) };
         return Decision { record: None, limit: Some(limit) };
     }

@@ -15,7 +15,6 @@ use crate::effects::Effects;
 use crate::engine::Engine;
 use crate::entry::kind;
 use crate::ids::{GroupId, NodeId};
-use crate::level::Level;
 use crate::limits::VOTERS_MAX;
 use crate::machine::meta::{read_node_ids, write_redirect};
 use crate::placement::Blocked;
@@ -39,7 +38,7 @@ impl Engine {
     /// Reports blocked moves to the meta leader. On the meta leader, proposes a rebalancing if one
     /// is due.
     pub(super) fn check_liveness(&mut self, now: Time, effects: &mut Effects) {
-        if self.nodes.level() < Level::ZONE_SHARING {
+        if !self.nodes.level().rules().zone_sharing {
             return;
         }
 

@@ -23,7 +23,6 @@ use super::{Engine, EngineConfig};
 use crate::effects::Effects;
 use crate::entry::kind;
 use crate::ids::{GroupId, NodeId};
-use crate::level::Level;
 use crate::limits::{LOCKS_MAX, QUEUES_MAX, WAITERS_MAX};
 use crate::machine::meta::{self, Meta};
 use crate::machine::{Machine, ShardSettings, range_payload};
@@ -89,7 +88,7 @@ impl Engine {
 
         for at in 0..self.shards.len() {
             let shard = &self.shards[at];
-            if !shard.raft().is_leader() || shard.state().level() < Level::SCALING {
+            if !shard.raft().is_leader() || !shard.state().level().rules().scaling {
                 continue;
             }
 
@@ -153,7 +152,7 @@ impl Engine {
 
         let is_due = self.nodes.has_settings()
             && machine.settings_version() < version
-            && (resp_epoch == Epoch::FIRST || machine.level() >= Level::LAYOUTS)
+            && (resp_epoch == Epoch::FIRST || machine.rules().layouts)
             && !machine.is_paused();
         is_due.then(|| (kind::SHARD_SETTINGS, settings.encode()))
     }

@@ -7,7 +7,6 @@ use crate::engine::Engine;
 use crate::engine::clients::Frame;
 use crate::entry::kind;
 use crate::ids::{GroupId, NodeId};
-use crate::level::Level;
 use crate::machine::meta::{Meta, Node, Refusal, Standing};
 use crate::placement::Replicas;
 use crate::shard::Caller;
@@ -161,7 +160,7 @@ impl Engine {
         let shard = &self.shards[at];
         // These requests need `Level::SCALING`. Below it, skip validation, and let
         // `propose_to_meta` refuse the request with the usual feature level error.
-        if shard.state().level() < Level::SCALING {
+        if !shard.state().level().rules().scaling {
             self.propose_to_meta(now, frame, request, effects);
             return;
         }

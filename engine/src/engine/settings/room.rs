@@ -11,7 +11,6 @@ use crate::effects::{Effects, Note};
 use crate::engine::Engine;
 use crate::entry::kind;
 use crate::ids::NodeId;
-use crate::level::Level;
 use crate::machine::Machine;
 use crate::shard::Shard;
 use crate::time::Time;
@@ -139,7 +138,7 @@ impl Engine {
         let header = Header::new(NodeRoom::KIND, 0);
         self.shared.rooms.reports.insert(self.config.node, room);
 
-        if self.nodes.level() >= Level::LENDING {
+        if self.nodes.level().rules().lending {
             for peer in &self.shared.peers.linked {
                 wire::frame(effects.peers.to(peer.0), &header, |b| room.encode(b));
             }
@@ -158,9 +157,8 @@ impl Engine {
     pub(super) fn due_shortage(&self, shard: &Shard, machine: &Machine) -> Option<(Kind, Vec<u8>)> {
         let shortages = shard.replica.storing_nodes().map(|node| self.shared.rooms.shortage(node));
         let shortage = shortages.fold(Shortage::NONE, |all, one| all | one);
-        let is_due = shortage != machine.shortage()
-            && machine.level() >= Level::LENDING
-            && !machine.is_paused();
+        let is_due =
+            shortage != machine.shortage() && machine.rules().lending && !machine.is_paused();
         is_due.then(|| (kind::SHORTAGE, alloc::vec![shortage.0]))
     }
 }

@@ -149,7 +149,7 @@ impl Machine {
 
         let queue = match write {
             QueueOp::Push(QueuePush { name, .. }) | QueueOp::Send(QueueSend { name, .. }, _) => {
-                (self.registry.level() >= Level::TOPICS).then_some(*name)
+                (self.registry.rules().topics).then_some(*name)
             }
             _ => None,
         };

@@ -8,7 +8,6 @@
 //! the lock or message is expired. Ending a session affects both locks and queues, so this module
 //! does it, not the service that handles the request.
 
-use crate::level::Level;
 use crate::limits::TIMERS_PER_ENTRY_MAX;
 use crate::machine::sessions::{Owned, Resource};
 use crate::machine::{ApplyContext, Machine, Outcome};
@@ -43,7 +42,7 @@ impl Machine {
         op: &Op<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Option<Code> {
-        assert!(self.registry.level() < Level::BOUNDED_WORK, "work is bounded from that level on");
+        assert!(!self.registry.rules().bounded_work, "work is bounded from that level on");
         if !self.registry.is_overdue(context.now) && !self.registry.has_unfinished() {
             return None;
         }

@@ -7,7 +7,6 @@
 //! earlier one.
 
 use crate::ids::GroupId;
-use crate::level::Level;
 use crate::limits::{OUTBOX_BATCH_MAX, TOPICS_PER_ENTRY_MAX};
 use crate::machine::queues::topics::control::Control;
 use crate::machine::{ApplyContext, Machine};
@@ -44,8 +43,8 @@ impl Machine {
             let Ok(length) = from.u32() else { return };
             let bytes = from.take(length as usize);
             let (Ok(bytes), Some(number)) = (bytes, first.checked_add(nth)) else { return };
-            let message = Control::decode(bytes)
-                .filter(|_| self.registry.level() >= Level::TOPIC_INCARNATIONS);
+            let message =
+                Control::decode(bytes).filter(|_| self.registry.rules().topic_incarnations);
             let child =
                 message.and_then(|it| self.child_owning(&it.receiver())).map(GroupId::of_shard);
             if child.is_some_and(|child| !self.outbox.can_forward(child)) {
@@ -111,8 +110,7 @@ impl Machine {
     #[inline]
     pub fn topics_due(&self) -> Option<Elapsed> {
         let due = self.queues.topics_due();
-        let can =
-            || self.registry.level() >= Level::TOPIC_INCARNATIONS && self.outbox.is_half_free();
+        let can = || self.registry.rules().topic_incarnations && self.outbox.is_half_free();
         (due != Elapsed::MAX && can() && !self.is_paused()).then_some(due)
     }
 

@@ -65,12 +65,12 @@ impl Machine {
         let lost_terms = fields.u64().unwrap_or(0);
         let paused = Duration::from_nanos(fields.u64().unwrap_or(0));
 
-        if self.level() >= Level::SKIPPED_NUMBERS {
+        if self.rules().skipped_numbers {
             self.skip_lost_numbers(lost_terms);
         }
         // A shard that is frozen for a split must not change. It renews its sessions when it
         // resumes.
-        if self.level() >= Level::PAUSES && !paused.is_zero() && !self.is_paused() {
+        if self.rules().pauses && !paused.is_zero() && !self.is_paused() {
             self.registry.extend_sessions(paused);
             self.queues.extend_deliveries(&mut self.registry, paused);
         }
@@ -87,7 +87,7 @@ impl Machine {
     /// Fires due timers and continues deferred work, before the entry itself is applied.
     #[inline(always)]
     pub(super) fn begin_entry(&mut self, kind: Kind, context: &mut ApplyContext<'_>) {
-        if self.registry.level() < Level::BOUNDED_WORK {
+        if !self.registry.rules().bounded_work {
             return self.fire_timers_at_once(context);
         }
         let tick = kind == kind::TICK;
@@ -113,7 +113,7 @@ impl Machine {
         context: &mut ApplyContext<'_>,
         command: impl FnOnce(&mut Machine, &mut ApplyContext<'_>) -> Applied,
     ) -> Applied {
-        if self.registry.level() >= Level::BOUNDED_WORK {
+        if self.registry.rules().bounded_work {
             context.steps = STEPS_PER_CALL_MAX;
         }
         let applied = command(self, context);
@@ -138,7 +138,7 @@ impl Machine {
             kind::LEVEL => {
                 let before = self.registry.level();
                 self.registry.raise_level(Level::decode(payload).unwrap_or_default());
-                if before < Level::CACHE_WATCHES && self.registry.level() >= Level::CACHE_WATCHES {
+                if !before.rules().cache_watches && self.registry.rules().cache_watches {
                     self.cache.begin_changes(&self.registry);
                 }
                 Applied::Nothing
@@ -219,7 +219,7 @@ impl Machine {
     fn count_outage(&mut self, payload: &[u8], context: &mut ApplyContext<'_>) {
         let before = self.registry.downtime();
         self.registry.count_outage(Elapsed(Reader::new(payload).u64().unwrap_or(0)));
-        if self.level() >= Level::HOLDS_COUNT_OUTAGES {
+        if self.rules().holds_count_outages {
             let outage = self.registry.downtime() - before;
             self.locks.shorten_holds(&mut self.registry, outage);
         }

@@ -17,7 +17,6 @@
 //! lease, the lease's id is recorded as used, which has the same effect.
 
 use crate::ids::SessionId;
-use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Lease, Owner, Proxy, Transaction};
 use crate::machine::{Applied, ApplyContext, Machine, Outcome};
@@ -55,7 +54,7 @@ impl Machine {
         envelope: &Envelope<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        if self.registry.level() < Level::GATEWAYS {
+        if !self.registry.rules().gateways {
             return Err(Code::UnknownKind);
         }
         if let Some(code) = envelope.flaw {
@@ -128,8 +127,7 @@ impl Machine {
         // session (`lease_ms` is 0), only a record prevents that.
         let has_key = key != NO_KEY;
         let is_single = acquire.begun_ms == 0;
-        let may_come_late =
-            named.has_callers_key && self.registry.level() >= Level::PROVISIONAL_GRANTS;
+        let may_come_late = named.has_callers_key && self.registry.rules().provisional_grants;
         let is_recorded = has_key && (!is_single || (may_come_late && named.lease_ms == 0));
         if may_come_late && !is_recorded {
             let recorded = self.registry.recorded(self.registry.principal(owner), key);
@@ -270,7 +268,7 @@ impl Machine {
         (name, transaction): (&[u8], u64),
         context: &mut ApplyContext<'_>,
     ) -> Result<Verdict, Code> {
-        if self.registry.level() < Level::PROVISIONAL_GRANTS {
+        if !self.registry.rules().provisional_grants {
             return Err(Code::UnknownKind);
         }
         if key == NO_KEY {

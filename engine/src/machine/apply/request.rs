@@ -8,7 +8,6 @@
 //! its guard in `guarded.rs`. Each service has a `request` method for the operations of its family.
 
 use crate::ids::SessionId;
-use crate::level::Level;
 use crate::machine::cache::List;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::CallStatus;
@@ -36,7 +35,7 @@ impl Machine {
         self.call(call, context, |machine, session, context| {
             if let Some(probe) = probe
                 && let Op::Cache(CacheOp::Put(put)) = &command.op
-                && machine.level() >= Level::BOUNDED_WORK
+                && machine.rules().bounded_work
                 && !machine.has_owners()
                 && !machine.cache.may_block()
             {
@@ -50,9 +49,9 @@ impl Machine {
     fn open_or_close(&mut self, op: &Op<'_>, context: &mut ApplyContext<'_>) -> Outcome {
         match *op {
             Op::Session(SessionOp::Open { session, ttl_ms, principal })
-                if principal.is_none() || self.registry.level() >= Level::PRINCIPALS =>
+                if principal.is_none() || self.registry.rules().principals =>
             {
-                let principal = principal.unwrap_or(PrincipalId::ANONYMOUS);
+                let principal = principal.map_or(PrincipalId::ANONYMOUS, PrincipalId);
                 self.open(SessionId(session), ttl_ms, principal, context)
             }
             Op::Session(SessionOp::Close { session }) => self.close(SessionId(session), context),
@@ -85,7 +84,7 @@ impl Machine {
         op: &Op<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Verdict {
-        if self.registry.level() < Level::BOUNDED_WORK {
+        if !self.registry.rules().bounded_work {
             let refusal = self.expire_due_at_once(op, context);
             if let Some(code) = refusal {
                 return Verdict::Now(Outcome::refused(code));

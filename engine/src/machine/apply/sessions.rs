@@ -24,7 +24,6 @@
 //!   `answered_below`), or by a cancel request that names it.
 
 use crate::ids::SessionId;
-use crate::level::Level;
 use crate::machine::context::Verdict;
 use crate::machine::sessions::{CallState, CallStatus, Owned, Resource};
 use crate::machine::{Applied, ApplyContext, Machine, Outcome};
@@ -201,7 +200,7 @@ impl Machine {
     /// released over as many log entries as needed.
     pub(super) fn end_session(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
         self.registry.save_session(slot);
-        if self.registry.level() < Level::BOUNDED_WORK {
+        if !self.registry.rules().bounded_work {
             return self.end_session_at_once(slot, context);
         }
         let mut left = Vec::new();

@@ -171,7 +171,7 @@ impl Cache {
     /// claimed `beside` further bytes.
     fn refuses(&self, pool: &Pool, more: u64, beside: u64, level: Level) -> bool {
         let after = pool.bytes + more;
-        if pool.evicts || level < Level::LENDING {
+        if pool.evicts || !level.rules().lending {
             return !pool.evicts && after > pool.bytes_max;
         }
 
@@ -226,7 +226,7 @@ impl Cache {
         value_bytes: usize,
         earlier: Option<&mut Growth>,
     ) -> bool {
-        if registry.level() < Level::EVICTION_CONTROL {
+        if !registry.rules().eviction_control {
             return false;
         }
 
@@ -238,7 +238,7 @@ impl Cache {
         let mut bytes = grown;
         let mut beside = 0;
         if let Some(earlier) = earlier {
-            if registry.level() >= Level::JOINT_GROWTH {
+            if registry.rules().joint_growth {
                 beside = self.claimed_beside(pool, earlier);
             }
 

@@ -6,7 +6,6 @@
 //! Even then, a write evicts as many bytes as it adds, so the excess does not grow.
 
 use super::Cache;
-use crate::level::Level;
 use crate::machine::sessions::SessionRegistry;
 use wire::cache::ChangeKind;
 
@@ -62,5 +61,5 @@ impl Cache {
 /// on, only the leader evicts.
 #[inline]
 pub(super) fn writes_evict(registry: &SessionRegistry) -> bool {
-    registry.level() < Level::EVICTION_CONTROL
+    !registry.rules().eviction_control
 }

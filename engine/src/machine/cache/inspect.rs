@@ -58,7 +58,7 @@ impl Cache {
 
             // Below `Level::EVICTION_CONTROL`, a pool can exceed its budget only after a namespace
             // policy has lowered that budget.
-            let may_exceed = self.pools.len() > 1 || level >= Level::EVICTION_CONTROL;
+            let may_exceed = self.pools.len() > 1 || level.rules().eviction_control;
             assert!(pool.bytes <= pool.bytes_max || may_exceed, "the budget is kept");
             assert_eq!(pool.owed_bytes, 0, "an entry makes the room that it needs");
 

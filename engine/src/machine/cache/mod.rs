@@ -60,7 +60,6 @@ use super::codec::Corrupt;
 use super::collections::table::{Probe, Row, Table};
 use super::context::Verdict;
 use super::sessions::{SessionRegistry, Timer};
-use crate::level::Level;
 use crate::machine::{Outcome, View};
 use crate::secret::Secret;
 use crate::time::{Elapsed, millis};
@@ -506,7 +505,7 @@ impl Cache {
         let pool = self.pool_of(key, version);
 
         let length = key.len() + kept + value.len();
-        let charged = |before: Charge| match registry.level() >= Level::EVICTION_CONTROL {
+        let charged = |before: Charge| match registry.rules().eviction_control {
             true => before.after_write(length),
             false => before,
         };
@@ -552,7 +551,7 @@ impl Cache {
         }
 
         self.pools[pool].replacement.update_shadow(|shadow| shadow.on_written(&probe, cost));
-        if registry.level() >= Level::CACHE_WATCHES {
+        if registry.rules().cache_watches {
             self.changes.note(version, ChangeKind::Written, key);
         }
 
@@ -766,7 +765,7 @@ impl Cache {
             pool.replacement.update_shadow(|shadow| shadow.on_ended(&probe));
         }
 
-        if registry.level() >= Level::CACHE_WATCHES {
+        if registry.rules().cache_watches {
             let number = registry.issue();
             self.changes.note(number, became, entry.key());
         }

@@ -150,7 +150,7 @@ impl Cache {
 
         // A pool needs no budget if the request itself forbids eviction, or sets `OnFull` for a
         // Redis database.
-        let is_unbudgeted = registry.level() >= Level::LENDING
+        let is_unbudgeted = registry.rules().lending
             && on_full.is_some_and(|it| !evicts(it) || redis::is_database(name));
         let on_full = on_full.or(found.map(|slot| self.namespaces[slot].on_full));
         let on_full = on_full.unwrap_or(OnFull::Evict);
@@ -180,7 +180,7 @@ impl Cache {
             let earlier = pooled.map_or(Setter::NOBODY, |it| it.setter);
             let setter = earlier.followed_by(setter, registry.level());
             let reads = before.map(|before| before.reads).unwrap_or_default();
-            let adopts = registry.level() >= Level::EVICTION_CONTROL && pooled_above > 0;
+            let adopts = registry.rules().eviction_control && pooled_above > 0;
 
             self.add_namespace(Namespace {
                 name: name.into(),
@@ -217,7 +217,7 @@ impl Cache {
     /// if there is no room for its policy.
     #[cold]
     pub(super) fn reserve_database(&mut self, registry: &mut SessionRegistry, name: &[u8]) -> bool {
-        let bytes_max = if registry.level() < Level::LENDING { self.database_budget() } else { 0 };
+        let bytes_max = if !registry.rules().lending { self.database_budget() } else { 0 };
         let before = self.namespaces.find(name).map(|slot| self.namespaces[slot].policy);
         let policy = Policy { bytes_max, ..before.unwrap_or(Policy::DEFAULT) };
         assert!(before.is_none_or(|it| it.bytes_max == 0), "an operator's budget stays");
@@ -390,7 +390,7 @@ impl Cache {
                 // A budget must not round down to 0, which means that there is none.
                 let least = policy.bytes_max.min(1);
                 policy.bytes_max = (policy.bytes_max / u64::from(shards)).max(least);
-                *divisor = divisor.saturating_mul(if level < Level::LENDING { 1 } else { shards });
+                *divisor = divisor.saturating_mul(if !level.rules().lending { 1 } else { shards });
             }
         }
 

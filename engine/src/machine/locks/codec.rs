@@ -38,9 +38,9 @@ const GRANT_MORE_BYTES: usize = 8 + 8 + 4 + LENGTH_BYTES;
 
 /// The encoded size of a lock's grants at a feature level.
 fn grants_bytes(lock: &Lock, level: Level) -> usize {
-    let transaction = if level >= Level::TRANSACTIONS { Transaction::BYTES } else { 0 };
-    let more = if level >= Level::EXTENDED_LOCKS { GRANT_MORE_BYTES } else { 0 };
-    let notes = if level >= Level::EXTENDED_LOCKS { lock.note_bytes as usize } else { 0 };
+    let transaction = if level.rules().transactions { Transaction::BYTES } else { 0 };
+    let more = if level.rules().extended_locks { GRANT_MORE_BYTES } else { 0 };
+    let notes = if level.rules().extended_locks { lock.note_bytes as usize } else { 0 };
     lock.grants.len() * (GRANT_BYTES + transaction + more) + notes
 }
 
@@ -347,7 +347,7 @@ pub(super) fn put_lock_with_grants(
 fn put_lock_header(out: &mut Vec<u8>, lock: &Lock, level: Level) {
     put_bytes(out, &lock.name);
     out.put_u8(lock.mode as u8);
-    if level >= Level::EXTENDED_LOCKS {
+    if level.rules().extended_locks {
         put_extras(out, lock);
     }
     put_count(out, lock.grants.len());
@@ -381,7 +381,7 @@ fn put_extras(out: &mut Vec<u8>, lock: &Lock) {
 
 fn put_grant(out: &mut Vec<u8>, grant: &Grant, registry: &SessionRegistry, level: Level) {
     out.put(&registry.session_id(grant.session()).0);
-    if level >= Level::TRANSACTIONS {
+    if level.rules().transactions {
         grant.owner().transaction.put(out);
     }
 
@@ -389,7 +389,7 @@ fn put_grant(out: &mut Vec<u8>, grant: &Grant, registry: &SessionRegistry, level
     out.put_u32(grant.count);
     out.put_u64(grant.deadline.0);
 
-    if level >= Level::EXTENDED_LOCKS {
+    if level.rules().extended_locks {
         out.put_u64(grant.since.0);
         out.put_u64(grant.held_until().0);
         out.put_u32(grant.weight);

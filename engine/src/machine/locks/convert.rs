@@ -13,7 +13,6 @@
 
 use super::deadlocks::member_of;
 use super::{Grant, Locks, owner_of};
-use crate::level::Level;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{Owner, SessionRegistry, WaitRequest};
 use crate::machine::{ApplyContext, Outcome};
@@ -57,7 +56,7 @@ impl Locks {
 
         if self.has_single_grant(lock) {
             let outcome = self.upgrade(registry, lock, owner);
-            if registry.level() >= Level::LOCK_FIXES {
+            if registry.rules().lock_fixes {
                 // The lock is now exclusive, so cancel any deferred job that was going to admit a
                 // shared waiter.
                 self.update_unserved(registry, lock);
@@ -83,7 +82,7 @@ impl Locks {
         let note = self.grants[slot].note().to_vec();
         let deadline = context.now + millis(wait_ms);
         let waiter = self.start_wait(registry, lock, call, ask, deadline, &note);
-        if registry.level() >= Level::EXTENDED_LOCKS {
+        if registry.rules().extended_locks {
             // The upgrade has gone ahead of all other waiters and cannot be served yet, so cancel
             // any deferred job that was going to serve the previous first waiter.
             self.update_unserved(registry, lock);
@@ -102,7 +101,7 @@ impl Locks {
     ) {
         self.save_lock(registry, lock);
         self.locks.row_mut(lock).mode = LockMode::Shared;
-        if registry.level() >= Level::LOCK_FIXES {
+        if registry.rules().lock_fixes {
             // A downgrade cancels the minimum hold time. At feature levels below `LOCK_FIXES`
             // the hold time is kept, and applies again if the grant is later upgraded.
             self.grants[slot].forget_hold();

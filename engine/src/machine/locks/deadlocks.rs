@@ -30,7 +30,6 @@
 
 use super::{FEW_GRANTS, Locks, owner_of};
 use crate::ids::SessionId;
-use crate::level::Level;
 use crate::limits::CYCLE_VISITS_MAX;
 use crate::machine::ApplyContext;
 use crate::machine::collections::slab::List;
@@ -150,7 +149,7 @@ impl Locks {
     fn is_blocked_by_all_holders(&self, registry: &SessionRegistry, wait: u32) -> bool {
         let waitlist = &self.locks[lock_of(registry, wait)].waitlist;
         let moves = waitlist.unserved() > 0 || registry.first_is_over(waitlist, registry.clock());
-        if moves && registry.level() >= Level::LOCK_FIXES {
+        if moves && registry.rules().lock_fixes {
             return false;
         }
 

@@ -2,7 +2,6 @@
 //! operation therefore sees the true state even when timers are late.
 
 use super::Locks;
-use crate::level::Level;
 use crate::machine::ApplyContext;
 use crate::machine::collections::table::Probe;
 use crate::machine::sessions::{Owner, SessionRegistry};
@@ -27,7 +26,7 @@ impl Locks {
         let is_nothing_due = !registry.is_overdue(context.now) && !registry.has_unfinished();
         // Below feature level `BOUNDED_WORK`, `apply/compat.rs` has already expired everything that
         // was due.
-        if is_nothing_due || registry.level() < Level::BOUNDED_WORK {
+        if is_nothing_due || !registry.rules().bounded_work {
             return LockLookup::Held(lock);
         }
         self.expire_due(registry, lock, name, context)
@@ -80,7 +79,7 @@ impl Locks {
     /// grant among the oldest `CHECKED_GRANTS_MAX`.
     fn first_expired_grant(&self, registry: &SessionRegistry, lock: u32) -> Option<u32> {
         let row = &self.locks[lock];
-        let is_semaphore = row.mode == LockMode::Counted && registry.level() >= Level::LOCK_FIXES;
+        let is_semaphore = row.mode == LockMode::Counted && registry.rules().lock_fixes;
         let checked = if is_semaphore { CHECKED_GRANTS_MAX } else { 1 };
         let mut first = row.grants.iter(&self.grants).take(checked);
         first.find(|grant| self.is_grant_expired(registry, *grant))
@@ -100,7 +99,7 @@ impl Locks {
         owner: Owner,
         context: &mut ApplyContext<'_>,
     ) {
-        if registry.level() < Level::BOUNDED_WORK || !registry.is_overdue(context.now) {
+        if !registry.rules().bounded_work || !registry.is_overdue(context.now) {
             return;
         }
 

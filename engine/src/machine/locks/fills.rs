@@ -6,7 +6,6 @@
 //! the written value or compute a new one.
 
 use super::Locks;
-use crate::level::Level;
 use crate::machine::ApplyContext;
 use crate::machine::sessions::SessionRegistry;
 use wire::cache::fill;
@@ -59,7 +58,7 @@ impl Locks {
     #[cold]
     fn end_overtaken(&mut self, registry: &mut SessionRegistry, context: &mut ApplyContext<'_>) {
         let mut slots = core::mem::take(registry.fills.overtaken());
-        if registry.level() < Level::CANCELLED_FILLS {
+        if !registry.rules().cancelled_fills {
             return;
         }
 

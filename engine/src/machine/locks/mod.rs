@@ -272,7 +272,7 @@ impl Locks {
         let lookup = self.find_and_expire(registry, &probe, name, context);
 
         let claims = self.grants.len() + registry.lock_waiters() as usize;
-        let has_too_many = claims >= self.claims_max && registry.level() >= Level::BOUNDED_WORK;
+        let has_too_many = claims >= self.claims_max && registry.rules().bounded_work;
         let is_state_full = has_too_many || registry.shortage.has(Shortage::LOCKS);
 
         let Some(lock) = lookup.lock() else {

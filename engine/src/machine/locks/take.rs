@@ -10,7 +10,6 @@
 
 use super::Locks;
 use super::expiry::LockLookup;
-use crate::level::Level;
 use crate::limits::LOCK_PARTIES_SHOWN_MAX;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::SessionRegistry;
@@ -89,5 +88,5 @@ impl Locks {
 
 /// True if revoking a grant also ends its minimum hold time.
 fn ends_minimum_hold(registry: &SessionRegistry) -> bool {
-    registry.level() >= Level::MINIMUM_HOLDS
+    registry.rules().minimum_holds
 }

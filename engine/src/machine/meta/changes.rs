@@ -233,7 +233,7 @@ impl Meta {
                 "{wanted} replicas need {wanted} voting nodes with at most {} in each zone, so that the loss of a zone leaves a majority. The {zones} zones do not have them. Add nodes in smaller or new zones, or restart nodes with another --zone",
                 wanted / 2
             )
-        } else if grows && zones < wanted && self.level < Level::ZONE_SHARING {
+        } else if grows && zones < wanted && !self.level.rules().zone_sharing {
             format!(
                 "below feature level {}, {wanted} replicas need {wanted} zones, and the voting nodes are in {zones}. Upgrade all nodes, and start them without --level-max",
                 Level::ZONE_SHARING.0

@@ -25,7 +25,6 @@
 
 use super::{Corrupt, Meta, MetaChange, Node, Standing};
 use crate::ids::NodeId;
-use crate::level::Level;
 use crate::limits::ENGINES_MAX;
 use crate::placement::{self, Candidate, Replicas};
 use alloc::collections::BTreeMap;
@@ -154,7 +153,7 @@ impl Meta {
     pub(super) fn record_settings(&mut self, payload: &[u8]) -> Option<MetaChange> {
         let settings = whole(payload, |from| Settings::read(from).ok())?;
         let members: Vec<_> = self.members().collect();
-        let is_due = self.level >= Level::SCALING && !self.has_settings() && !members.is_empty();
+        let is_due = self.level.rules().scaling && !self.has_settings() && !members.is_empty();
         if !is_due || settings.replicas == 0 {
             return None;
         }
@@ -256,7 +255,7 @@ impl Meta {
             }
         }
 
-        if self.level >= Level::LENDING {
+        if self.level.rules().lending {
             out.put_u32(*pause_at);
         }
     }
@@ -267,7 +266,7 @@ impl Meta {
         self.settings = Settings::read(from).map_err(|_| Corrupt::Malformed)?;
         if let base @ 1.. = from.u32()? {
             let growth = take_growth(base, from).ok_or(Corrupt::Malformed)?;
-            let pause_at = if self.level >= Level::LENDING { from.u32()? } else { 0 };
+            let pause_at = if self.level.rules().lending { from.u32()? } else { 0 };
             self.growth = Some(Growth { pause_at, ..growth });
         }
         Ok(())

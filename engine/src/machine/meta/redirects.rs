@@ -11,7 +11,6 @@
 
 use super::{Meta, MetaChange};
 use crate::ids::{GroupId, NodeId};
-use crate::level::Level;
 use crate::placement::{self, Blocked, Replicas};
 use alloc::vec::Vec;
 use wire::bytes::{Put, Reader};
@@ -20,7 +19,7 @@ impl Meta {
     /// Returns the replicas that a `META_REDIRECT` entry would assign to the blocked group, or
     /// `None` if nothing would change.
     pub fn redirected(&self, blocked: &Blocked) -> Option<Replicas> {
-        let before = self.placement().filter(|_| self.level >= Level::ZONE_SHARING)?;
+        let before = self.placement().filter(|_| self.level.rules().zone_sharing)?;
         placement::redirect(before, &self.candidates(), &self.settings, blocked)
     }
 
@@ -29,7 +28,7 @@ impl Meta {
     /// also `None` while the placement is still the initial one from consistent hashing, which no
     /// redirect has changed.
     pub fn rebalanced(&self) -> Option<Vec<Replicas>> {
-        let is_allowed = self.level >= Level::ZONE_SHARING && self.splitting().is_none();
+        let is_allowed = self.level.rules().zone_sharing && self.splitting().is_none();
         if !is_allowed {
             return None;
         }

@@ -81,7 +81,7 @@ impl Meta {
 
         match *change {
             Change::RespLayout(_) | Change::RespEpoch(_) | Change::RespRefusal(_)
-                if self.level < Level::LAYOUTS =>
+                if !self.level.rules().layouts =>
             {
                 let text = format!(
                     "resp-layout needs feature level {}, and the cluster is at {}. Upgrade every node, and remove any --level-max",

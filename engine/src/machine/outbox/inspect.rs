@@ -37,6 +37,6 @@ impl Outbox {
         );
 
         let none = self.sent.is_empty() && self.accepted.is_empty();
-        assert!(none || level >= Level::OUTBOX, "the outbox is empty below its level");
+        assert!(none || level.rules().outbox, "the outbox is empty below its level");
     }
 }

@@ -138,7 +138,7 @@ impl BodyPage {
         assert!(out.is_empty(), "a file begins with its magic");
 
         // The length is written as 0, and filled in below.
-        if level >= Level::PAGE_SALVAGE {
+        if level.rules().page_salvage {
             out.put(MAGIC);
             out.put_u32(0);
             out.put_u32(VERSION);

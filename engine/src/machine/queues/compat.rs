@@ -11,7 +11,6 @@ use super::capacity::Refusal;
 use super::messages::{MessageExtras, MessageHandle, MessageState};
 use super::topics::{PolicyId, decode_policy};
 use super::{Pushed, Queues};
-use crate::level::Level;
 use crate::limits::INLINE_BYTES_MAX;
 use crate::machine::ApplyContext;
 use crate::machine::collections::slab::NIL;
@@ -59,7 +58,7 @@ impl Queues {
         push: &QueuePush<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Refusal> {
-        assert!(registry.level() < Level::TOPICS, "newer levels store bodies in pages");
+        assert!(!registry.rules().topics, "newer levels store bodies in pages");
 
         let found = self.find_cached(push.name, SubQueue::Live);
         self.validate_push(registry, push, found.ok(), &mut Pushed::default())?;
@@ -151,7 +150,7 @@ impl Queues {
         request: &QueueConfigure<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        assert!(registry.level() < Level::TOPIC_INCARNATIONS, "newer levels have a coordinator");
+        assert!(!registry.rules().topic_incarnations, "newer levels have a coordinator");
 
         let found = self.queues.find(request.name);
         let known = self.version(found);

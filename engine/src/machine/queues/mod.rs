@@ -76,7 +76,6 @@ use super::collections::table::{Probe, Row, Table};
 use super::context::{SessionCall, Verdict};
 use super::sessions::{QueueTimer, ReceiveOptions, SessionRegistry, WaitRequest, Waitlist};
 use crate::budget::node::Shortage;
-use crate::level::Level;
 use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX, WAITERS_MAX};
 use crate::machine::{ApplyContext, Outcome};
 use crate::secret::Secret;
@@ -375,9 +374,9 @@ impl Queues {
             }
             QueueOp::Ack(it) => self.ack(registry, call.session, it, context).map(|()| done(0)),
             QueueOp::Nack(it) => self.nack(registry, call.session, it, context).map(|()| done(0)),
-            _ if registry.level() < Level::TOPICS => Err(Code::UnknownKind),
+            _ if !registry.rules().topics => Err(Code::UnknownKind),
             QueueOp::Receive(receive) => {
-                if registry.level() >= Level::TOPIC_INCARNATIONS {
+                if registry.rules().topic_incarnations {
                     registry.forget_ended_deliveries(call.session, |it| self.is_in_flight(it));
                 }
 

@@ -7,7 +7,6 @@ use super::labels::MemoKind;
 use super::messages::{MessageExtras, MessageHandle};
 use super::prefetch::warm_rows;
 use super::{Pushed, Queues};
-use crate::level::Level;
 use crate::machine::collections::slab::NIL;
 use crate::machine::sessions::SessionRegistry;
 use crate::machine::{ApplyContext, Outcome};
@@ -41,7 +40,7 @@ impl Queues {
         push: &QueuePush<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Refusal> {
-        if registry.level() < Level::TOPICS {
+        if !registry.rules().topics {
             return self.push_inline(registry, push, context);
         }
 
@@ -67,7 +66,7 @@ impl Queues {
         let before = *pushed;
         pushed.add(&draft);
 
-        if registry.level() < Level::TOPICS {
+        if !registry.rules().topics {
             return Ok(self.validate_room_inline(queue, pushed)?);
         }
         self.validate_capacity(push.name, queue, (before, pushed), || [draft].into_iter())
@@ -427,7 +426,7 @@ fn routing_key<'a>(draft: &Draft<'a>, batch: Option<&BatchKey<'a>>) -> &'a [u8] 
 /// message. The id then maps to that existing message, so a retry queues nothing even after the
 /// message is gone.
 fn remembers_coalesced(registry: &SessionRegistry, draft: &Draft<'_>) -> bool {
-    registry.level() >= Level::GATEWAYS && !draft.dedup.is_empty()
+    registry.rules().gateways && !draft.dedup.is_empty()
 }
 
 /// The end of a time to live that starts at `from`; `None` if `ttl_ms` is 0.

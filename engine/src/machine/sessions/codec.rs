@@ -57,7 +57,7 @@ use wire::{Code, Detail};
 impl SessionRegistry {
     /// Writes the feature level, the first field of the snapshot's header.
     pub(in crate::machine) fn put_level(&self, out: &mut Vec<u8>) {
-        if self.level >= Level::STORED_LEVEL {
+        if self.rules().stored_level {
             out.put_u32(self.level.0);
         }
     }
@@ -68,13 +68,13 @@ impl SessionRegistry {
         out.put_u64(self.clock.0);
         out.put_u64(self.issued);
 
-        if self.level >= Level::NEAR_CACHES {
+        if self.rules().near_caches {
             out.put_u64(self.near_cache_lease_until.0);
         }
-        if self.level >= Level::CACHE_OWNERSHIP {
+        if self.rules().cache_ownership {
             put_bytes(out, self.near_caches.as_flattened());
         }
-        if self.level >= Level::OUTAGES {
+        if self.rules().outages {
             out.put_u64(self.timers.expiries.downtime);
         }
     }
@@ -296,7 +296,7 @@ pub(super) fn put_session(
     out.put(&session.id.0);
     out.put_u64(session.number);
     out.put_u32(session.ttl_ms);
-    if level >= Level::BOUNDED_WORK {
+    if level.rules().bounded_work {
         out.put_u8(session.state as u8 | session.lease.map_or(0, |lease| lease as u8));
     }
 
@@ -305,7 +305,7 @@ pub(super) fn put_session(
     out.put_u64(session.window.answered_below);
 
     let separate = session.separate.as_deref();
-    if level >= Level::EXTENDED_LOCKS {
+    if level.rules().extended_locks {
         out.put_u64(separate.map_or(0, |separate| separate.answered_below));
         put_count(out, session.taken.len());
         for RevokedGrant { fence, reason } in &session.taken {
@@ -332,7 +332,7 @@ pub(super) fn put_session(
         }
     }
 
-    if level >= Level::GATEWAYS {
+    if level.rules().gateways {
         put_count(out, waiters.proxied_of(slot).count());
         for waiter in waiters.proxied_of(slot) {
             put_waiter(out, waiter, level);
@@ -356,7 +356,7 @@ fn read_state(from: &mut RowReader<'_>) -> Result<(SessionState, Option<Lease>),
 }
 
 pub(super) fn put_principal(out: &mut Vec<u8>, principal: PrincipalId, level: Level) {
-    match level >= Level::PRINCIPALS {
+    match level.rules().principals {
         true => out.put_u32(principal.0),
         false => assert!(principal == PrincipalId::ANONYMOUS, "the level has no principals"),
     }
@@ -388,7 +388,7 @@ fn read_proxy(from: &mut RowReader<'_>) -> Result<Proxy, Corrupt> {
 
 fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
     out.put_u8(match waiter.wait.ask {
-        WaitRequest::Lock { .. } if level >= Level::EXTENDED_LOCKS => 8,
+        WaitRequest::Lock { .. } if level.rules().extended_locks => 8,
         WaitRequest::Lock { transaction: Transaction::NONE, .. } => 3,
         WaitRequest::Lock { .. } => 6,
         WaitRequest::Upgrade { .. } => 7,
@@ -399,7 +399,7 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
     out.put_u64(waiter.ticket);
     out.put_u64(waiter.wait.deadline.0);
     put_bytes(out, &waiter.wait.name);
-    if level >= Level::EXTENDED_LOCKS {
+    if level.rules().extended_locks {
         out.put_u64(waiter.wait.since.0);
         put_bytes(out, &waiter.wait.note);
     }
@@ -408,10 +408,10 @@ fn put_waiter(out: &mut Vec<u8>, waiter: &Waiter, level: Level) {
         WaitRequest::Lock { claim, transaction } => {
             out.put_u8(claim.mode as u8);
             out.put_u32(claim.lease_ms);
-            if transaction != Transaction::NONE || level >= Level::EXTENDED_LOCKS {
+            if transaction != Transaction::NONE || level.rules().extended_locks {
                 transaction.put(out);
             }
-            if level >= Level::EXTENDED_LOCKS {
+            if level.rules().extended_locks {
                 out.put_u32(claim.hold_min_ms);
                 out.put_u32(claim.weight);
             }

@@ -5,7 +5,6 @@
 use super::rows::{Session, SessionState, retention_deadline};
 use super::{Owned, SessionRegistry, Timer};
 use crate::ids::SessionId;
-use crate::level::Level;
 use crate::limits::SESSIONS_ENDED_MAX;
 use crate::machine::codec::{Corrupt, RowReader};
 use alloc::collections::{BTreeSet, VecDeque};
@@ -52,7 +51,7 @@ impl SessionRegistry {
     /// longer own anything.
     #[cold]
     pub(in crate::machine) fn remove_session(&mut self, slot: u32) {
-        assert!(self.level < Level::BOUNDED_WORK, "at newer levels an ended session keeps its row");
+        assert!(!self.rules().bounded_work, "at newer levels an ended session keeps its row");
 
         let session = self.sessions.table.remove(slot);
         assert!(session.owned.is_empty(), "an ended session has nothing");

@@ -58,7 +58,7 @@ use self::timers::Timers;
 use self::transactions::{Transactions, UntrackedWaits};
 use self::waiters::Waiters;
 use crate::budget::node::Shortage;
-use crate::level::Level;
+use crate::level::{Level, Rules};
 use crate::machine::Outcome;
 use crate::secret::Secret;
 use crate::time::{Duration, Elapsed};
@@ -172,7 +172,7 @@ impl SessionRegistry {
     /// (`expiry_clock`) to at least `time`. The shard's `clock` does not move, so no lease or
     /// session expires because of the outage.
     pub(super) fn count_outage(&mut self, time: Elapsed) {
-        assert!(self.level >= Level::OUTAGES, "an older snapshot has no place for it");
+        assert!(self.rules().outages, "an older snapshot has no place for it");
         if time > self.expiry_clock() {
             self.timers.set_downtime(time.0 - self.clock.0);
         }
@@ -190,23 +190,28 @@ impl SessionRegistry {
         self.level
     }
 
+    #[inline(always)]
+    pub(super) fn rules(&self) -> Rules {
+        self.level.rules()
+    }
+
     /// Builds a refusal, with `detail` if the feature level supports details.
     pub(super) fn refused_for(&self, code: Code, detail: Detail<'static>) -> Outcome {
-        let detail = (self.level >= Level::ERROR_DETAILS).then(|| Box::new(detail));
+        let detail = (self.rules().error_details).then(|| Box::new(detail));
         Outcome::Refused { code, detail }
     }
 
     /// The start time for a new grant or wait; [`Elapsed::ZERO`] at feature levels that do not
     /// store it.
     pub(super) fn since(&self) -> Elapsed {
-        if self.level >= Level::EXTENDED_LOCKS { self.clock } else { Elapsed::ZERO }
+        if self.rules().extended_locks { self.clock } else { Elapsed::ZERO }
     }
 
     /// Raises the feature level, and migrates the session state that depends on it.
     pub(super) fn raise_level(&mut self, level: Level) {
         let before = self.level;
         self.level = before.max(level);
-        if before < Level::BOUNDED_WORK && self.level >= Level::BOUNDED_WORK {
+        if !before.rules().bounded_work && self.rules().bounded_work {
             self.remember_by_time();
         }
     }
@@ -225,7 +230,7 @@ impl SessionRegistry {
 
     /// Records that these near caches may hold cached entries up to the time `until`.
     pub(super) fn extend_near_cache_lease(&mut self, until: Elapsed, near_caches: &[[u8; 16]]) {
-        if self.level >= Level::CACHE_OWNERSHIP {
+        if self.rules().cache_ownership {
             self.near_caches = near_caches.into();
         }
         self.near_cache_lease_until = self.near_cache_lease_until.max(until);

@@ -21,7 +21,6 @@
 use super::waiters::{Waiter, Waiters};
 use super::{Owned, SessionRegistry, Timer};
 use crate::ids::SessionId;
-use crate::level::Level;
 use crate::machine::context::SessionCall;
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
@@ -130,7 +129,7 @@ impl SessionRegistry {
     }
 
     fn needs_claim(&self, proxy: &Proxy) -> bool {
-        proxy.caller.is_none() && self.level() >= Level::PROVISIONAL_GRANTS
+        proxy.caller.is_none() && self.rules().provisional_grants
     }
 
     /// Answers the call attached to a proxied wait, if any. The wait itself stays in its waitlist

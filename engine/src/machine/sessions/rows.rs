@@ -243,7 +243,7 @@ impl SessionRegistry {
         // Levels below `LOCK_FIXES` leave the job listed, which is a defect. Jobs are not stored in
         // snapshots, so a replica that loads a snapshot lacks the leftover job. It then divides its
         // step budget differently from the other replicas.
-        if self.has_ended(session) && self.level >= Level::LOCK_FIXES {
+        if self.has_ended(session) && self.rules().lock_fixes {
             self.note_ended(session);
         }
     }

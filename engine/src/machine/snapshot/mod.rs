@@ -306,25 +306,25 @@ impl Machine {
 
 /// The snapshot format version that is written at a feature level.
 fn version(level: Level) -> u32 {
-    match level {
-        level if level >= Level::SUBSCRIPTIONS => VERSION_SUBSCRIPTIONS,
-        level if level >= Level::LAYOUTS => VERSION_HOLDS,
-        level if level >= Level::LENDING => VERSION_LENDING,
-        level if level >= Level::PROVISIONAL_GRANTS => VERSION_CLAIMS,
-        level if level >= Level::REDIS => VERSION_REMOVALS,
-        level if level >= Level::SCALING => VERSION_SPLITS,
-        level if level >= Level::PRINCIPALS => VERSION_PRINCIPALS,
-        level if level >= Level::GATEWAYS => VERSION_GATEWAYS,
-        level if level >= Level::OUTAGES => VERSION_OUTAGES,
-        level if level >= Level::BACKLOG_BUDGETS => VERSION_RUNS,
-        level if level >= Level::TOPICS => VERSION_TOPICS,
-        level if level >= Level::CACHE_OWNERSHIP => VERSION_OWNED,
-        level if level >= Level::NEAR_CACHES => VERSION_COPIES,
-        level if level >= Level::EXTENDED_LOCKS => VERSION_LOCKS,
-        level if level >= Level::TRANSACTIONS => VERSION_TRANSACTIONS,
-        level if level >= Level::OUTBOX => VERSION_OUTBOX,
-        level if level >= Level::BOUNDED_WORK => VERSION_ENDED,
-        level if level >= Level::STORED_LEVEL => VERSION_LEVELS,
-        _ => VERSION_OLDEST,
-    }
+    level.newest_of(&[
+        (Level::OLDEST, VERSION_OLDEST),
+        (Level::STORED_LEVEL, VERSION_LEVELS),
+        (Level::BOUNDED_WORK, VERSION_ENDED),
+        (Level::OUTBOX, VERSION_OUTBOX),
+        (Level::TRANSACTIONS, VERSION_TRANSACTIONS),
+        (Level::EXTENDED_LOCKS, VERSION_LOCKS),
+        (Level::NEAR_CACHES, VERSION_COPIES),
+        (Level::CACHE_OWNERSHIP, VERSION_OWNED),
+        (Level::TOPICS, VERSION_TOPICS),
+        (Level::BACKLOG_BUDGETS, VERSION_RUNS),
+        (Level::OUTAGES, VERSION_OUTAGES),
+        (Level::GATEWAYS, VERSION_GATEWAYS),
+        (Level::PRINCIPALS, VERSION_PRINCIPALS),
+        (Level::SCALING, VERSION_SPLITS),
+        (Level::REDIS, VERSION_REMOVALS),
+        (Level::PROVISIONAL_GRANTS, VERSION_CLAIMS),
+        (Level::LENDING, VERSION_LENDING),
+        (Level::LAYOUTS, VERSION_HOLDS),
+        (Level::SUBSCRIPTIONS, VERSION_SUBSCRIPTIONS),
+    ])
 }

@@ -9,7 +9,6 @@
 use super::{Machine, Phase};
 use crate::budget::node::{Footprint, Shortage};
 use crate::budget::{CACHE, Demand, Grant, PerResource, RESOURCES, Report, scale};
-use crate::level::Level;
 use crate::machine::codec::{Corrupt, RowReader};
 use alloc::vec::Vec;
 use wire::bytes::Put;
@@ -65,7 +64,7 @@ impl Machine {
 
     /// The report for the meta shard's leader, or `None` while the shard accepts no grant.
     pub fn budget_report(&self, more: PerResource<u64>) -> Option<Report> {
-        let is_open = self.level() >= Level::LENDING && self.phase() == Phase::Serving;
+        let is_open = self.rules().lending && self.phase() == Phase::Serving;
         if !is_open {
             return None;
         }
@@ -101,7 +100,7 @@ impl Machine {
         self.enter(Phase::Serving);
         self.begin_compaction();
 
-        if self.level() >= Level::LENDING {
+        if self.rules().lending {
             demands[CACHE].need =
                 self.cache.demand(0).need.max(self.cache.limit_without_eviction());
             self.set_limits(demands.map(|it| it.need.clamp(it.limit / 2, it.limit)));
@@ -118,7 +117,7 @@ impl Machine {
 
     /// Makes the shard ignore a grant that was based on its earlier limits.
     pub(in crate::machine) fn void_open_grant(&mut self) {
-        if self.level() >= Level::LENDING {
+        if self.rules().lending {
             self.allotment.version += 1;
         }
     }

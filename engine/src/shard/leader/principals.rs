@@ -84,7 +84,7 @@ impl Principals {
             .flat_map(|entry| entry.commands().map(move |command| (entry.header.index, command)));
         for (index, command) in commands {
             let principal = match command.op {
-                Op::Session(SessionOp::Open { principal, .. }) => principal,
+                Op::Session(SessionOp::Open { principal, .. }) => principal.map(PrincipalId),
                 _ => command.call.map(|call| SessionId(call.session)).and_then(|session| {
                     principals.claimant(session).or_else(|| machine.principal_of(session))
                 }),

@@ -7,7 +7,6 @@ use super::base::stage::Proposal;
 use crate::entry::kind;
 use crate::entry::run::{self, PACKED_EXTRA_BYTES_MAX, RUN_CALLS_MAX};
 use crate::ids::Index;
-use crate::level::Level;
 use crate::limits::{RUN_BODY_BYTES_MAX, RUN_BYTES_MAX};
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
@@ -41,7 +40,7 @@ impl Run {
     ) -> Option<Index> {
         let Proposal { kind, body, .. } = *proposal;
         let joins =
-            body.len() <= RUN_BODY_BYTES_MAX && run::admits(command) && replica.is_at(Level::RUNS);
+            body.len() <= RUN_BODY_BYTES_MAX && run::admits(command) && replica.rules().runs;
         let raft = &mut replica.raft;
         let packed_bytes_max = body.len() + PACKED_EXTRA_BYTES_MAX;
         if !step.has_room(if joins { packed_bytes_max } else { body.len() }) {

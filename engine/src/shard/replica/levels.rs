@@ -3,6 +3,7 @@
 
 use super::Replica;
 use crate::level::Level;
+use crate::level::Rules;
 use crate::shard::clients::caller::Caller;
 use crate::shard::clients::responder::Hint;
 use crate::shard::step::Step;
@@ -16,6 +17,13 @@ impl Replica {
     /// the entry that raised the level, so it never stores any later entry.
     pub(in crate::shard) fn is_at(&self, level: Level) -> bool {
         level <= self.state.level()
+    }
+
+    /// The rules of the shard's feature level. As with [`Replica::is_at`], entries that rely on
+    /// them may be proposed.
+    #[inline(always)]
+    pub(in crate::shard) fn rules(&self) -> Rules {
+        self.state.level().rules()
     }
 
     /// Refuses a request that needs a higher feature level than the shard's.

@@ -270,8 +270,7 @@ impl Queues {
         let mut written = 0_usize;
         while let Some(first) = unchanged.next() {
             let at = begin_row(out);
-            let starts_run =
-                first.message_row.is_none() && self.walk.level >= Level::BACKLOG_BUDGETS;
+            let starts_run = first.message_row.is_none() && self.walk.level.rules().backlog_budgets;
             let (count, last) = if starts_run {
                 let others =
                     core::iter::from_fn(|| unchanged.next_if(|it| it.message_row.is_none()));
@@ -344,12 +343,12 @@ impl Queues {
         let mut out = Vec::new();
         put_bytes(&mut out, &self.room.encode());
         out.put_u64(self.bodies.count);
-        if registry.level() >= Level::PAGE_SALVAGE {
+        if registry.rules().page_salvage {
             out.put_u64(self.bodies.lost);
         }
         put_bytes(&mut out, &self.bodies.open.bytes);
 
-        if registry.level() >= Level::TOPIC_INCARNATIONS {
+        if registry.rules().topic_incarnations {
             put_count(&mut out, self.changes.len());
             for (topic, change) in &self.changes {
                 put_change(&mut out, topic, change);
@@ -359,12 +358,12 @@ impl Queues {
         for row in &self.quotas {
             put_bytes(&mut out, &row.name);
             row.quota.write(&mut out);
-            if registry.level() >= Level::QUOTA_OWNERS {
+            if registry.rules().quota_owners {
                 out.put_u32(row.setter.0.0);
             }
         }
 
-        (registry.level() >= Level::TOPICS).then_some(out)
+        (registry.rules().topics).then_some(out)
     }
 
     pub(super) fn put_message(
@@ -375,7 +374,7 @@ impl Queues {
         level: Level,
     ) {
         let handle = message.handle;
-        let is_new = level >= Level::TOPICS;
+        let is_new = level.rules().topics;
         assert!(is_new || handle.body == BodyAt::INLINE, "older levels have no pages");
 
         out.put_u64(handle.id);
@@ -420,7 +419,7 @@ impl Queues {
 
 pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     put_bytes(out, &queue.name);
-    if level < Level::TOPICS {
+    if !level.rules().topics {
         return;
     }
 
@@ -431,11 +430,11 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
         out.put_u64(*turn);
     }
 
-    if level >= Level::TOPIC_INCARNATIONS {
+    if level.rules().topic_incarnations {
         out.put_u8(queue.is_held.into());
         out.put_u64(queue.voided);
     }
-    if level >= Level::SUBSCRIPTIONS {
+    if level.rules().subscriptions {
         put_subscribers(out, queue.subscribers.as_deref());
     }
 
@@ -454,7 +453,7 @@ pub(super) fn put_queue(out: &mut Vec<u8>, queue: &Queue, level: Level) {
     out.put_u64(partition.unmigrated_keys.until.0);
     out.put_u32(partition.dedup_ms_max);
 
-    if level >= Level::TOPIC_INCARNATIONS {
+    if level.rules().topic_incarnations {
         out.put_u64(partition.incarnation);
         out.put_u8(partition.is_managed.into());
         out.put_u64(partition.due.0);

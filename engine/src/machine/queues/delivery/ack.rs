@@ -1,6 +1,5 @@
 //! The end of a delivery: the message is acknowledged, returns to its queue, or is dead-lettered.
 
-use crate::level::Level;
 use crate::limits::FAILURES_KEPT_MAX;
 use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
@@ -23,7 +22,7 @@ impl Queues {
         ack: &QueueAck<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        if registry.level() < Level::TOPICS {
+        if !registry.rules().topics {
             return self.ack_inline(registry, ack, context);
         }
 
@@ -41,7 +40,7 @@ impl Queues {
         nack: &QueueNack<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<(), Code> {
-        if registry.level() < Level::TOPICS {
+        if !registry.rules().topics {
             return self.nack_inline(registry, nack, context);
         }
 
@@ -161,17 +160,14 @@ impl Queues {
             // `MessageUnknown`. The lookup above returns that code if the message has no
             // `MessageRow`, and having one must not change the answer.
             let is_retained = self.queues[message.queue].side == SubQueue::Kept
-                && registry.level() >= Level::TOPIC_INCARNATIONS;
+                && registry.rules().topic_incarnations;
             return Err(if is_retained { Code::MessageUnknown } else { Code::StaleDelivery });
         };
 
         if deadline <= context.now {
             self.fail(registry, message, Event::TimedOut, 0);
         } else if registry.is_session_over(session, context.now) {
-            assert!(
-                registry.level() >= Level::BOUNDED_WORK,
-                "older levels have already ended the session"
-            );
+            assert!(registry.rules().bounded_work, "older levels have already ended the session");
             self.orphan(registry, id);
         } else if delivery != message_row.delivery {
             return Err(Code::StaleDelivery);
@@ -271,7 +267,7 @@ impl Queues {
 
         let queue = message.queue;
         let group = message.handle.group;
-        let fails = registry.level() >= Level::TOPICS
+        let fails = registry.rules().topics
             && self.queues[queue].side == SubQueue::Live
             && event != Event::GivenBack;
 
@@ -345,7 +341,7 @@ impl Queues {
 
         // The subscription's filter may reject this message, so it must not become one of its dead
         // letters.
-        if registry.level() >= Level::UNFILTERED_EXPIRY && self.is_unfiltered_copy(&message) {
+        if registry.rules().unfiltered_expiry && self.is_unfiltered_copy(&message) {
             return self.discard(&message);
         }
 
@@ -427,5 +423,5 @@ fn is_foreign(registry: &SessionRegistry, by: u32, consumer: u32) -> bool {
     let consumer = registry.principal(consumer);
     by != consumer
         && ![by, consumer].contains(&PrincipalId::ANONYMOUS)
-        && registry.level() >= Level::PROVISIONAL_GRANTS
+        && registry.rules().provisional_grants
 }

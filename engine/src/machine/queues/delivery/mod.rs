@@ -8,7 +8,6 @@ mod restore;
 
 use super::messages::{ID_BITS, MessageState, QueueMessage};
 use super::{Depth, Queue, Queues};
-use crate::level::Level;
 use crate::limits::{ANSWER_PAGES_MAX, SESSION_IN_FLIGHT_MAX};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
@@ -440,7 +439,7 @@ impl Queues {
     fn has_room_for(&self, registry: &SessionRegistry, message: &QueueMessage) -> bool {
         self.affords_delivery(message.queue)
             || message.message_row.is_some()
-            || registry.level() < Level::BACKLOG_BUDGETS
+            || !registry.rules().backlog_budgets
     }
 
     /// True if the delivery that the receipt identifies is still in flight.

@@ -20,7 +20,6 @@ pub use self::subscriptions::BackfillCopy;
 pub use self::subscriptions::BackfillTurn;
 use self::subscriptions::Subscriber;
 use super::{Queue, Queues};
-use crate::level::Level;
 use crate::limits::{RETAINED_EXPIRED_STEP_MAX, RETENTION_LATE_MS_MAX};
 use crate::machine::ApplyContext;
 use crate::machine::sessions::{QueueTimer, SessionRegistry, Timer};
@@ -155,7 +154,7 @@ impl Queues {
         request: &QueueConfigure<'_>,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
-        if registry.level() < Level::TOPIC_INCARNATIONS {
+        if !registry.rules().topic_incarnations {
             return self.configure_uncoordinated(registry, request, context);
         }
 
@@ -248,7 +247,7 @@ impl Queues {
             self.make_partition(queue, Partition { dedup_ms_max, ..new });
         }
 
-        let is_managed = registry.level() >= Level::TOPIC_INCARNATIONS;
+        let is_managed = registry.rules().topic_incarnations;
         if is_managed && !self.partition(queue).is_managed {
             self.managed += 1;
         }
@@ -314,7 +313,7 @@ impl Queues {
             return Err(Code::TopicInUse);
         }
 
-        if registry.level() >= Level::TOPIC_INCARNATIONS {
+        if registry.rules().topic_incarnations {
             self.void_memos(registry, queue);
         }
         self.end_subscribers(registry, queue);

@@ -13,7 +13,6 @@ pub mod stage;
 mod transfer;
 
 use crate::ids::{GroupId, Index, Term};
-use crate::level::Level;
 use crate::shard::clients::responder::Hint;
 use crate::shard::replica::Replica;
 use crate::shard::step::Step;
@@ -157,6 +156,6 @@ impl Context<'_> {
     pub fn allows_cross_shard(&self) -> bool {
         self.replica.group != GroupId::META
             && !self.base.outage.is_pending()
-            && self.replica.is_at(Level::OUTBOX)
+            && self.replica.rules().outbox
     }
 }

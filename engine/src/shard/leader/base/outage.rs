@@ -12,7 +12,6 @@ use super::Context;
 use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::{Index, NodeId, Term};
-use crate::level::Level;
 use crate::outage::MARGIN;
 use crate::shard::step::Step;
 use crate::time::{Duration, Elapsed, Time};
@@ -80,7 +79,7 @@ impl Context<'_> {
         // there is no outage to count.
         let has_raised = self.base.raised > Index::ZERO;
 
-        if self.replica.state.level() < Level::OUTAGES {
+        if !self.replica.rules().outages {
             self.base.outage = Outage::BelowLevel;
         } else if has_raised || (is_live && !self.replica.lacks_an_outage(step)) {
             self.end_outage(step);
@@ -104,16 +103,14 @@ impl Context<'_> {
     #[inline]
     pub fn review_outage(&mut self, step: &mut Step<'_>) {
         match self.base.outage {
-            Outage::BelowLevel if self.replica.state.level() >= Level::OUTAGES => {
-                self.begin_outage(step)
-            }
+            Outage::BelowLevel if self.replica.rules().outages => self.begin_outage(step),
             Outage::Committing(index) if self.replica.applied >= index => self.end_outage(step),
             _ => {}
         }
     }
 
     fn end_outage(&mut self, step: &mut Step<'_>) {
-        assert!(self.replica.is_at(Level::OUTAGES), "no expiry clock is reported below that level");
+        assert!(self.replica.rules().outages, "no expiry clock is reported below that level");
         self.base.outage = Outage::Counted;
         step.shared.readings.is_report_due = true;
     }
@@ -131,7 +128,7 @@ impl Context<'_> {
     #[cold]
     fn poll_voters(&mut self, step: &mut Step<'_>) {
         assert!(self.replica.group.shard().is_some(), "the meta group has no expiry clock");
-        assert!(self.replica.is_at(Level::OUTAGES), "every voter knows the question");
+        assert!(self.replica.rules().outages, "every voter knows the question");
 
         if let Some(time) = self.measured_by_majority(step) {
             let lasted = time.since(self.replica.expiry_clock(step.now));

@@ -58,15 +58,13 @@ impl Context<'_> {
             self.propose_tick(step);
         }
 
-        if self.replica.state.level() >= Level::LEADER_STICKINESS
-            && self.replica.raft.needs_stickiness_update()
-        {
+        if self.replica.rules().leader_stickiness && self.replica.raft.needs_stickiness_update() {
             self.propose_stickiness(step);
         }
 
         if step.now >= self.replica.checks.due_at() {
             let needs_check = self.replica.plan_check(step);
-            if needs_check && self.replica.is_at(Level::SCALING) {
+            if needs_check && self.replica.rules().scaling {
                 self.propose_own(step, kind::STATE_CHECK, &[]);
             }
         }

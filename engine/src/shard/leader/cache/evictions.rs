@@ -9,7 +9,6 @@
 use super::near::Directory;
 use crate::entry::kind;
 use crate::ids::Index;
-use crate::level::Level;
 use crate::machine::EvictionRound;
 use crate::shard::leader::base::Context;
 use crate::shard::leader::base::stage::{Awaited, Proposal};
@@ -114,7 +113,7 @@ impl Evictions {
     /// round is not applied yet.
     fn next_round(&self, replica: &Replica) -> Option<Time> {
         let Evictions { is_crowded, proposed, round_at, .. } = *self;
-        (is_crowded && proposed <= replica.applied && replica.is_at(Level::LEADER_EVICTION))
+        (is_crowded && proposed <= replica.applied && replica.rules().leader_eviction)
             .then_some(round_at)
     }
 

@@ -57,7 +57,6 @@ use self::homes::home;
 use super::base::Context;
 use crate::entry::kind;
 use crate::ids::{GroupId, Index};
-use crate::level::Level;
 use crate::limits::{
     CYCLE_AGE_MS_MAX, CYCLE_HOLDERS_MAX, CYCLE_MEMBERS_MAX, CYCLE_PROBES_MAX,
     CYCLE_SEARCHES_TURN_MAX, CYCLES_UNCONFIRMED_MAX,
@@ -174,7 +173,7 @@ impl Deadlocks {
         self.wake_at = Time::MAX;
         self.confirm_ready(cx, step);
 
-        if cx.replica.is_at(Level::EXTENDED_LOCKS) {
+        if cx.replica.rules().extended_locks {
             self.notice_waits(cx.replica, step.now);
             self.search_for_cycles(cx, step);
         }
@@ -430,7 +429,7 @@ impl Deadlocks {
         // the cycle's age is unknown.
         let (term, began) = cycle.began;
         let is_old = step.now.since(began) > millis(CYCLE_AGE_MS_MAX);
-        if term != cx.replica.raft.term() || is_old || !cx.replica.is_at(Level::EXTENDED_LOCKS) {
+        if term != cx.replica.raft.term() || is_old || !cx.replica.rules().extended_locks {
             return;
         }
 

@@ -18,7 +18,6 @@
 use crate::effects::Note;
 use crate::entry::kind;
 use crate::ids::{Index, NodeId};
-use crate::level::Level;
 use crate::machine::LossCursor;
 use crate::shard::leader::base::Context;
 use crate::shard::replica::Replica;
@@ -148,7 +147,7 @@ impl Inquiry {
 /// must have applied everything that earlier leaders committed, and no membership change may be in
 /// flight.
 fn may_give_up_pages(replica: &Replica) -> bool {
-    replica.is_at(Level::PAGE_SALVAGE)
+    replica.rules().page_salvage
         && replica.raft.log().term_at(replica.applied) == Some(replica.raft.term())
         && replica.raft.change_in_flight().is_none()
 }

@@ -127,7 +127,7 @@ impl QueueDuties {
 
     fn propose_entries(&mut self, cx: &mut Context<'_>, step: &mut Step<'_>) {
         assert!(self.proposed <= cx.replica.applied, "no tick is proposed twice");
-        if cx.replica.state.level() < Level::TOPICS {
+        if !cx.replica.rules().topics {
             return;
         }
 
@@ -191,8 +191,8 @@ pub fn refuses_schedule(
         return false;
     }
 
-    if ticks_at(Level::PAGE_SALVAGE) && cron::read_zone(schedule.zone, level).is_some() {
-        replica.refuse_above(step, caller, Level::PAGE_SALVAGE);
+    if ticks_at(Level::EXTENDED_SCHEDULES) && cron::read_zone(schedule.zone, level).is_some() {
+        replica.refuse_above(step, caller, Level::EXTENDED_SCHEDULES);
     } else {
         step.responder().error(caller, Code::BadSchedule, Hint::NONE);
     }
@@ -206,8 +206,7 @@ fn budget_to_propose(machine: &Machine, share: QueueBudget) -> Option<QueueRoom>
     let (rows, current) = machine.queue_room();
     let page_bytes = (share.pages_bytes / ANSWER_PAGES_MAX as u64)
         .clamp(PAGE_BYTES_MIN.into(), PAGE_BYTES_MAX.into()) as u32;
-    let bodies_bytes =
-        if machine.level() >= Level::BACKLOG_BUDGETS { share.disk_bytes } else { u64::MAX };
+    let bodies_bytes = if machine.rules().backlog_budgets { share.disk_bytes } else { u64::MAX };
 
     let matters = |used: u64, new: u64, old: u64| {
         !machine.has_grant() && new != old && used > new.min(old) / 16

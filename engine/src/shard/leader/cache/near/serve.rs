@@ -6,7 +6,6 @@ use super::write_hot::WriteHot;
 use super::{CachedContent, Directory, LEASE, PendingPoll};
 use crate::entry::kind;
 use crate::ids::{Index, SessionId};
-use crate::level::Level;
 use crate::limits::NEAR_CACHES_MAX;
 use crate::limits::{NEAR_CACHE_HORIZON_MS, NEAR_CACHE_LEASE_MS};
 use crate::machine::keys_read;
@@ -307,7 +306,7 @@ impl NearCaches {
             return;
         }
 
-        let changed = if cx.replica.is_at(Level::CACHE_OWNERSHIP) {
+        let changed = if cx.replica.rules().cache_ownership {
             self.directory.next_holder_list()
         } else {
             None
