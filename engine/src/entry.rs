@@ -222,6 +222,7 @@ pub fn write(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
 #[inline]
 pub(crate) fn write_unsealed(header: &EntryHeader, payload: &[u8], out: &mut Vec<u8>) {
     let length = u32::try_from(payload.len()).expect("limits keep a payload under 4 GiB");
+
     let mut b = [0u8; ENTRY_HEADER_BYTES];
     put_u32_at(&mut b, 4, length);
     put_u32_at(&mut b, 8, header.group.0);
@@ -231,6 +232,7 @@ pub(crate) fn write_unsealed(header: &EntryHeader, payload: &[u8], out: &mut Vec
     put_u64_at(&mut b, 24, header.index.0);
     put_u64_at(&mut b, 32, header.time.0);
     put_u32_at(&mut b, 40, header.principal);
+
     out.extend_from_slice(&b);
     out.extend_from_slice(payload);
 }
@@ -273,8 +275,10 @@ pub fn read_unchecked(bytes: &[u8]) -> Result<Entry<'_>, EntryError> {
     if head[14] != ENTRY_VERSION {
         return Err(EntryError::Version { got: head[14] });
     }
+
     let end = ENTRY_HEADER_BYTES + u32_at(head, 4) as usize;
     let bytes = bytes.get(..end).ok_or(EntryError::Short)?;
+
     let header = EntryHeader {
         group: GroupId(u32_at(head, 8)),
         kind: Kind(u16_at(head, 12)),

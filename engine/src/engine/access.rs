@@ -52,17 +52,21 @@ impl Engine {
     ) {
         let &Greeting { hello, version, credential, session } = greeting;
         self.review_policy_wait();
+
         let unix_ms = self.shared.unix_ms(now).unwrap_or(0);
         let session_owner = self.shards.iter().find_map(|shard| match shard.state() {
             State::Data(machine) => machine.principal_of(session),
             _ => None,
         });
-        let (conns, policy) = (&mut self.shared.conns, self.nodes.policy());
+
+        let conns = &mut self.shared.conns;
+        let policy = self.nodes.policy();
         conns.open(hello.conn, version);
         let applicant = Applicant { credential, session, session_owner };
         let Err(rejection) = conns.log_in(hello.conn, applicant, policy, unix_ms) else {
             return self.welcome(hello, version, effects);
         };
+
         conns.admit(hello, None);
         let mut responder = self.shared.responder(effects);
         match (rejection, credential) {
@@ -82,6 +86,7 @@ impl Engine {
                 responder.refuse_credential(hello, credential, code)
             }
         }
+
         self.disconnect(hello.conn, effects);
     }
 
@@ -147,11 +152,14 @@ impl Engine {
         if self.follows_meta_leader() {
             self.meta_heard_at = now;
         }
+
         let wait = &mut self.shared.conns.access.policy_wait;
         *wait = wait.saturating_sub(1);
         self.shared.conns.trail.flush(now);
+
         let expired = self.shared.conns.access.expired(unix_ms);
         self.close_lapsed(expired, effects);
+
         self.store_progress(now);
         self.scrub(now, effects);
     }

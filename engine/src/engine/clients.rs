@@ -323,12 +323,14 @@ impl Engine {
         effects: &mut Effects,
     ) {
         self.shared.scratch.clear();
-        let (mut is_own, mut is_foreign) = (false, false);
+        let mut is_own = false;
+        let mut is_foreign = false;
         for at in 0..self.shards.len() {
             let state = self.shards[at].state();
             if state.session_ttl(session).is_none() {
                 continue;
             }
+
             // Do not renew a session that belongs to a different principal than the heartbeat's
             // sender.
             if principal != PrincipalId::ANONYMOUS && state.is_foreign(session, principal) {
@@ -336,21 +338,25 @@ impl Engine {
                 continue;
             }
             is_own = true;
+
             if !self.may_confirm(caller.conn, at, session) {
                 continue;
             }
             let shard = self.shards.touch(at);
-            if shard.on_heartbeat(now, session) {
+            let is_confirmed = shard.on_heartbeat(now, session);
+            if is_confirmed {
                 let id = shard.group().shard().expect("only shards have sessions");
                 self.shared.scratch.put_u32(id);
             }
         }
+
         // Deny the heartbeat only if the session belongs to another principal in some shard, and to
         // the caller in none. If one such shard were enough, another principal could block the
         // caller's renewals by opening the same session id there.
         if is_foreign && !is_own {
             return self.shared.responder(effects).deny_foreign(caller);
         }
+
         let Shared { conns, scratch, .. } = &mut self.shared;
         if is_own {
             conns.on_heartbeat(caller.conn, session);
@@ -361,22 +367,22 @@ impl Engine {
     /// Queues a status request. The code that drives the engine collects the status once for all
     /// queued requests.
     fn on_status(&mut self, caller: Caller, effects: &mut Effects) {
-        if !self.check_reply_room(caller, self.shared.layout.count() as usize * ROW_BYTES, effects)
-        {
+        let reply_bytes = self.shared.layout.count() as usize * ROW_BYTES;
+        let has_room = self.check_reply_room(caller, reply_bytes, effects);
+        if !has_room {
             return;
         }
+
         let rows = self.status_waiters.iter().map(|waiter| (waiter.conn, 1));
-        if !self.shared.conns.is_within_share(
-            caller.conn,
-            Fill::of(rows.len(), STATUS_WAITERS_MAX),
-            rows,
-        ) {
+        let fill = Fill::of(rows.len(), STATUS_WAITERS_MAX);
+        if !self.shared.conns.is_within_share(caller.conn, fill, rows) {
             return self.shared.responder(effects).over_share(caller, "status requests", 20);
         }
         let mut responder = self.shared.responder(effects);
         if self.status_waiters.len() >= STATUS_WAITERS_MAX {
             return responder.error(caller, Code::Busy, Hint::retry(20));
         }
+
         if self.status_waiters.is_empty() {
             effects.report = Some(ReportWanted);
         }
@@ -399,8 +405,8 @@ impl Engine {
     /// configuration if there is one. Otherwise they are the members that the leader reported or,
     /// without a report, the target placement.
     pub(super) fn replica_nodes_of(&self, group: GroupId) -> Vec<u32> {
-        let (known, wanted) =
-            (&self.known[group.0 as usize].members, &self.placement[group.0 as usize].nodes);
+        let known = &self.known[group.0 as usize].members;
+        let wanted = &self.placement[group.0 as usize].nodes;
         match self.serving_position_of(group) {
             Some(at) => {
                 let members = self.shards[at].raft().configuration().members();
@@ -424,6 +430,7 @@ impl Engine {
         let Some(at) = self.position_of(GroupId::META) else {
             return self.redirect(caller, GroupId::META, effects);
         };
+
         // These requests are idempotent, so they need no session for deduplication.
         let call = CallId { session: SessionId([0; 16]), sequence: 0 };
         self.shards.touch(at).on_write(
@@ -444,12 +451,13 @@ impl Engine {
         if !self.is_ours(group) {
             return self.shared.responder(effects).error(caller, Code::WrongShard, Hint::NONE);
         }
+
         let led = self.position_of(group).filter(|at| self.shards[*at].raft().is_leader());
         let Some(at) = led else { return self.redirect(caller, group, effects) };
-        let moved = self
-            .shards
-            .touch(at)
-            .on_leader_move(&mut Step { now, shared: &mut self.shared, effects }, NodeId(node));
+
+        let step = &mut Step { now, shared: &mut self.shared, effects };
+        let moved = self.shards.touch(at).on_leader_move(step, NodeId(node));
+
         let applied = self.shards[at].applied();
         let mut responder = self.shared.responder(effects);
         match moved {
@@ -470,16 +478,19 @@ impl Engine {
         if group.shard().is_some_and(|shard| self.misses_split(caller.conn, 0, shard)) {
             return self.shared.responder(effects).shard_was_split(caller);
         }
-        let other = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
+
+        let has_other_backup = |shard: &Shard| shard.replica.has_backup() && shard.group() != group;
         // A backup reads one group at a time, so drop the snapshots that this backup made of other
         // groups.
         let step = &mut Step { now, shared: &mut self.shared, effects };
         for at in 0..self.shards.len() {
-            if other(&self.shards[at]) {
+            if has_other_backup(&self.shards[at]) {
                 self.shards.touch(at).replica.forget_backup(step, backup);
             }
         }
-        let full = self.shards.iter().filter(|shard| other(shard)).count() >= BACKUPS_MAX;
+
+        let full =
+            self.shards.iter().filter(|shard| has_other_backup(shard)).count() >= BACKUPS_MAX;
         let ours = self.is_ours(group);
         let mut responder = self.shared.responder(effects);
         if !ours {
@@ -488,6 +499,7 @@ impl Engine {
         if full {
             return responder.error(caller, Code::Busy, Hint::retry(500));
         }
+
         let Some(at) = self.serving_position_of(group) else {
             return self.redirect(caller, group, effects);
         };
@@ -506,9 +518,11 @@ impl Engine {
         BackupRead { backup, group, offset }: BackupRead,
         effects: &mut Effects,
     ) {
-        if !self.check_reply_room(caller, SNAPSHOT_PIECE_BYTES_MAX, effects) {
+        let has_room = self.check_reply_room(caller, SNAPSHOT_PIECE_BYTES_MAX, effects);
+        if !has_room {
             return;
         }
+
         match self.position_of(GroupId(group)) {
             Some(at) => {
                 let step = &mut Step { now, shared: &mut self.shared, effects };
@@ -522,13 +536,16 @@ impl Engine {
 
     fn on_topology(&mut self, caller: Caller, effects: &mut Effects) {
         let layout = self.shared.layout;
-        if !self.check_reply_room(caller, layout.count() as usize * ROW_BYTES, effects) {
+        let has_room = self.check_reply_room(caller, layout.count() as usize * ROW_BYTES, effects);
+        if !has_room {
             return;
         }
+
         let nodes = self.node_rows();
         let placement: Vec<Vec<u8>> =
             (0..layout.count()).map(|shard| self.placement_row(shard)).collect();
         let placement = placement.concat();
+
         let reply = TopologyReply {
             epoch: self.epoch(),
             cluster: self.config.cluster.0,

@@ -50,6 +50,7 @@ impl Engine {
             left = &left[frame.used..];
         }
         assert!(left.is_empty(), "shards send whole frames");
+
         for (group, bytes) in self.shared.envelopes.take_local() {
             let engine = engine_of_group(group.0, self.config.engines);
             if engine != self.config.engine {
@@ -75,6 +76,7 @@ impl Engine {
         if !self.is_ours(group) {
             return;
         }
+
         if is_feed(header.kind) {
             let _ = self.on_feed(now, header, body, effects);
             return;
@@ -84,6 +86,7 @@ impl Engine {
             let _ = self.on_envelope(now, header, body, effects);
             return;
         }
+
         // Forward the envelope only from `Level::OUTBOX` on. The cluster reaches that level only
         // once all nodes support it, so an older build never gets an envelope.
         let is_supported = self.nodes.level().rules().outbox;
@@ -110,9 +113,11 @@ impl Engine {
         let Some(at) = self.position_of(group).filter(|_| self.leads_group(group)) else {
             return Ok(());
         };
+
         if Engine::is_settings_message(header.kind) {
             return self.on_settings_message(now, self.config.node, header, body, effects);
         }
+
         let shard = self.shards.touch(at);
         let step = &mut Step { now, shared: &mut self.shared, effects };
         match header.kind {

@@ -23,6 +23,7 @@ impl Envelopes {
         let before = self.frames.len();
         let header = Header { shard: to.0, ..Header::new(kind, 0) };
         wire::frame(&mut self.frames, &header, body);
+
         let fits = self.frames.len() <= ENVELOPES_TURN_BYTES_MAX;
         if !fits {
             self.frames.truncate(before);

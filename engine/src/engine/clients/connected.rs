@@ -36,15 +36,18 @@ impl Engine {
             cursor = listed.next().map_or(0, |it| it.index);
         }
 
-        if self.check_reply_room(caller, rows.len(), effects) {
+        let has_room = self.check_reply_room(caller, rows.len(), effects);
+        if has_room {
             let reply = QueueRows { cursor, rows: &rows };
             self.shared.responder(effects).reply(caller, QueueRows::KIND, |b| reply.encode(b));
         }
     }
 
     fn write_connection(&self, connection: &Listed<'_>, rights: &Rights, rows: &mut Vec<u8>) {
-        let led =
-            self.shards.iter().filter(|it| it.raft().is_leader() && it.group().shard().is_some());
+        let led = self
+            .shards
+            .iter()
+            .filter(|shard| shard.raft().is_leader() && shard.group().shard().is_some());
         let holdings = led.flat_map(|shard| {
             let machine = shard.state().machine();
             connection
@@ -52,12 +55,16 @@ impl Engine {
                 .into_iter()
                 .flat_map(move |session| machine.holdings_of(session, HOLDINGS_MAX))
         });
-        let is_visible = |it: &Holding<'_>| {
-            rights.allows(if it.is_lock { LOCK_LISTED } else { QUEUE_VISIBLE }, it.name)
+        let is_visible = |holding: &Holding<'_>| {
+            let rule = if holding.is_lock { LOCK_LISTED } else { QUEUE_VISIBLE };
+            rights.allows(rule, holding.name)
         };
 
         let mut encoded = Vec::new();
-        holdings.filter(is_visible).take(HOLDINGS_MAX).for_each(|it| it.write(&mut encoded));
+        for holding in holdings.filter(is_visible).take(HOLDINGS_MAX) {
+            holding.write(&mut encoded);
+        }
+
         let row = Connection {
             owner: connection.session.map_or(0, |it| wire::detail::owner(it.0)),
             name: connection.label.name.as_bytes(),

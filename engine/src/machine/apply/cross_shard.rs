@@ -38,11 +38,14 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) {
         let mut from = Reader::new(payload);
-        let (Ok(group), Ok(first)) = (from.u32().map(GroupId), from.u64()) else { return };
+        let Ok(group) = from.u32().map(GroupId) else { return };
+        let Ok(first) = from.u64() else { return };
+
         for nth in 0..OUTBOX_BATCH_MAX as u64 {
             let Ok(length) = from.u32() else { return };
-            let bytes = from.take(length as usize);
-            let (Ok(bytes), Some(number)) = (bytes, first.checked_add(nth)) else { return };
+            let Ok(bytes) = from.take(length as usize) else { return };
+            let Some(number) = first.checked_add(nth) else { return };
+
             let message =
                 Control::decode(bytes).filter(|_| self.registry.rules().topic_incarnations);
             let child =
@@ -50,9 +53,11 @@ impl Machine {
             if child.is_some_and(|child| !self.outbox.can_forward(child)) {
                 return;
             }
+
             #[cfg(any(test, feature = "simulator"))]
             let before = self.outbox.accepted(group);
-            if !self.outbox.accept(group, number) {
+            let is_accepted = self.outbox.accept(group, number);
+            if !is_accepted {
                 continue;
             }
             #[cfg(any(test, feature = "simulator"))]
@@ -62,12 +67,16 @@ impl Machine {
                 before,
                 bytes: bytes.into(),
             });
+
             if let Some(child) = child {
                 self.outbox.forward(child, bytes);
-            } else if let Some(message) = message
-                && let Some(reply) =
-                    self.queues.on_control(&mut self.registry, message, &mut Vec::new(), context)
-            {
+                continue;
+            }
+
+            let Some(message) = message else { continue };
+            let buffer = &mut Vec::new();
+            let reply = self.queues.on_control(&mut self.registry, message, buffer, context);
+            if let Some(reply) = reply {
                 let to =
                     self.bootstrap_shards().map_or(group, |it| GroupId::of_shard(reply.shard(it)));
                 // If the outbox is full, the reply is lost. That is safe, because the requester
@@ -87,11 +96,14 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) {
         let Ok(shards @ 1..) = Reader::new(payload).u32() else { return };
-        let (shards, range) = (self.bootstrap_shards().unwrap_or(shards), self.registry.range());
+        let shards = self.bootstrap_shards().unwrap_or(shards);
+        let range = self.registry.range();
+
         for _ in 0..TOPICS_PER_ENTRY_MAX {
             if !self.outbox.is_half_free() {
                 return;
             }
+
             let send = &mut |message: Control<'_>| {
                 if range.is_some_and(|range| !range.contains(&message.sender())) {
                     return;
@@ -99,7 +111,8 @@ impl Machine {
                 let to = GroupId::of_shard(message.shard(shards));
                 self.outbox.write(to, &message.encode()).expect("half an outbox fits any topic");
             };
-            if !self.queues.drive_next(&mut self.registry, send, context) {
+            let was_due = self.queues.drive_next(&mut self.registry, send, context);
+            if !was_due {
                 return;
             }
         }
@@ -110,16 +123,16 @@ impl Machine {
     #[inline]
     pub fn topics_due(&self) -> Option<Elapsed> {
         let due = self.queues.topics_due();
-        let can = || self.registry.rules().topic_incarnations && self.outbox.is_half_free();
-        (due != Elapsed::MAX && can() && !self.is_paused()).then_some(due)
+        let can_send = || self.registry.rules().topic_incarnations && self.outbox.is_half_free();
+        (due != Elapsed::MAX && can_send() && !self.is_paused()).then_some(due)
     }
 
     /// Removes the outbox messages that their receiver has acknowledged.
     pub(in crate::machine) fn remove_acknowledged(&mut self, payload: &[u8]) {
         let mut from = Reader::new(payload);
-        if let (Ok(to), Ok(upto)) = (from.u32(), from.u64()) {
-            self.outbox.remove_acknowledged(GroupId(to), upto);
-        }
+        let Ok(to) = from.u32() else { return };
+        let Ok(upto) = from.u64() else { return };
+        self.outbox.remove_acknowledged(GroupId(to), upto);
     }
 
     /// True if the outbox has unacknowledged messages.

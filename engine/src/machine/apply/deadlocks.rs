@@ -77,7 +77,8 @@ impl TransactionId {
     /// # Errors
     /// [`Short`] if the input ends before the id is complete.
     pub fn take(from: &mut Reader<'_>) -> Result<TransactionId, Short> {
-        let (begun_ms, session) = (from.u64()?, SessionId(from.array()?));
+        let begun_ms = from.u64()?;
+        let session = SessionId(from.array()?);
         Ok(TransactionId { begun_ms, session, number: from.u64()? })
     }
 }
@@ -112,7 +113,8 @@ impl<'a> Deadlock<'a> {
     /// Decodes a payload. Returns `None` if it is malformed.
     pub fn decode(payload: &'a [u8]) -> Option<Deadlock<'a>> {
         let mut from = Reader::new(payload);
-        let (wait, holder) = (WaitId::take(&mut from), TransactionId::take(&mut from));
+        let wait = WaitId::take(&mut from);
+        let holder = TransactionId::take(&mut from);
         let cycle = Detail::decode(from.rest()).ok()??;
         Some(Deadlock { wait: wait.ok()?, holder: holder.ok()?, cycle })
     }
@@ -174,8 +176,9 @@ impl Machine {
         context: &mut ApplyContext<'_>,
     ) {
         let Some(Deadlock { wait, holder, cycle }) = Deadlock::decode(payload) else { return };
-        let slot = self.find_wait(&wait);
-        let (Some(slot), Some(holder)) = (slot, self.owner(&holder)) else { return };
+        let Some(slot) = self.find_wait(&wait) else { return };
+        let Some(holder) = self.owner(&holder) else { return };
+
         if self.locks.blocking_fence(&self.registry, slot, holder).is_some() {
             self.locks.refuse_deadlocked(&mut self.registry, slot, cycle.into_owned(), context);
         }

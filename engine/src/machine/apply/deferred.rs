@@ -39,6 +39,7 @@ impl Machine {
     fn fire_and_continue(&mut self, steps: u32, context: &mut ApplyContext<'_>) {
         context.steps = steps / 2;
         self.fire_due(context);
+
         context.steps += steps - steps / 2;
         self.continue_deferred(context);
         self.fire_due(context);
@@ -48,6 +49,7 @@ impl Machine {
     pub(in crate::machine) fn fire_next(&mut self, context: &mut ApplyContext<'_>) -> bool {
         let Some((number, timer)) = self.registry.take_due(context.now) else { return false };
         context.step();
+
         match timer {
             Timer::SessionEnd(session) => self.expire_session(session, context),
             Timer::SessionForget(session) => self.registry.forget_session(session),
@@ -84,7 +86,9 @@ impl Machine {
         context: &mut ApplyContext<'_>,
         work: impl FnOnce(&mut Machine, &mut ApplyContext<'_>),
     ) {
-        let (had, taken) = (context.steps, context.taken);
+        let had = context.steps;
+        let taken = context.taken;
+
         context.steps = had.min(share);
         work(self, context);
         context.steps = had.saturating_sub(context.taken - taken);
@@ -95,6 +99,7 @@ impl Machine {
         while context.steps > 0 && self.registry.has_unfinished() {
             let first = self.registry.first_unfinished(UNFINISHED_AT_ONCE);
             let share = context.steps.div_ceil(first.len() as u32);
+
             for (number, job) in first {
                 // An earlier job in this round may have finished this one.
                 if !self.registry.is_unfinished(number, job) {

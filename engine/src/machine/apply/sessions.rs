@@ -46,7 +46,9 @@ impl Machine {
         if !self.registry.remembers(id) {
             return self.registry.open(id, ttl_ms, principal);
         }
-        match self.renew(id, context) {
+
+        let is_live = self.renew(id, context);
+        match is_live {
             true => Outcome::Done { token: 0 },
             false => Outcome::refused(Code::SessionUnknown),
         }
@@ -104,12 +106,17 @@ impl Machine {
         let Some(slot) = self.live_session(SessionId(call.session), context) else {
             return Applied::Done(Outcome::refused(Code::SessionUnknown));
         };
+
         self.registry.save_session(slot);
         if Call::is_in_wait_window(call.sequence) {
             self.forget_answered_separate(slot, call.answered_below, context);
-        } else if self.registry.on_answered(slot, call.answered_below) {
-            self.forget_answered(slot, context);
+        } else {
+            let has_advanced = self.registry.on_answered(slot, call.answered_below);
+            if has_advanced {
+                self.forget_answered(slot, context);
+            }
         }
+
         match self.registry.recall(slot, call.sequence) {
             CallStatus::New
                 if Call::is_in_wait_window(call.sequence)
@@ -122,11 +129,13 @@ impl Machine {
             CallStatus::Done(outcome) => return Applied::Done(outcome),
             CallStatus::Waits => return Applied::Waiting,
         }
+
         let what = match op(self, slot, context) {
             Verdict::Now(outcome) => CallState::Outcome(outcome),
             Verdict::Later(waiter) => CallState::Waiting(waiter),
             Verdict::NotYet => return Applied::Done(Outcome::refused(Code::Busy)),
         };
+
         let applied = match &what {
             CallState::Outcome(outcome) => Applied::Done(outcome.clone()),
             CallState::Waiting(_) => Applied::Waiting,
@@ -168,7 +177,8 @@ impl Machine {
     /// of `forget_answered`.
     #[cold]
     fn cancel_answered(&mut self, slot: u32, first: u32, context: &mut ApplyContext<'_>) {
-        let (mut next, mut left) = (Some(first), Vec::new());
+        let mut next = Some(first);
+        let mut left = Vec::new();
         while let Some(waiter) = next {
             left.push(self.end_call(waiter, Outcome::refused(Code::SequenceStale), context));
             next = self.registry.take_answered(slot);
@@ -203,12 +213,15 @@ impl Machine {
         if !self.registry.rules().bounded_work {
             return self.end_session_at_once(slot, context);
         }
+
         let mut left = Vec::new();
         for waiter in self.registry.waits_of(slot) {
             left.push(self.end_call(waiter, Outcome::refused(Code::SessionUnknown), context));
         }
+
         self.queues.end_subscriptions_of(&mut self.registry, slot);
         self.registry.end_session(slot);
+
         self.advance(&left, context);
         self.release_owned(slot, context);
     }
@@ -217,24 +230,20 @@ impl Machine {
     /// The remaining steps serve the waiters of the affected locks and queues. Serving comes last,
     /// so that messages that are requeued together are redelivered in priority order.
     pub(in crate::machine) fn release_owned(&mut self, slot: u32, context: &mut ApplyContext<'_>) {
-        let (others, mut left) = (context.steps / 2, Vec::new());
-        while context.steps > others {
+        let steps_for_waiters = context.steps / 2;
+        let mut left = Vec::new();
+        while context.steps > steps_for_waiters {
             let Some((number, thing)) = self.registry.first_owned(slot) else { break };
             context.step();
+
             match thing {
                 Owned::Waiter(waiter) if self.registry.waiter(waiter).wait.session != slot => {
-                    left.push(self.end_call(
-                        waiter,
-                        Outcome::refused(Code::SessionUnknown),
-                        context,
-                    ));
+                    let outcome = Outcome::refused(Code::SessionUnknown);
+                    left.push(self.end_call(waiter, outcome, context));
                 }
                 Owned::Waiter(waiter) => {
-                    left.push(self.end_wait(
-                        waiter,
-                        Outcome::refused(Code::SessionUnknown),
-                        context,
-                    ));
+                    let outcome = Outcome::refused(Code::SessionUnknown);
+                    left.push(self.end_wait(waiter, outcome, context));
                 }
                 Owned::Grant(grant) => {
                     let lock =
@@ -242,10 +251,12 @@ impl Machine {
                     left.push(Resource::Lock(lock));
                 }
                 Owned::Message => {
-                    left.push(Resource::Queue(self.queues.orphan(&mut self.registry, number)))
+                    let queue = self.queues.orphan(&mut self.registry, number);
+                    left.push(Resource::Queue(queue));
                 }
             }
         }
+
         self.registry.note_ended(slot);
         self.advance(&left, context);
     }
@@ -255,11 +266,13 @@ impl Machine {
     pub(in crate::machine) fn end_sessions(&mut self, context: &mut ApplyContext<'_>) {
         self.continue_deferred(context);
         let sessions = self.registry.all_live();
+
         let mut left = Vec::new();
         for (_, waiter) in self.registry.all_waiters() {
             left.push(self.end_wait(waiter, Outcome::refused(Code::SessionUnknown), context));
         }
         self.advance(&left, context);
+
         self.queues.return_deliveries(&mut self.registry, context);
         for (_, session) in sessions {
             self.end_session(session, context);
@@ -324,9 +337,13 @@ impl Machine {
         if left.is_empty() {
             return;
         }
+
         let mut seen = BTreeSet::new();
-        for resource in left.iter().filter(|resource| seen.insert(**resource)) {
-            self.advance_one(*resource, context);
+        for &resource in left {
+            let is_new = seen.insert(resource);
+            if is_new {
+                self.advance_one(resource, context);
+            }
         }
     }
 

@@ -191,17 +191,21 @@ impl Default for Access {
 
 impl Tenant {
     fn new(policy: &Policy, principal: PrincipalId) -> Tenant {
-        let (rights, quota) = (policy.rights(principal), policy.quota(principal));
+        let rights = policy.rights(principal);
+        let quota = policy.quota(principal);
         let name = policy.name_of(principal).unwrap_or(ANONYMOUS).into();
         Tenant { principal, name, rights, quota, rates: Rates::new(&quota), connections: 0 }
     }
 
     /// Loads the tenant's rights and quota from a new policy. Returns whether it has lost a right.
     fn update(&mut self, policy: &Policy) -> bool {
-        let (rights, quota) = (policy.rights(self.principal), policy.quota(self.principal));
+        let rights = policy.rights(self.principal);
+        let quota = policy.quota(self.principal);
         if quota != self.quota {
-            (self.quota, self.rates) = (quota, Rates::new(&quota));
+            self.quota = quota;
+            self.rates = Rates::new(&quota);
         }
+
         let has_shrunk = !rights.include(&self.rights);
         self.rights = rights;
         has_shrunk
@@ -302,32 +306,42 @@ impl Access {
         if self.policy_wait > 0 {
             return Err(Rejection::AwaitsPolicy);
         }
+
         let (principal, expires_unix_ms) =
             policy.authenticate(credential, unix_ms).map_err(Rejection::Credential)?;
         let id = self.find_or_add(policy, principal);
         let tenant = &mut self.tenants[id.0 as usize];
         assert!(tenant.principal == principal, "a connection gets its own principal's rights");
+
         if is_counted(credential) {
             // Let an existing session have `SESSION_CONNECTIONS` connections even beyond the quota.
             // A failover can move clients to an engine at which their quota is used up, and they
             // must still renew their locks.
-            let of_session =
-                || self.logins.values().filter(|it| (it.tenant, it.session) == (id, session));
+            let of_session = || {
+                self.logins.values().filter(|login| login.tenant == id && login.session == session)
+            };
             let renews =
                 || session_owner == Some(principal) && of_session().count() < SESSION_CONNECTIONS;
-            if (1..=tenant.connections).contains(&tenant.quota.connections) && !renews() {
+
+            let quota = tenant.quota.connections;
+            let is_at_quota = quota != 0 && tenant.connections >= quota;
+            if is_at_quota && !renews() {
                 return Err(Rejection::Quota);
             }
+
             let own = tenant.connections.into();
             let has_room = self.slots.room(own) > 0 || (self.slots.admits_renewal(own) && renews());
             if tenant.standing() == Standing::Tenant && !has_room {
                 return Err(Rejection::Share);
             }
+
             tenant.connections += 1;
         }
+
         self.expiry_unix_ms = self.expiry_unix_ms.min(expires_unix_ms);
         let login = Login { credential: credential.clone(), session, tenant: id, expires_unix_ms };
-        assert!(self.logins.insert(conn, login).is_none(), "a connection logs in once");
+        let previous = self.logins.insert(conn, login);
+        assert!(previous.is_none(), "a connection logs in once");
         Ok(id)
     }
 
@@ -343,6 +357,7 @@ impl Access {
                 self.tenants[id.0 as usize] = tenant;
                 return id;
             }
+
             self.tenants.push(tenant);
             TenantId(u32::try_from(self.tenants.len() - 1).expect("a policy is limited"))
         })
@@ -397,8 +412,10 @@ impl Access {
         let mut parts = BTreeMap::new();
         for (principal, id) in &self.by_principal {
             let part = part_of(policy, *principal);
-            parts.insert(*id, (self.tenants[id.0 as usize].update(policy), part));
+            let has_shrunk = self.tenants[id.0 as usize].update(policy);
+            parts.insert(*id, (has_shrunk, part));
         }
+
         let mut lapsed = Vec::new();
         for (&conn, login) in &mut self.logins {
             let (has_shrunk, part) = &parts[&login.tenant];
@@ -409,11 +426,16 @@ impl Access {
             }
             self.expiry_unix_ms = self.expiry_unix_ms.min(login.expires_unix_ms);
         }
+
         self.by_principal.retain(|principal, id| {
-            let stays = parts[id].1.name_of(*principal).is_some();
-            self.vacant.extend((!stays).then_some(*id));
+            let (_, part) = &parts[id];
+            let stays = part.name_of(*principal).is_some();
+            if !stays {
+                self.vacant.push(*id);
+            }
             stays
         });
+
         let placed = 1 + self.by_principal.len() + self.vacant.len();
         assert!(placed == self.tenants.len(), "each position is anonymous, in use or vacant");
         lapsed
@@ -424,8 +446,10 @@ impl Access {
         if unix_ms < self.expiry_unix_ms {
             return Vec::new();
         }
+
         let times = self.logins.values().map(|login| login.expires_unix_ms);
         self.expiry_unix_ms = times.filter(|at| *at > unix_ms).min().unwrap_or(u64::MAX);
+
         let expired = self.logins.iter().filter(|(_, login)| login.expires_unix_ms <= unix_ms);
         expired.map(|(&conn, _)| Lapsed { conn, code: Some(Code::CredentialExpired) }).collect()
     }

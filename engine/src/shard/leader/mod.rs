@@ -67,6 +67,7 @@ impl Leader {
     pub fn new(replica: &mut Replica, step: &mut Step<'_>, counters: Counters) -> Leader {
         let mut base = Base::new(replica, step.now);
         base.with(replica).begin_outage(step);
+
         Leader {
             base,
             outbox: Outbox::default(),
@@ -96,18 +97,25 @@ impl Leader {
     #[inline]
     pub fn before_flush(&mut self, replica: &mut Replica, step: &mut Step<'_>) {
         self.barrier = None;
+
         while let Some(awaited) = self.services.next_released(step.now) {
             self.propose_staged(replica, step, awaited);
         }
-        if self.borrowing.wake_at <= step.now && self.borrowing.on_timer(replica, step) {
-            self.propose_staged(replica, step, Awaited::Loan);
+        if self.borrowing.wake_at <= step.now {
+            let is_released = self.borrowing.on_timer(replica, step);
+            if is_released {
+                self.propose_staged(replica, step, Awaited::Loan);
+            }
         }
+
         self.maintain_stage(replica, step);
         self.base.with(replica).advance_outage(step);
         self.base.with(replica).propose_due_entries(step);
+
         if let Some(awaited) = self.services.before_flush(&mut self.base.with(replica), step) {
             self.propose_staged(replica, step, awaited);
         }
+
         self.base.with(replica).balance_leadership(step);
     }
 
