@@ -12,7 +12,7 @@ use crate::limits::{
     DELIVERY_SHARE_OF_FREE, NAMESPACES_MAX, PAGE_BYTES_MAX, QUEUE_IN_FLIGHT_MIN,
     QUEUE_SHARE_OF_FREE,
 };
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::tenancy::Setter;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -94,7 +94,7 @@ pub(in crate::machine) struct Pushed {
 pub(super) struct Refusal {
     pub(super) code: Code,
     /// The slot of the subscription that has no room, if the topic has subscriptions.
-    pub(super) full: Option<u32>,
+    pub(super) full: Option<QueueId>,
 }
 
 impl From<Code> for Refusal {
@@ -127,7 +127,11 @@ impl Queues {
 
     /// Sums a quantity over a queue's sub-queues: live, dead-letter and retained.
     #[inline]
-    pub(super) fn sum_sub_queues(&self, queue: Option<u32>, has: impl Fn(&Queue) -> u64) -> u64 {
+    pub(super) fn sum_sub_queues(
+        &self,
+        queue: Option<QueueId>,
+        has: impl Fn(&Queue) -> u64,
+    ) -> u64 {
         queue.map_or(0, |queue| match self.queues[queue].sub_queues {
             Some(sub_queues) => sub_queues.iter().map(|side| has(&self.queues[*side])).sum(),
             None => has(&self.queues[queue]),
@@ -162,7 +166,7 @@ impl Queues {
     pub(super) fn validate_room(
         &self,
         name: &[u8],
-        queue: Option<u32>,
+        queue: Option<QueueId>,
         pushed: &Pushed,
     ) -> Result<(), Code> {
         if self.is_batch {
@@ -220,7 +224,7 @@ impl Queues {
     /// Checks that a queue is within its share of the shard's memory. Only current usage is
     /// checked, so the call that passes may take the queue past its share.
     #[inline]
-    pub(super) fn validate_memory(&self, queue: Option<u32>) -> Result<(), Code> {
+    pub(super) fn validate_memory(&self, queue: Option<QueueId>) -> Result<(), Code> {
         let has = self.sum_sub_queues(queue, |side| side.memory);
         assert!(has <= self.memory, "a queue's rows are among those of all");
         let free = self.room.rows_bytes.saturating_sub(self.memory);
@@ -236,7 +240,7 @@ impl Queues {
     /// retry is either removed, or becomes ready again when its timer fires. It can then be
     /// redelivered, because it already has a `MessageRow`.
     #[inline]
-    pub(super) fn affords_delivery(&self, queue: u32) -> bool {
+    pub(super) fn affords_delivery(&self, queue: QueueId) -> bool {
         let free = self.room.rows_bytes.saturating_sub(self.memory);
 
         let row = &self.queues[queue];
@@ -321,16 +325,16 @@ impl Queues {
             row.bytes = 0;
         }
 
-        for slot in 0..self.queues.slots() {
-            let Some(row) = self.queues.get(slot) else { continue };
+        for queue in self.queues.ids() {
+            let Some(row) = self.queues.get(queue) else { continue };
             let quota = self.quota_of(&row.name);
 
             // Dead letters and retained messages count towards the quota too.
-            if let Some(at) = quota.filter(|_| !self.is_temporary(slot)) {
+            if let Some(at) = quota.filter(|_| !self.is_temporary(queue)) {
                 self.quotas[at].messages += row.counts.messages();
                 self.quotas[at].bytes += row.counts.bytes;
             }
-            self.queues.rows_mut()[slot].quota = quota;
+            self.queues.rows_mut()[queue].quota = quota;
         }
     }
 }

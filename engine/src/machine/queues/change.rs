@@ -7,7 +7,7 @@ use super::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use super::produce::expires;
 use crate::limits::MESSAGES_SCANNED_MAX;
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
@@ -30,7 +30,7 @@ impl Queues {
     /// this page is the last).
     pub(super) fn choose(
         &self,
-        queue: u32,
+        queue: QueueId,
         choice: &MessageFilter<'_>,
     ) -> (Vec<QueueMessage>, u64) {
         assert!(choice.most > 0, "the request was validated");
@@ -155,8 +155,8 @@ impl Queues {
 
     /// Iterates over all messages in all queues.
     pub(super) fn all_messages(&self) -> impl Iterator<Item = QueueMessage> {
-        self.queues.iter().flat_map(move |(slot, row)| {
-            row.backlog.from(0).map(move |it| self.message_of(slot, it))
+        self.queues.iter().flat_map(move |(queue, row)| {
+            row.backlog.from(0).map(move |it| self.message_of(queue, it))
         })
     }
 

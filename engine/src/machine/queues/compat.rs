@@ -14,7 +14,7 @@ use super::{Pushed, Queues};
 use crate::limits::INLINE_BYTES_MAX;
 use crate::machine::ApplyContext;
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::Elapsed;
 use wire::Code;
 use wire::message::{QueueAck, QueueConfigure, QueueNack, QueuePush};
@@ -79,7 +79,7 @@ impl Queues {
     #[cold]
     pub(super) fn validate_room_inline(
         &self,
-        queue: Option<u32>,
+        queue: Option<QueueId>,
         pushed: &Pushed,
     ) -> Result<(), Code> {
         let [all, ..] = &self.counts;
@@ -183,7 +183,7 @@ impl Queues {
     fn adopted_policy(
         &self,
         request: &QueueConfigure<'_>,
-        found: Option<u32>,
+        found: Option<QueueId>,
     ) -> Result<Policy, Code> {
         let policy = decode_policy(request.policy)?;
 

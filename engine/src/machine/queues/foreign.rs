@@ -2,7 +2,7 @@
 
 use super::{LabelKey, Queues};
 use crate::machine::context::{ApplyContext, Found};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::Elapsed;
 use wire::limits::LABEL_BYTES_MAX;
 use wire::queues::SubQueue;
@@ -26,9 +26,10 @@ impl Queues {
 
     /// The name and total message count of the queue in a slot; `None` if the slot is empty.
     pub(in crate::machine) fn queue_at(&self, slot: u32) -> Option<Found<'_>> {
-        let name = &self.queues.get(slot)?.name;
+        let queue = QueueId(slot);
+        let name = &self.queues.get(queue)?.name;
         Some(Found {
-            parts: self.sum_sub_queues(Some(slot), |it| it.counts.messages()),
+            parts: self.sum_sub_queues(Some(queue), |it| it.counts.messages()),
             ..Found::named(name)
         })
     }
@@ -49,7 +50,7 @@ impl Queues {
     }
 
     /// The slots of the live, dead-letter and retained sub-queues with this name.
-    pub(in crate::machine) fn sub_queues_of(&self, name: &[u8]) -> [Option<u32>; 3] {
+    pub(in crate::machine) fn sub_queues_of(&self, name: &[u8]) -> [Option<QueueId>; 3] {
         [SubQueue::Live, SubQueue::Dead, SubQueue::Kept].map(|side| self.find(name, side))
     }
 
@@ -59,7 +60,7 @@ impl Queues {
     pub(in crate::machine) fn first_waiter(
         &self,
         registry: &SessionRegistry,
-        queue: u32,
+        queue: QueueId,
     ) -> Option<u32> {
         let row = &self.queues[queue];
         registry.waitlist_slots(&row.waitlist).chain(registry.waitlist_slots(&row.overflow)).next()

@@ -19,7 +19,7 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::sorted::Sorted;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::{QueueTimer, SessionRegistry, Timer};
+use crate::machine::sessions::{QueueId, QueueTimer, SessionRegistry, Timer};
 use crate::time::{Duration, Elapsed};
 use wire::queues::{Draft, Event, Unique};
 
@@ -27,7 +27,7 @@ use wire::queues::{Draft, Event, Unique};
 pub(super) struct MessageGroup {
     /// The table key: the queue's slot and the group's name, encoded as a [`LabelKey`].
     key: SmallBytes,
-    pub(super) queue: u32,
+    pub(super) queue: QueueId,
     pub(super) group_state: GroupState,
     /// The ids of the group's ready messages, and of the delayed messages that block the group.
     pub(super) pending: Sorted<u64>,
@@ -86,12 +86,17 @@ impl MessageGroup {
 }
 
 impl Queues {
-    pub(super) fn find_group(&self, queue: u32, name: &[u8]) -> Option<u32> {
+    pub(super) fn find_group(&self, queue: QueueId, name: &[u8]) -> Option<u32> {
         if name.is_empty() { None } else { self.groups.find(LabelKey::new(queue, 0, name).get()) }
     }
 
     /// Finds or creates a message group. If the group is new, the caller must add a message to it.
-    pub(super) fn group(&mut self, registry: &mut SessionRegistry, queue: u32, name: &[u8]) -> u32 {
+    pub(super) fn group(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+        name: &[u8],
+    ) -> u32 {
         self.find_group(queue, name).unwrap_or_else(|| {
             let number = registry.issue();
             let in_flight_max = self.queues[queue].policy().group_flights;
@@ -114,7 +119,7 @@ impl Queues {
     pub(super) fn make_group(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         name: &[u8],
         group_state: GroupState,
     ) -> u32 {
@@ -266,7 +271,7 @@ impl Queues {
 
     /// Handles a group's timer: dead-letters one more message, or ends the pause. Returns the
     /// queue's slot.
-    pub(super) fn group_due(&mut self, registry: &mut SessionRegistry, group: u32) -> u32 {
+    pub(super) fn group_due(&mut self, registry: &mut SessionRegistry, group: u32) -> QueueId {
         let MessageGroup { queue, group_state, ref pending, .. } = self.groups[group];
         assert!(group_state.paused_until <= registry.clock(), "a group never wakes early");
 

@@ -9,7 +9,7 @@ use super::topics::dead_letters::DeadLetters;
 use super::{Counts, Queue, Queues};
 use crate::machine::codec::{LENGTH_BYTES, put_bytes, put_sorted, row};
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::{Census, Owned, Resource, SessionRegistry};
+use crate::machine::sessions::{Census, Owned, QueueId, Resource, SessionRegistry};
 use crate::status::MachineStatus;
 use crate::time::Elapsed;
 use alloc::collections::BTreeMap;
@@ -167,7 +167,7 @@ impl Queues {
         })
     }
 
-    fn verify_queue(&self, slot: u32, queue: &Queue) {
+    fn verify_queue(&self, slot: QueueId, queue: &Queue) {
         let mut counts = Counts::default();
         let mut ungrouped = Vec::new();
         for handle in queue.backlog.from(0) {

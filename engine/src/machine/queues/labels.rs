@@ -5,7 +5,7 @@ use super::capacity::MEMO_BYTES;
 use super::{LabelKey, Queues};
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::{QueueTimer, SessionRegistry, Timer};
+use crate::machine::sessions::{QueueId, QueueTimer, SessionRegistry, Timer};
 use crate::time::{Elapsed, millis};
 use wire::Code;
 use wire::message::QueueMark;
@@ -26,7 +26,7 @@ pub(super) enum MemoKind {
 pub(super) struct Memo {
     /// The table key: the queue's slot, the memo's kind and its label, encoded as a [`LabelKey`].
     pub(super) key: SmallBytes,
-    pub(super) queue: u32,
+    pub(super) queue: QueueId,
     pub(super) number: u64,
     pub(super) id: u64,
     pub(super) until: Elapsed,
@@ -45,7 +45,7 @@ impl Queues {
     pub(super) fn recall(
         &self,
         now: Elapsed,
-        queue: u32,
+        queue: QueueId,
         kind: MemoKind,
         label: &[u8],
     ) -> Option<u64> {
@@ -61,7 +61,7 @@ impl Queues {
     /// Invalidates a queue's deduplication ids and reader offsets when its topic is deleted. There
     /// may be millions of them, too many to remove at once, so each row stays until its timer
     /// fires.
-    pub(super) fn void_memos(&mut self, registry: &SessionRegistry, queue: u32) {
+    pub(super) fn void_memos(&mut self, registry: &SessionRegistry, queue: QueueId) {
         if self.queues[queue].memos > 0 {
             self.save_queue(queue);
             let row = self.queues.row_mut(queue);
@@ -76,7 +76,7 @@ impl Queues {
     pub(super) fn remember_push(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         dedup: &[u8],
         id: u64,
     ) {
@@ -118,7 +118,7 @@ impl Queues {
     fn remember(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         kind: MemoKind,
         label: &[u8],
         id: u64,
@@ -147,7 +147,7 @@ impl Queues {
     }
 
     /// Removes a memo (a stored deduplication id or reader offset). Returns the slot of its queue.
-    pub(super) fn forget(&mut self, registry: &mut SessionRegistry, slot: u32) -> u32 {
+    pub(super) fn forget(&mut self, registry: &mut SessionRegistry, slot: u32) -> QueueId {
         self.save_memo(slot);
         let memo = self.memos.remove(slot);
         registry.disarm(memo.until, memo.number);

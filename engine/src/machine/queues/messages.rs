@@ -10,7 +10,7 @@ use super::{Depth, Queue, Queues};
 use crate::machine::collections::slab::NIL;
 use crate::machine::collections::sorted::Ranked;
 use crate::machine::collections::table::Row;
-use crate::machine::sessions::{Owned, SessionRegistry, Timer};
+use crate::machine::sessions::{Owned, QueueId, SessionRegistry, Timer};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -64,7 +64,7 @@ impl Ranked for MessageHandle {
 /// Additional state for a message that has been delivered or delayed, or has [`MessageExtras`].
 pub(super) struct MessageRow {
     pub(super) handle: MessageHandle,
-    pub(super) queue: u32,
+    pub(super) queue: QueueId,
     /// The number of deliveries so far.
     pub(super) delivery: u32,
     pub(super) state: MessageState,
@@ -149,7 +149,7 @@ impl MessageRow {
 /// has one.
 #[derive(Clone, Copy)]
 pub(super) struct QueueMessage {
-    pub(super) queue: u32,
+    pub(super) queue: QueueId,
     pub(super) handle: MessageHandle,
     pub(super) message_row: Option<u32>,
 }
@@ -171,13 +171,13 @@ impl Queue {
 impl Queues {
     /// Looks up a message that must exist.
     #[inline(always)]
-    pub(super) fn message(&self, queue: u32, id: u64) -> QueueMessage {
+    pub(super) fn message(&self, queue: QueueId, id: u64) -> QueueMessage {
         let handle = self.queues[queue].backlog.get(id).expect("a message is in its backlog");
         self.message_of(queue, handle)
     }
 
     #[inline]
-    pub(super) fn message_of(&self, queue: u32, handle: MessageHandle) -> QueueMessage {
+    pub(super) fn message_of(&self, queue: QueueId, handle: MessageHandle) -> QueueMessage {
         QueueMessage { queue, handle, message_row: self.message_rows.find(&handle.id) }
     }
 
@@ -219,7 +219,7 @@ impl Queues {
     /// Adds a message to its queue's backlog. The caller must then call `link`, which adds it to
     /// the counts and the delivery order.
     #[inline(always)]
-    pub(super) fn insert(&mut self, queue: u32, handle: MessageHandle) -> QueueMessage {
+    pub(super) fn insert(&mut self, queue: QueueId, handle: MessageHandle) -> QueueMessage {
         assert!(handle.id >> ID_BITS == 0, "2^56 numbers are never used up");
         self.queues.rows_mut()[queue].backlog.insert(handle);
         self.count(queue, &handle, 1);
@@ -259,7 +259,7 @@ impl Queues {
     pub(super) fn append(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         was: MessageHandle,
         extras: Option<Box<MessageExtras>>,
     ) -> u64 {
@@ -303,7 +303,7 @@ impl Queues {
     /// Updates sizes, memory and quota usage for a message. `by` is 1 if the message is added, and
     /// -1 if it is removed.
     #[inline(always)]
-    fn count(&mut self, queue: u32, handle: &MessageHandle, by: i64) {
+    fn count(&mut self, queue: QueueId, handle: &MessageHandle, by: i64) {
         let row = &mut self.queues.rows_mut()[queue];
         let bytes = by * i64::from(handle.bytes());
         add(&mut row.counts.bytes, bytes);
@@ -325,7 +325,7 @@ impl Queues {
 
     /// Adds `bytes`, which may be negative, to the memory that is charged to a queue.
     #[inline]
-    pub(super) fn charge(&mut self, queue: u32, bytes: i64) {
+    pub(super) fn charge(&mut self, queue: QueueId, bytes: i64) {
         add(&mut self.queues.rows_mut()[queue].memory, bytes);
         add(&mut self.memory, bytes);
     }
@@ -379,7 +379,7 @@ impl Queues {
     /// is -1.
     #[inline(always)]
     fn place(&mut self, message: &QueueMessage, state: MessageState, by: i64) {
-        let row = &mut *self.queues.rows_mut()[message.queue];
+        let row = &mut self.queues.rows_mut()[message.queue];
         let handle = &message.handle;
         for counts in [&mut self.counts[row.side as usize], &mut row.counts] {
             match state {

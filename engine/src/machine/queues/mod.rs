@@ -34,6 +34,7 @@
 //! Shreedhar and Varghese, Efficient Fair Queuing using Deficit Round Robin, 1995. Shares of
 //! memory: Choudhury and Hahne, Dynamic Queue Length Thresholds, 1998.
 
+mod by_id;
 mod messages;
 pub(super) mod bodies;
 mod produce;
@@ -59,6 +60,7 @@ pub(super) use self::codec::QueueTable;
 pub(super) use self::codec::normal::QueueRows;
 
 use self::bodies::{Bodies, PageEvent};
+use self::by_id::QueuesById;
 use self::capacity::{QueueRoom, QuotaRow};
 use self::codec::QueuesWalk;
 use self::groups::MessageGroup;
@@ -69,12 +71,13 @@ use self::topics::Partition;
 use self::topics::coordinator::Change;
 use self::topics::subscriptions::Subscribers;
 use self::trace::Transitions;
-use super::collections::slab::NIL;
 use super::collections::small_bytes::SmallBytes;
 use super::collections::sorted::Sorted;
 use super::collections::table::{Probe, Row, Table};
 use super::context::{SessionCall, Verdict};
-use super::sessions::{QueueTimer, ReceiveOptions, SessionRegistry, WaitRequest, Waitlist};
+use super::sessions::{
+    QueueId, QueueTimer, ReceiveOptions, SessionRegistry, WaitRequest, Waitlist,
+};
 use crate::budget::node::Shortage;
 use crate::limits::{QUEUES_MAX, QUEUES_SPARE_MAX, SHARD_PARTITIONS_MAX, WAITERS_MAX};
 use crate::machine::{ApplyContext, Outcome};
@@ -90,7 +93,7 @@ use wire::queues::{Policy, Receipt, SubQueue, Totals};
 
 /// One shard's queues and their messages.
 pub(super) struct Queues {
-    queues: Table<Box<Queue>>,
+    queues: QueuesById,
     /// Rows of removed queues, kept to reuse their allocations. Many queues become empty after
     /// every message.
     #[allow(clippy::vec_box, reason = "they go back into the table as they are")]
@@ -124,13 +127,13 @@ pub(super) struct Queues {
     changes: BTreeMap<Box<[u8]>, Change>,
     /// Maps ([`Partition::due`], partition number) to the slot of each partition that has control
     /// messages to send.
-    due_partitions: BTreeMap<(Elapsed, u64), u32>,
+    due_partitions: BTreeMap<(Elapsed, u64), QueueId>,
     /// Maps (session id, partition number) to partition 0 of each subscription that ends with a
     /// session.
-    temporary: BTreeMap<([u8; 16], u64), u32>,
+    temporary: BTreeMap<([u8; 16], u64), QueueId>,
     /// Maps (slot of the topic's partition, partition number) to each subscription that is loading
     /// retained messages.
-    backfills: BTreeMap<(u32, u64), u32>,
+    backfills: BTreeMap<(QueueId, u64), QueueId>,
     /// The copies that backfills have made, once the simulator has asked for them.
     #[cfg(any(test, feature = "simulator"))]
     pub(super) recorded_copies: Option<Vec<topics::BackfillCopy>>,
@@ -142,7 +145,7 @@ pub(super) struct Queues {
     is_batch: bool,
     /// The slot of the queue that the last call used. Only a lookup cache: the next call often uses
     /// the same queue.
-    last: u32,
+    last: QueueId,
     /// A scratch buffer for a call's receipts.
     gathered: Vec<Receipt>,
     walk: QueuesWalk,
@@ -204,7 +207,7 @@ struct Queue {
     subscribers: Option<Box<Subscribers>>,
     /// The slots of the partition's three sub-queues, indexed by [`SubQueue`]. Each of the three
     /// stores the same array.
-    sub_queues: Option<[u32; 3]>,
+    sub_queues: Option<[QueueId; 3]>,
     /// The index of the namespace's quota in [`Queues::quotas`].
     quota: Option<usize>,
     /// True while the queue accepts no message or schedule, because a change of its topic is in
@@ -263,7 +266,7 @@ impl Queue {
 
     /// The slot of one of the partition's sub-queues; `None` for a plain queue.
     #[inline]
-    fn side(&self, side: SubQueue) -> Option<u32> {
+    fn side(&self, side: SubQueue) -> Option<QueueId> {
         self.sub_queues.map(|sub_queues| sub_queues[side as usize])
     }
 
@@ -282,12 +285,12 @@ struct LabelKey {
 impl LabelKey {
     const LABEL_AT: usize = 4 + 1;
 
-    fn new(queue: u32, kind: u8, label: &[u8]) -> LabelKey {
+    fn new(queue: QueueId, kind: u8, label: &[u8]) -> LabelKey {
         assert!(label.len() <= LABEL_BYTES_MAX, "the label was validated");
 
         let length = LabelKey::LABEL_AT + label.len();
         let mut bytes = [kind; LabelKey::LABEL_AT + LABEL_BYTES_MAX];
-        wire::bytes::put_u32_at(&mut bytes, 0, queue);
+        wire::bytes::put_u32_at(&mut bytes, 0, queue.0);
         bytes[LabelKey::LABEL_AT..length].copy_from_slice(label);
         LabelKey { bytes, length }
     }
@@ -300,7 +303,7 @@ impl LabelKey {
 impl Queues {
     pub(super) fn new(secret: Secret) -> Queues {
         Queues {
-            queues: Table::new(secret),
+            queues: QueuesById::new(secret),
             spare: Vec::new(),
             message_rows: Table::new(secret),
             groups: Table::new(secret),
@@ -326,7 +329,7 @@ impl Queues {
             totals: Totals::NONE,
             transitions: Transitions::default(),
             is_batch: false,
-            last: NIL,
+            last: QueueId::NIL,
             gathered: Vec::new(),
             walk: QueuesWalk::default(),
         }
@@ -349,7 +352,7 @@ impl Queues {
     }
 
     /// The waitlist, ordinary or overflow, in which this request waits.
-    pub(super) fn waitlist(&mut self, queue: u32, ask: WaitRequest) -> &mut Waitlist {
+    pub(super) fn waitlist(&mut self, queue: QueueId, ask: WaitRequest) -> &mut Waitlist {
         let row = &mut self.queues.rows_mut()[queue];
         if ask.options().is_overflow { &mut row.overflow } else { &mut row.waitlist }
     }
@@ -472,7 +475,7 @@ impl Queues {
     ) {
         let queue = match timer {
             QueueTimer::Group => self.group_due(registry, slot),
-            QueueTimer::Partition => self.partition_due(registry, slot),
+            QueueTimer::Partition => self.partition_due(registry, QueueId(slot)),
             QueueTimer::Memo => self.forget(registry, slot),
         };
 
@@ -490,7 +493,7 @@ impl Queues {
     }
 
     #[inline]
-    fn find(&self, name: &[u8], side: SubQueue) -> Option<u32> {
+    fn find(&self, name: &[u8], side: SubQueue) -> Option<QueueId> {
         self.queues.find_at(&self.probe(name, side), name)
     }
 
@@ -499,7 +502,7 @@ impl Queues {
     /// # Errors
     /// If the queue does not exist, returns the hash (`Probe`) under which to insert it.
     #[inline]
-    fn find_cached(&mut self, name: &[u8], side: SubQueue) -> Result<u32, Probe> {
+    fn find_cached(&mut self, name: &[u8], side: SubQueue) -> Result<QueueId, Probe> {
         if !self.queues.get(self.last).is_some_and(|row| row.side == side && *row.name == *name) {
             let probe = self.probe(name, side);
             self.last = self.queues.find_at(&probe, name).ok_or(probe)?;
@@ -531,12 +534,12 @@ impl Queues {
     }
 
     /// Finds or creates a queue. The caller must not leave a new queue unused.
-    fn queue(&mut self, name: &[u8], side: SubQueue) -> u32 {
+    fn queue(&mut self, name: &[u8], side: SubQueue) -> QueueId {
         self.find_cached(name, side).unwrap_or_else(|probe| self.make_queue(probe, name, side))
     }
 
     #[inline]
-    fn make_queue(&mut self, probe: Probe, name: &[u8], side: SubQueue) -> u32 {
+    fn make_queue(&mut self, probe: Probe, name: &[u8], side: SubQueue) -> QueueId {
         let mut row = self.spare.pop().unwrap_or_else(|| Queue::empty(probe));
         row.name = name.into();
         row.side = side;
@@ -547,7 +550,7 @@ impl Queues {
 
     /// Removes the row of a plain queue if it is unused.
     #[inline]
-    fn prune_queue(&mut self, queue: u32) {
+    fn prune_queue(&mut self, queue: QueueId) {
         let row = &self.queues[queue];
         if row.memory == 0 && row.sub_queues.is_none() && !row.is_awaited() && !row.is_held {
             assert!(row.backlog.is_empty(), "a message takes memory");
@@ -566,7 +569,7 @@ impl Queues {
 
     /// Updates the metrics of a queue and of the whole shard.
     #[inline]
-    fn total(&mut self, queue: u32, count: impl Fn(&mut Totals)) {
+    fn total(&mut self, queue: QueueId, count: impl Fn(&mut Totals)) {
         count(&mut self.queues.rows_mut()[queue].totals);
         count(&mut self.totals);
     }

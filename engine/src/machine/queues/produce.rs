@@ -8,7 +8,7 @@ use super::messages::{MessageExtras, MessageHandle};
 use super::prefetch::warm_rows;
 use super::{Pushed, Queues};
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
@@ -59,7 +59,7 @@ impl Queues {
         &self,
         registry: &SessionRegistry,
         push: &QueuePush<'_>,
-        queue: Option<u32>,
+        queue: Option<QueueId>,
         pushed: &mut Pushed,
     ) -> Result<(), Refusal> {
         let draft = Draft::of(push.payload);
@@ -78,7 +78,7 @@ impl Queues {
     pub(super) fn validate_capacity<'a, I: Iterator<Item = Draft<'a>>>(
         &self,
         name: &[u8],
-        queue: Option<u32>,
+        queue: Option<QueueId>,
         (before, pushed): (Pushed, &mut Pushed),
         drafts: impl FnOnce() -> I,
     ) -> Result<(), Refusal> {
@@ -142,7 +142,7 @@ impl Queues {
         registry: &SessionRegistry,
         send: &QueueSend<'_>,
         batch: Option<&BatchKey<'_>>,
-        queue: Option<u32>,
+        queue: Option<QueueId>,
         pushed: &mut Pushed,
     ) -> Result<usize, Refusal> {
         let before = *pushed;
@@ -189,7 +189,7 @@ impl Queues {
         registry: &SessionRegistry,
         send: &QueueSend<'_>,
         batch: Option<&BatchKey<'_>>,
-        queue: u32,
+        queue: QueueId,
         before: Pushed,
     ) -> Result<(), Refusal> {
         let drafts = || Draft::each(send.drafts).flatten();
@@ -248,7 +248,7 @@ impl Queues {
     fn send_status(
         &self,
         registry: &SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         draft: &Draft<'_>,
         batch: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
@@ -289,11 +289,11 @@ impl Queues {
 
     /// True if a message group must stay in this partition, because a subscription still has
     /// messages or dead letters of it.
-    pub(super) fn must_keep_group(&self, queue: u32, group: &[u8]) -> bool {
+    pub(super) fn must_keep_group(&self, queue: QueueId, group: &[u8]) -> bool {
         self.with_subscriptions(queue).any(|queue| self.has_group(queue, group))
     }
 
-    fn has_group(&self, queue: u32, group: &[u8]) -> bool {
+    fn has_group(&self, queue: QueueId, group: &[u8]) -> bool {
         let row = self.find_group(queue, group).map(|slot| &self.groups[slot]);
         let partition = self.queues[queue].partition.as_ref();
         row.is_some_and(|it| it.messages > 0 && !it.group_state.is_detached)
@@ -302,7 +302,7 @@ impl Queues {
 
     /// If `draft` asks to be unique in its group, returns the id of the message that it conflicts
     /// with. That is the group's last message, provided that it has never been delivered.
-    pub(super) fn conflicting_message(&self, queue: u32, draft: &Draft<'_>) -> Option<u64> {
+    pub(super) fn conflicting_message(&self, queue: QueueId, draft: &Draft<'_>) -> Option<u64> {
         if draft.unique == Unique::No {
             return None;
         }
@@ -319,7 +319,7 @@ impl Queues {
     fn admit(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         draft: &Draft<'_>,
         batch: Option<&BatchKey<'_>>,
     ) -> (SendStatus, u64) {
@@ -353,7 +353,7 @@ impl Queues {
     pub(super) fn enqueue(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         draft: &Draft<'_>,
     ) -> u64 {
         let id = registry.issue();
@@ -371,7 +371,7 @@ impl Queues {
     pub(super) fn enqueue_stored(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         id: u64,
         body: BodyAt,
         draft: &Draft<'_>,

@@ -12,7 +12,7 @@ use crate::machine::ApplyContext;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::secret::Secret;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -65,14 +65,14 @@ pub(super) struct Schedules {
     /// Maps (time of the next tick, schedule number) to a slot in `table`.
     by_tick: BTreeMap<(u64, u64), u32>,
     /// Maps (queue, schedule number) to a slot in `table`.
-    by_queue: BTreeMap<(u32, u64), u32>,
+    by_queue: BTreeMap<(QueueId, u64), u32>,
 }
 
 /// A schedule's row.
 pub(super) struct Scheduled {
     /// The table key: the queue's slot and the schedule's name, encoded as a [`LabelKey`].
     key: SmallBytes,
-    pub(super) queue: u32,
+    pub(super) queue: QueueId,
     pub(super) number: u64,
     /// An encoded [`Schedule`].
     pub(super) bytes: Vec<u8>,
@@ -97,7 +97,7 @@ impl Schedules {
     }
 
     /// A queue's schedules, starting at schedule number `from`.
-    pub(super) fn of(&self, queue: u32, from: u64) -> impl Iterator<Item = &Scheduled> {
+    pub(super) fn of(&self, queue: QueueId, from: u64) -> impl Iterator<Item = &Scheduled> {
         self.by_queue.range((queue, from)..=(queue, u64::MAX)).map(|(_, slot)| &self.table[*slot])
     }
 }
@@ -193,7 +193,7 @@ impl Queues {
         self.advance_after_send(registry, row.queue, 1, context);
     }
 
-    pub(super) fn insert_schedule(&mut self, queue: u32, number: u64, schedule: &Schedule<'_>) {
+    pub(super) fn insert_schedule(&mut self, queue: QueueId, number: u64, schedule: &Schedule<'_>) {
         let key = LabelKey::new(queue, 0, schedule.label).get().into();
         let bytes = schedule.to_bytes();
         let slot = self.schedules.table.insert(Scheduled { key, queue, number, bytes });
@@ -204,7 +204,7 @@ impl Queues {
     }
 
     /// Removes a queue's schedules, within the step budget.
-    pub(super) fn drop_schedules(&mut self, queue: u32, context: &mut ApplyContext<'_>) {
+    pub(super) fn drop_schedules(&mut self, queue: QueueId, context: &mut ApplyContext<'_>) {
         let all = (queue, 0)..=(queue, u64::MAX);
         while context.steps > 0
             && let Some((_, &slot)) = self.schedules.by_queue.range(all.clone()).next()

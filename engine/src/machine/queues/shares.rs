@@ -4,6 +4,7 @@
 use super::capacity::{HANDLE_BYTES, MEMO_BYTES, SCHEDULE_BYTES};
 use super::{LabelKey, Queue, Queues};
 use crate::limits::{NAMESPACES_MAX, SCHEDULES_MAX, SHARD_PARTITIONS_MAX, TOPIC_CHANGES_MAX};
+use crate::machine::sessions::QueueId;
 use crate::machine::tenancy::{SharedTable, Tally};
 use crate::share::Fill;
 use wire::auth::{Need, Rights, Scope, Verb, Verbs};
@@ -43,8 +44,8 @@ impl Queues {
     ) -> Tally {
         let is_own = |name: &[u8]| rights.allows(FILLING, name);
         let sum = |weigh: fn(&Queue) -> u64| {
-            let own = |slot| self.queues.get(slot).filter(|it| is_own(&it.name));
-            tally.step(self.queues.slots(), |slot| own(slot).map(|it| weigh(it)))
+            let own = |slot| self.queues.get(QueueId(slot)).filter(|it| is_own(&it.name));
+            tally.step(self.queues.slots(), |slot| own(slot).map(weigh))
         };
 
         match table {

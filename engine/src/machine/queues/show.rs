@@ -10,7 +10,7 @@ use super::{Queue, Queues};
 use crate::limits::QUEUE_ROWS_SHOWN_MAX;
 use crate::machine::ReadAt;
 use crate::machine::pagination::{ListPage, PageLimits};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::status::MachineStatus;
 use crate::time::{Elapsed, millis};
 use alloc::collections::BTreeMap;
@@ -52,8 +52,8 @@ impl Queues {
         }
     }
 
-    /// The name of the queue in a slot.
-    pub(in crate::machine) fn name_of(&self, queue: u32) -> &[u8] {
+    /// The name of a queue.
+    pub(in crate::machine) fn name_of(&self, queue: QueueId) -> &[u8] {
         &self.queues[queue].name
     }
 
@@ -166,17 +166,18 @@ impl Queues {
         list: &QueueList<'_>,
         at: ReadAt,
     ) -> (u64, Vec<u8>) {
-        let is_listed = |slot, row: &Queue| {
+        let is_listed = |queue, row: &Queue| {
             let is_match = row.side == SubQueue::Live && row.name.starts_with(list.prefix);
             is_match
                 && !registry.is_foreign_row(&row.name)
                 && row.subscription().is_none()
-                && (row.sub_queues.is_some() || row.is_awaited() || self.has_rows(slot))
+                && (row.sub_queues.is_some() || row.is_awaited() || self.has_rows(queue))
         };
 
         let slots = self.queues.slots();
         let page = ListPage::read(list.cursor, at.tenure, slots, &LIST_LIMITS, |slot, out| {
-            if let Some(row) = self.queues.get(slot).filter(|row| is_listed(slot, row)) {
+            let queue = QueueId(slot);
+            if let Some(row) = self.queues.get(queue).filter(|row| is_listed(queue, row)) {
                 self.standing(registry, row, at.clock).write(out);
             }
         });
@@ -192,7 +193,7 @@ impl Queues {
         let name = show.name;
         let now = at.clock;
         let has_ended =
-            |queue: &u32| self.queues[*queue].subscription().is_some_and(|it| it.has_ended());
+            |queue: &QueueId| self.queues[*queue].subscription().is_some_and(|it| it.has_ended());
         let found = self.queues.find(name).filter(|queue| !has_ended(queue));
 
         let mut cursor = 0;
@@ -246,7 +247,7 @@ impl Queues {
     fn consumers(
         &self,
         registry: &SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         cursor: u64,
         at: ReadAt,
     ) -> ListPage {
@@ -271,7 +272,7 @@ impl Queues {
     }
 
     /// Lists one page of a queue's non-empty message groups.
-    fn message_groups(&self, queue: u32, cursor: u64, at: ReadAt) -> ListPage {
+    fn message_groups(&self, queue: QueueId, cursor: u64, at: ReadAt) -> ListPage {
         let slots = if self.queues[queue].groups > 0 { self.groups.slots() } else { 0 };
         ListPage::read(cursor, at.tenure, slots, &TALLY_LIMITS, |slot, out| {
             let is_listed = |group: &&MessageGroup| group.queue == queue && group.messages > 0;

@@ -5,7 +5,7 @@ use super::Queues;
 use super::messages::{MessageHandle, MessageState, QueueMessage};
 use crate::limits::{MESSAGES_SCANNED_MAX, TRANSITIONS_MAX};
 use crate::machine::collections::slab::NIL;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::Elapsed;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -82,7 +82,7 @@ impl Queues {
     fn trace(
         &mut self,
         registry: &SessionRegistry,
-        live: u32,
+        live: QueueId,
         message: &QueueMessage,
         event: Event,
         other: u64,
@@ -151,7 +151,7 @@ impl Queues {
     /// `from`. Returns the next cursor.
     pub(super) fn put_transitions(
         &self,
-        queue: u32,
+        queue: QueueId,
         from: u64,
         now: Elapsed,
         out: &mut Vec<u8>,

@@ -46,7 +46,7 @@ pub(super) use self::timers::{QueueTimer, Timer};
 pub(super) use self::transactions::{Owner, Transaction};
 pub(super) use self::unfinished::DeferredJob;
 pub(super) use self::waiters::{
-    Claim, ReceiveOptions, Resource, Wait, WaitRequest, Waiter, Waitlist,
+    Claim, QueueId, ReceiveOptions, Resource, Wait, WaitRequest, Waiter, Waitlist,
 };
 pub(super) use self::window::CallState;
 

@@ -21,7 +21,7 @@
 use super::proxied::Proxy;
 use super::rows::SessionState;
 use super::{CallState, DeferredJob, Owned, Owner, SessionRegistry, Timer, Transaction, Usage};
-use crate::machine::collections::slab::{Linked, Links, List, Slab};
+use crate::machine::collections::slab::{Linked, Links, List, NIL, Slab};
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::{ApplyContext, Outcome, Wake};
 use crate::time::Elapsed;
@@ -173,7 +173,17 @@ impl WaitRequest {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(in crate::machine) enum Resource {
     Lock(u32),
-    Queue(u32),
+    Queue(QueueId),
+}
+
+/// The slot of a queue's row in the table of queues. Like any slot, it is local to a replica, and
+/// is reused once the row is removed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(in crate::machine) struct QueueId(pub(in crate::machine) u32);
+
+impl QueueId {
+    /// The id that means "no queue". It takes half the space of an `Option`.
+    pub(in crate::machine) const NIL: QueueId = QueueId(NIL);
 }
 
 /// The list of calls waiting on one lock or one message queue.

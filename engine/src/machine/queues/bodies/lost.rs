@@ -8,7 +8,7 @@
 use super::BodyAt;
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -124,7 +124,7 @@ impl Queues {
             let LossCursor { slot, id: from } = *at;
             *at = LossCursor { slot: slot + 1, id: 0 };
             left -= 1;
-            let Some(row) = self.queues.get(slot) else { continue };
+            let Some(row) = self.queues.get(QueueId(slot)) else { continue };
 
             let mut ids = Vec::new();
             for handle in row.backlog.from(from) {

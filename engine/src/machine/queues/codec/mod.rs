@@ -48,7 +48,7 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::collections::slice::{Slice, SliceProgress, charge_freed_row, free_map_slice};
 use crate::machine::collections::table;
 use crate::machine::collections::table::Table;
-use crate::machine::sessions::{Resource, SessionRegistry, Wait};
+use crate::machine::sessions::{QueueId, Resource, SessionRegistry, Wait};
 use crate::machine::tenancy::Setter;
 use crate::time::Elapsed;
 use alloc::boxed::Box;
@@ -90,15 +90,22 @@ pub(super) struct QueuesWalk {
     at: MessageKey,
     saved: BTreeMap<MessageKey, Vec<u8>>,
     /// The slots of the queues read so far, by their position in the snapshot.
-    read: Vec<u32>,
+    read: Vec<QueueId>,
 }
 
 /// A message's position in the order in which a snapshot writes messages: by its queue's slot, then
 /// by id.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct MessageKey {
-    queue: u32,
+    queue: QueueId,
     id: u64,
+}
+
+impl Default for MessageKey {
+    /// The position before all messages.
+    fn default() -> MessageKey {
+        MessageKey { queue: QueueId(0), id: 0 }
+    }
 }
 
 /// Maps each queue's slot to the queue's position in the snapshot being written.
@@ -109,8 +116,8 @@ pub(super) struct Places {
 }
 
 impl Places {
-    pub(super) fn put(&mut self, slot: u32) {
-        let at = slot as usize;
+    pub(super) fn put(&mut self, queue: QueueId) {
+        let at = queue.0 as usize;
         if at >= self.by_slot.len() {
             self.by_slot.resize(at + 1, u32::MAX);
         }
@@ -175,7 +182,7 @@ impl Queues {
                     ..QueuesWalk::default()
                 };
             }
-            QueueTable::Queues => self.queues.begin_walk(),
+            QueueTable::Queues => self.queues.by_slot().begin_walk(),
             QueueTable::Groups => self.groups.begin_walk(),
             QueueTable::Messages => self.walk.upto = registry.issued(),
             QueueTable::Memos => self.memos.begin_walk(),
@@ -198,9 +205,9 @@ impl Queues {
                 let has_budget = slice.spend(1, row.len());
                 if has_budget { SliceProgress::Done } else { SliceProgress::More }
             }
-            QueueTable::Queues => walk(&mut self.queues, slice, out, |table, owed, out| {
+            QueueTable::Queues => walk(self.queues.by_slot(), slice, out, |table, owed, out| {
                 put_owed(out, owed, |out| put_queue(out, &table[owed.slot], *level));
-                places.put(owed.slot);
+                places.put(QueueId(owed.slot));
             }),
             QueueTable::Groups => places.walk(&mut self.groups, put_group, slice, out),
             QueueTable::Messages => self.walk_messages(registry, slice, out),
@@ -219,7 +226,7 @@ impl Queues {
         slice: &mut Slice,
         out: &mut Vec<u8>,
     ) -> SliceProgress {
-        while (self.walk.at.queue as usize) < self.walk.places.by_slot.len() {
+        while (self.walk.at.queue.0 as usize) < self.walk.places.by_slot.len() {
             let queue = self.walk.at.queue;
             let saved = self.walk.saved.keys().next().copied().filter(|key| key.queue == queue);
 
@@ -240,7 +247,7 @@ impl Queues {
                     put_bytes(out, &row);
                 }
             } else {
-                self.walk.at = MessageKey { queue: queue + 1, id: 0 };
+                self.walk.at = MessageKey { queue: QueueId(queue.0 + 1), id: 0 };
             }
 
             let has_budget = slice.spend(1, out.len() - before);
@@ -306,7 +313,7 @@ impl Queues {
 
     /// Keeps a new message out of the snapshot in progress, although its id was reserved before
     /// that began.
-    pub(super) fn omit_from_snapshot(&mut self, (queue, id): (u32, u64)) {
+    pub(super) fn omit_from_snapshot(&mut self, (queue, id): (QueueId, u64)) {
         let at = MessageKey { queue, id };
         if at.id <= self.walk.upto && at >= self.walk.at {
             self.walk.saved.insert(at, Vec::new());
@@ -323,8 +330,8 @@ impl Queues {
     }
 
     #[inline]
-    pub(super) fn save_queue(&mut self, slot: u32) {
-        save_row(&mut self.queues, slot, |out, row| put_queue(out, row, self.walk.level));
+    pub(super) fn save_queue(&mut self, queue: QueueId) {
+        save_row(self.queues.by_slot(), queue.0, |out, row| put_queue(out, row, self.walk.level));
     }
 
     pub(super) fn save_group(&mut self, slot: u32) {
@@ -378,7 +385,7 @@ impl Queues {
         assert!(is_new || handle.body == BodyAt::INLINE, "older levels have no pages");
 
         out.put_u64(handle.id);
-        out.put_u32(message.queue);
+        out.put_u32(message.queue.0);
         out.put_u8(handle.priority());
         if is_new {
             out.put_u64(handle.body.0);
@@ -488,7 +495,7 @@ fn two_flags(first: bool, second: bool) -> u8 {
 pub(super) fn put_group(out: &mut Vec<u8>, group: &MessageGroup) {
     let state = &group.group_state;
     out.put_u64(state.number);
-    out.put_u32(group.queue);
+    out.put_u32(group.queue.0);
     put_bytes(out, group.name());
 
     out.put_u64(state.turn);
@@ -502,7 +509,7 @@ pub(super) fn put_group(out: &mut Vec<u8>, group: &MessageGroup) {
 
 pub(super) fn put_memo(out: &mut Vec<u8>, memo: &Memo) {
     out.put_u64(memo.number);
-    out.put_u32(memo.queue);
+    out.put_u32(memo.queue.0);
     put_bytes(out, &memo.key[LabelKey::LABEL_AT - 1..]);
     out.put_u64(memo.id);
     out.put_u64(memo.until.0);
@@ -510,7 +517,7 @@ pub(super) fn put_memo(out: &mut Vec<u8>, memo: &Memo) {
 
 pub(super) fn put_schedule(out: &mut Vec<u8>, schedule: &Scheduled) {
     out.put_u64(schedule.number);
-    out.put_u32(schedule.queue);
+    out.put_u32(schedule.queue.0);
     out.put(&schedule.bytes);
 }
 
@@ -557,7 +564,7 @@ impl Queues {
     }
 
     /// Reads the start of a row. Returns the row's number and its queue's slot.
-    fn read_head(&self, from: &mut RowReader<'_>) -> Result<(u64, u32), Corrupt> {
+    fn read_head(&self, from: &mut RowReader<'_>) -> Result<(u64, QueueId), Corrupt> {
         let number = from.u64()?;
         let position = from.u32()? as usize;
         let queue = self.walk.read.get(position).ok_or(Corrupt::Malformed)?;
@@ -665,7 +672,7 @@ impl Queues {
     }
 
     /// The slot of the message group with this name, or [`NIL`] if the name is empty.
-    pub(super) fn group_named(&self, queue: u32, name: &[u8]) -> Result<u32, Corrupt> {
+    pub(super) fn group_named(&self, queue: QueueId, name: &[u8]) -> Result<u32, Corrupt> {
         match name {
             [] => Ok(NIL),
             name => self.find_group(queue, name).ok_or(Corrupt::Malformed),
@@ -676,7 +683,7 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         id: u64,
-        queue: u32,
+        queue: QueueId,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
         let priority = from.u8()?;
@@ -740,7 +747,9 @@ impl Queues {
                 free_map_slice(&mut self.walk.saved, slice)
                     && free_map_slice(&mut self.due_partitions, slice)
             }
-            QueueTable::Queues => self.queues.free_slice(slice, |row, slice| row.free_slice(slice)),
+            QueueTable::Queues => {
+                self.queues.by_slot().free_slice(slice, |row, slice| row.free_slice(slice))
+            }
             QueueTable::Groups => {
                 self.groups.free_slice(slice, |row, slice| row.pending.free_slice(slice))
             }

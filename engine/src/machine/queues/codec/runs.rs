@@ -15,7 +15,7 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{ID_BITS, MessageHandle, QueueMessage};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::bytes::Put;
@@ -47,7 +47,7 @@ impl Queues {
         others: impl Iterator<Item = QueueMessage>,
     ) -> (usize, u64) {
         out.put_u64(0);
-        out.put_u32(first.queue);
+        out.put_u32(first.queue.0);
 
         let mut count = 0;
         let mut before = BEFORE_FIRST;
@@ -85,7 +85,7 @@ impl Queues {
     pub(in crate::machine::queues) fn read_run(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         from: &mut RowReader<'_>,
     ) -> Result<Part, Corrupt> {
         let mut run = RunReader::new();

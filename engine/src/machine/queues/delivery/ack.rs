@@ -5,7 +5,7 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
 use wire::Code;
@@ -184,7 +184,11 @@ impl Queues {
 
     /// Fails a delivery whose consumer's session has ended. Returns the queue's slot. The caller
     /// must then serve that queue's waiters.
-    pub(in crate::machine) fn orphan(&mut self, registry: &mut SessionRegistry, id: u64) -> u32 {
+    pub(in crate::machine) fn orphan(
+        &mut self,
+        registry: &mut SessionRegistry,
+        id: u64,
+    ) -> QueueId {
         let message = self.message_at(self.message_rows.find(&id).expect("it is in flight"));
         self.fail(registry, message, Event::Orphaned, 0);
         message.queue
@@ -196,7 +200,7 @@ impl Queues {
         &mut self,
         registry: &mut SessionRegistry,
         id: u64,
-    ) -> u32 {
+    ) -> QueueId {
         let slot = self.message_rows.find(&id).expect("a message that has a timer has a row");
         let message_row = &self.message_rows[slot];
         let mut message = self.message_at(slot);
@@ -322,7 +326,7 @@ impl Queues {
     /// the later messages of its message group, unless the queue's policy has `OnFailure::Skip`.
     pub(in crate::machine::queues) fn delayed(
         &self,
-        queue: u32,
+        queue: QueueId,
         deadline: Elapsed,
     ) -> MessageState {
         let blocks = self.queues[queue].policy().on_failure != OnFailure::Skip;

@@ -13,7 +13,7 @@ use crate::machine::collections::slab::NIL;
 use crate::machine::collections::small_bytes::SmallBytes;
 use crate::machine::context::{SessionCall, Verdict};
 use crate::machine::sessions::{
-    ReceiveOptions, Resource, SessionRegistry, Wait, WaitRequest, Waiter,
+    QueueId, ReceiveOptions, Resource, SessionRegistry, Wait, WaitRequest, Waiter,
 };
 use crate::machine::{ApplyContext, Outcome};
 use crate::time::{Elapsed, millis};
@@ -124,7 +124,7 @@ impl Queues {
     pub(in crate::machine) fn advance(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         context: &mut ApplyContext<'_>,
     ) {
         let row = &self.queues[queue];
@@ -143,7 +143,7 @@ impl Queues {
     fn serve(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         context: &mut ApplyContext<'_>,
     ) {
         while context.steps > 0
@@ -189,7 +189,7 @@ impl Queues {
     /// Schedules a deferred job to serve the queue if a message is available for its first waiter.
     /// Otherwise cancels that job.
     #[inline]
-    pub(super) fn update_unserved(&mut self, registry: &mut SessionRegistry, queue: u32) {
+    pub(super) fn update_unserved(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         let row = &self.queues[queue];
         let unserved = self.servable(registry, row).map_or(0, |waiter| waiter.ticket);
         if row.waitlist.unserved() != unserved {
@@ -200,12 +200,12 @@ impl Queues {
 
     /// The message that is to be delivered next.
     #[inline(always)]
-    fn next(&self, queue: u32) -> Option<QueueMessage> {
+    fn next(&self, queue: QueueId) -> Option<QueueMessage> {
         Some(self.message(queue, self.next_id(queue)?))
     }
 
     #[inline(always)]
-    fn next_id(&self, queue: u32) -> Option<u64> {
+    fn next_id(&self, queue: QueueId) -> Option<u64> {
         let row = &self.queues[queue];
         match (row.turns.first_key_value(), ages(row)) {
             (None, false) => Some(row.ungrouped.first()? % (1 << ID_BITS)),
@@ -216,7 +216,7 @@ impl Queues {
         }
     }
 
-    fn next_in_turn(&self, queue: u32) -> Option<QueueMessage> {
+    fn next_in_turn(&self, queue: QueueId) -> Option<QueueMessage> {
         let row = &self.queues[queue];
         let first = self.head_from(queue, 0);
         if !ages(row) {
@@ -234,7 +234,7 @@ impl Queues {
 
     /// Returns the next deliverable message in round-robin order. Searches `priority` first, then
     /// the less urgent priorities.
-    fn head_from(&self, queue: u32, priority: u8) -> Option<QueueMessage> {
+    fn head_from(&self, queue: QueueId, priority: u8) -> Option<QueueMessage> {
         let row = &self.queues[queue];
         let ungrouped = row.ungrouped.from(u64::from(priority) << ID_BITS).next();
         let group = row.turns.range((priority, 0)..).next();
@@ -261,7 +261,7 @@ impl Queues {
     /// has a deliverable message.
     pub(super) fn deliverable(
         &self,
-        queue: u32,
+        queue: QueueId,
         most: u64,
         now: Elapsed,
     ) -> impl Iterator<Item = Tally<'static>> {
@@ -299,7 +299,7 @@ impl Queues {
     fn expire_next(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         context: &mut ApplyContext<'_>,
     ) -> bool {
         if !registry.is_overdue(context.now) {
@@ -343,7 +343,7 @@ impl Queues {
     fn deliver(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         session: u32,
         ask: WaitRequest,
         context: &mut ApplyContext<'_>,

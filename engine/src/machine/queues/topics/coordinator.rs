@@ -33,7 +33,7 @@ use super::{Partition, PolicyId};
 use crate::limits::{TOPIC_CHANGE_MS_MAX, TOPIC_CHANGES_MAX};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::{Elapsed, millis};
 use core::ops::Range;
 use wire::Code;
@@ -70,7 +70,7 @@ impl Queues {
     pub(in crate::machine::queues) fn coordinator(
         &self,
         topic: &[u8],
-    ) -> Option<(u32, &Partition)> {
+    ) -> Option<(QueueId, &Partition)> {
         let queue =
             self.queues.find(topic).filter(|it| self.queues[*it].subscription().is_none())?;
         Some((queue, self.queues[queue].partition.as_deref().filter(|it| it.place == 0)?))
@@ -127,7 +127,7 @@ impl Queues {
     pub(in crate::machine::queues) fn schedule_announcement(
         &mut self,
         registry: &SessionRegistry,
-        queue: u32,
+        queue: QueueId,
     ) {
         let topic = &self.queues[queue].name;
         let policy = self.queues[queue].policy();
@@ -346,7 +346,7 @@ impl Queues {
     fn drive_coordinator(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         send: &mut impl FnMut(Control<'_>),
         context: &mut ApplyContext<'_>,
     ) {
@@ -405,7 +405,7 @@ impl Queues {
     pub(in crate::machine) fn reconcile_topics(&mut self, registry: &mut SessionRegistry) {
         self.changes.clear();
 
-        for queue in 0..self.queues.slots() {
+        for queue in self.queues.ids() {
             let Some(row) = self.queues.get(queue).filter(|it| it.subscription().is_none()) else {
                 continue;
             };

@@ -4,6 +4,7 @@
 use crate::limits::DEAD_GROUPS_SCANNED_MAX;
 use crate::machine::queues::Queues;
 use crate::machine::queues::messages::MessageExtras;
+use crate::machine::sessions::QueueId;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use wire::queues::{Event, Failure, Row, SubQueue, partition};
@@ -57,7 +58,7 @@ impl Queues {
     /// nothing unless `queue` is a dead-letter queue.
     pub(in crate::machine::queues) fn count_dead(
         &mut self,
-        queue: u32,
+        queue: QueueId,
         extras: &MessageExtras,
         by: i64,
     ) {

@@ -22,7 +22,7 @@ use self::subscriptions::Subscriber;
 use super::{Queue, Queues};
 use crate::limits::{RETAINED_EXPIRED_STEP_MAX, RETENTION_LATE_MS_MAX};
 use crate::machine::ApplyContext;
-use crate::machine::sessions::{QueueTimer, SessionRegistry, Timer};
+use crate::machine::sessions::{QueueId, QueueTimer, SessionRegistry, Timer};
 use crate::time::{Elapsed, millis};
 use alloc::boxed::Box;
 use wire::Code;
@@ -143,7 +143,7 @@ impl Breaker {
 
 impl Queues {
     /// Returns the version of a queue's policy, or 0 if the queue has no policy.
-    pub(super) fn version(&self, queue: Option<u32>) -> u64 {
+    pub(super) fn version(&self, queue: Option<QueueId>) -> u64 {
         queue.and_then(|queue| self.queues[queue].partition.as_ref()).map_or(0, |it| it.version)
     }
 
@@ -181,7 +181,7 @@ impl Queues {
     pub(super) fn requested_policy(
         &self,
         request: &QueueConfigure<'_>,
-        found: Option<u32>,
+        found: Option<QueueId>,
     ) -> Result<Policy, Code> {
         let known = self.version(found);
         let mut policy = match request.how {
@@ -215,17 +215,17 @@ impl Queues {
 
     /// True if a queue has messages, groups, schedules or `Memo` records. Records left by a deleted
     /// topic do not count.
-    pub(super) fn has_rows(&self, queue: u32) -> bool {
+    pub(super) fn has_rows(&self, queue: QueueId) -> bool {
         let row = &self.queues[queue];
         !row.backlog.is_empty() || row.groups > 0 || row.memos > 0 || self.has_schedules(queue)
     }
 
-    fn has_schedules(&self, queue: u32) -> bool {
+    fn has_schedules(&self, queue: QueueId) -> bool {
         self.schedules.of(queue, 0).next().is_some()
     }
 
     /// True if a queue has a schedule, or a message in any of its sub-queues or subscriptions.
-    pub(super) fn is_in_use(&self, queue: u32) -> bool {
+    pub(super) fn is_in_use(&self, queue: QueueId) -> bool {
         let has_messages = |queue| {
             self.sum_sub_queues(Some(queue), |side| u64::from(!side.backlog.is_empty())) > 0
         };
@@ -235,7 +235,7 @@ impl Queues {
     pub(super) fn set_policy(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         id: PolicyId,
         policy: Policy,
     ) {
@@ -269,7 +269,7 @@ impl Queues {
         }
     }
 
-    pub(super) fn make_partition(&mut self, queue: u32, partition: Partition) {
+    pub(super) fn make_partition(&mut self, queue: QueueId, partition: Partition) {
         let name = self.queues[queue].name.clone();
         let sub_queues =
             [queue, self.queue(&name, SubQueue::Dead), self.queue(&name, SubQueue::Kept)];
@@ -289,7 +289,7 @@ impl Queues {
     }
 
     /// Sets the time at which a partition next sends control messages.
-    pub(super) fn set_due(&mut self, queue: u32, due: Elapsed) {
+    pub(super) fn set_due(&mut self, queue: QueueId, due: Elapsed) {
         let partition = self.partition_mut(queue);
         let before = core::mem::replace(&mut partition.due, due);
         let number = partition.number;
@@ -305,7 +305,7 @@ impl Queues {
     pub(super) fn delete(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         context: &mut ApplyContext<'_>,
     ) -> Result<u64, Code> {
         let Some(sub_queues) = self.queues[queue].sub_queues else { return Ok(0) };
@@ -332,11 +332,11 @@ impl Queues {
         Ok(0)
     }
 
-    pub(super) fn partition(&self, queue: u32) -> &Partition {
+    pub(super) fn partition(&self, queue: QueueId) -> &Partition {
         self.queues[queue].partition.as_ref().expect("it is a partition")
     }
 
-    pub(super) fn partition_mut(&mut self, queue: u32) -> &mut Partition {
+    pub(super) fn partition_mut(&mut self, queue: QueueId) -> &mut Partition {
         self.save_queue(queue);
         self.queues.row_mut(queue).partition.as_mut().expect("it is a partition")
     }
@@ -346,7 +346,7 @@ impl Queues {
     pub(super) fn halt(&self, row: &Queue) -> Halt {
         let Some(partition) = &row.partition else { return Halt::No };
         let subscription = partition.subscription.as_ref();
-        let is_dead_full = |dead: u32| is_full(&self.queues[dead], partition);
+        let is_dead_full = |dead: QueueId| is_full(&self.queues[dead], partition);
 
         if partition.policy.paused || subscription.is_some_and(|it| !it.delivers()) {
             Halt::Paused
@@ -364,7 +364,7 @@ impl Queues {
     pub(super) fn count_for_breaker(
         &mut self,
         registry: &SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         failed: u64,
     ) -> bool {
         if self.queues[queue].policy().breaker_percent == 0 {
@@ -393,7 +393,7 @@ impl Queues {
 
     /// Returns the sub-queue slot, the id and the retention deadline of a partition's oldest
     /// retained message.
-    fn oldest_retained(&self, row: &Queue) -> Option<(u32, u64, Elapsed)> {
+    fn oldest_retained(&self, row: &Queue) -> Option<(QueueId, u64, Elapsed)> {
         let retained = row.side(SubQueue::Kept)?;
         let first = self.queues[retained].backlog.first()?;
         Some((retained, first.id, first.pushed + millis(row.policy().retain_ms)))
@@ -411,7 +411,7 @@ impl Queues {
     }
 
     /// Updates a partition's timer and halted flag after a change.
-    pub(super) fn refresh_partition(&mut self, registry: &mut SessionRegistry, queue: u32) {
+    pub(super) fn refresh_partition(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         let row = &self.queues[queue];
         let due = self.partition_deadline(row);
         let is_halted = matches!(self.halt(row), Halt::Breaker | Halt::DeadFull);
@@ -425,13 +425,17 @@ impl Queues {
         if partition.armed != due {
             registry.disarm(partition.armed, partition.number);
             partition.armed = due;
-            registry.arm(due, partition.number, Timer::Queue(QueueTimer::Partition, queue));
+            registry.arm(due, partition.number, Timer::Queue(QueueTimer::Partition, queue.0));
         }
     }
 
     /// Handles a partition's timer: closes its circuit breaker if due, and drops some expired
     /// retained messages.
-    pub(super) fn partition_due(&mut self, registry: &mut SessionRegistry, queue: u32) -> u32 {
+    pub(super) fn partition_due(
+        &mut self,
+        registry: &mut SessionRegistry,
+        queue: QueueId,
+    ) -> QueueId {
         let now = registry.clock();
         let partition = self.partition_mut(queue);
         assert!(partition.armed <= now, "it is due");
@@ -459,14 +463,14 @@ impl Queues {
     }
 
     /// True if the topic's policy assigns `key` to a partition other than `queue`.
-    pub(super) fn is_unmigrated_key(&self, queue: u32, key: &[u8]) -> bool {
+    pub(super) fn is_unmigrated_key(&self, queue: QueueId, key: &[u8]) -> bool {
         let it = self.queues[queue].partition.as_ref();
         it.is_some_and(|it| partition::of(key, it.policy.partitions) != it.place)
     }
 
     /// Called when a message with `key` is accepted. If the policy assigns the key to another
     /// partition, extends `Partition::unmigrated_keys` to cover the message.
-    pub(super) fn note_key(&mut self, registry: &SessionRegistry, queue: u32, key: &[u8]) {
+    pub(super) fn note_key(&mut self, registry: &SessionRegistry, queue: QueueId, key: &[u8]) {
         if self.is_unmigrated_key(queue, key) {
             self.note_unmigrated_key(registry, queue);
         }
@@ -474,7 +478,7 @@ impl Queues {
 
     /// Records that the partition's current messages and deduplication ids may have keys that the
     /// policy assigns to another partition.
-    fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: u32) {
+    fn note_unmigrated_key(&mut self, registry: &SessionRegistry, queue: QueueId) {
         let partition = self.partition_mut(queue);
         let until = registry.clock() + millis(partition.dedup_ms_max);
         partition.unmigrated_keys = UnmigratedKeys { upto: registry.issued(), until };

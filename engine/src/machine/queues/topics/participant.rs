@@ -14,7 +14,7 @@ use super::{Partition, PolicyId};
 use crate::limits::{ORPHAN_INQUIRY_MS, TOPIC_INQUIRY_MS};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::{Elapsed, millis};
 use alloc::vec::Vec;
 use wire::Code;
@@ -54,7 +54,8 @@ impl Queues {
                 Some(Verb::Changes { incarnation, page: buffer })
             }
             Verb::Changes { incarnation, page } => {
-                let is_current = |queue: &u32| self.partition(*queue).incarnation == incarnation;
+                let is_current =
+                    |queue: &QueueId| self.partition(*queue).incarnation == incarnation;
                 let queue = self.participant(name, place).filter(is_current)?;
                 let after = self.apply_changes(registry, queue, page, context)?;
                 Some(Verb::Fetch { incarnation, after })
@@ -78,7 +79,7 @@ impl Queues {
 
     /// Returns the slot of the queue `name` if that queue is a topic partition with index `place`.
     /// Returns `None` for any other queue.
-    fn participant(&self, name: &[u8], place: u32) -> Option<u32> {
+    fn participant(&self, name: &[u8], place: u32) -> Option<QueueId> {
         assert!(place > 0, "partition 0 is the coordinator");
 
         let queue = self.queues.find(name)?;
@@ -89,7 +90,7 @@ impl Queues {
     /// True if this queue's name is unavailable for a new partition: the queue is already a
     /// partition, or has messages or schedules. Waiting consumers do not count. They keep waiting
     /// after their topic is deleted, and must not prevent its recreation.
-    pub(in crate::machine::queues) fn is_taken(&self, queue: u32) -> bool {
+    pub(in crate::machine::queues) fn is_taken(&self, queue: QueueId) -> bool {
         self.queues[queue].partition.is_some() || self.is_in_use(queue)
     }
 
@@ -183,7 +184,7 @@ impl Queues {
     pub(in crate::machine::queues) fn inquire(
         &mut self,
         now: Elapsed,
-        queue: u32,
+        queue: QueueId,
         send: &mut impl FnMut(Control<'_>),
     ) {
         let &Partition { incarnation, place, policy, due, .. } = self.partition(queue);
@@ -254,7 +255,7 @@ impl Queues {
         self.queues.find(name).is_some_and(|queue| self.queues[queue].is_held)
     }
 
-    pub(in crate::machine::queues) fn set_held(&mut self, queue: u32, is_held: bool) {
+    pub(in crate::machine::queues) fn set_held(&mut self, queue: QueueId, is_held: bool) {
         if self.queues[queue].is_held != is_held {
             self.save_queue(queue);
             self.queues.row_mut(queue).is_held = is_held;

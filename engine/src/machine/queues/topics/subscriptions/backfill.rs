@@ -24,7 +24,7 @@ use crate::machine::queues::Queues;
 use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::messages::{MessageExtras, MessageHandle, MessageState, QueueMessage};
 use crate::machine::queues::produce::expires;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::millis;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -58,11 +58,11 @@ pub(super) struct Backfill {
 
 /// A position in the order in which a shard's backfills take turns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct BackfillTurn((u32, u64));
+pub struct BackfillTurn((QueueId, u64));
 
 impl BackfillTurn {
     /// The position before all backfills.
-    pub const FIRST: BackfillTurn = BackfillTurn((0, 0));
+    pub const FIRST: BackfillTurn = BackfillTurn((QueueId(0), 0));
 }
 
 /// A copy that a backfill has made. The trace of transitions shows a copy only once its filter has
@@ -88,7 +88,7 @@ impl Queues {
     pub(super) fn reserve_backfill(
         &self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
     ) -> Option<Backfill> {
         let [live, retained] = [SubQueue::Live, SubQueue::Kept]
             .map(|side| self.queues[self.side_of(topic, side)].counts.messages());
@@ -108,16 +108,16 @@ impl Queues {
         })
     }
 
-    fn side_of(&self, topic: u32, side: SubQueue) -> u32 {
+    fn side_of(&self, topic: QueueId, side: SubQueue) -> QueueId {
         self.queues[topic].side(side).expect("it is a partition")
     }
 
-    fn backfill_mut(&mut self, queue: u32) -> &mut Backfill {
+    fn backfill_mut(&mut self, queue: QueueId) -> &mut Backfill {
         self.subscriber_mut(queue).backfill.as_mut().expect("it is loading")
     }
 
     /// Copies the next few messages, if the subscription is copying any.
-    pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: u32) {
+    pub(super) fn continue_copying(&mut self, registry: &mut SessionRegistry, queue: QueueId) {
         for _ in 0..MESSAGES_PER_STEP {
             let &Subscriber { topic, backfill, .. } = self.subscriber(queue);
             let Some(Backfill { source: Some(side), from, mark, .. }) = backfill else { return };
@@ -167,7 +167,7 @@ impl Queues {
 
     /// Adds a copy of a message to a subscription, without a group. It keeps the tag, the TTL and
     /// any delay of its send.
-    fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: u32) {
+    fn copy(&mut self, registry: &mut SessionRegistry, original: &QueueMessage, queue: QueueId) {
         let backfill = self.backfill_mut(queue);
         let id = backfill.next;
         assert!(id <= backfill.last, "each copy has a reserved id");
@@ -240,7 +240,7 @@ impl Queues {
 
     fn backfill_entry<'a>(
         &'a self,
-        queue: u32,
+        queue: QueueId,
         backfill: Backfill,
         sealed: &impl Fn(BodyAt) -> Option<Body<'a>>,
     ) -> Result<Vec<u8>, u64> {
@@ -309,7 +309,7 @@ impl Queues {
 
     /// Returns the slot of the entry's partition and the id at which it continues afterwards, if
     /// the entry is the next one.
-    fn read_backfill_head(&self, from: &mut Reader<'_>) -> Option<(u32, u64)> {
+    fn read_backfill_head(&self, from: &mut Reader<'_>) -> Option<(QueueId, u64)> {
         let queue = self.queues.find(<&[u8]>::read(from).ok()?)?;
         let backfill = self.queues[queue].subscription()?.backfill.filter(|it| !it.is_copying())?;
 

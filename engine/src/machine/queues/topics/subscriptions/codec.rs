@@ -13,6 +13,7 @@ use super::backfill::Backfill;
 use super::{Subscriber, Subscribers};
 use crate::machine::codec::{Corrupt, RowReader, put_bytes};
 use crate::machine::queues::Queues;
+use crate::machine::sessions::QueueId;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use wire::bytes::Put;
@@ -50,7 +51,7 @@ pub(in crate::machine::queues) fn put_subscriber(out: &mut Vec<u8>, subscriber: 
 impl Queues {
     pub(in crate::machine::queues) fn read_subscribers(
         &mut self,
-        topic: u32,
+        topic: QueueId,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
         let has_subscribers: bool = from.row()?;
@@ -66,7 +67,7 @@ impl Queues {
 
     pub(in crate::machine::queues) fn read_subscriber(
         &mut self,
-        queue: u32,
+        queue: QueueId,
         from: &mut RowReader<'_>,
     ) -> Result<(), Corrupt> {
         let position = from.u32()?;

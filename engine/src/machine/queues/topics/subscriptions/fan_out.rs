@@ -12,7 +12,7 @@ use crate::machine::queues::bodies::BodyAt;
 use crate::machine::queues::capacity::{QuotaRow, Refusal};
 use crate::machine::queues::messages::{MessageHandle, MessageState};
 use crate::machine::queues::{Pushed, Queue, Queues};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::machine::{ApplyContext, Outcome};
 use wire::limits::FAN_OUT_MAX;
 use wire::queues::subscription::{self, Headers};
@@ -54,7 +54,7 @@ impl Queues {
     #[inline(never)]
     pub(in crate::machine::queues) fn validate_fan_out(
         &self,
-        topic: u32,
+        topic: QueueId,
         before: Pushed,
         pushed: &mut Pushed,
         drafts: &mut dyn Iterator<Item = Draft<'_>>,
@@ -92,7 +92,11 @@ impl Queues {
     /// Checks the namespace's quota and each subscription's policy. `load` returns the messages for
     /// the nth of [`Queues::with_subscriptions`].
     #[inline]
-    fn validate_loads(&self, topic: u32, load: impl Fn(usize) -> Pushed) -> Result<(), Refusal> {
+    fn validate_loads(
+        &self,
+        topic: QueueId,
+        load: impl Fn(usize) -> Pushed,
+    ) -> Result<(), Refusal> {
         if let Some(at) = self.queues[topic].quota {
             let QuotaRow { quota, messages, bytes, .. } = &self.quotas[at];
             let all = || self.with_subscriptions(topic).enumerate();
@@ -132,7 +136,7 @@ impl Queues {
     /// quota. It does not count towards its namespace's quota, and is limited to that amount by
     /// itself.
     #[inline]
-    fn capacity(&self, queue: u32) -> (u64, u64) {
+    fn capacity(&self, queue: QueueId) -> (u64, u64) {
         let row = &self.queues[queue];
         let &Policy { messages_max, bytes_max, .. } = row.policy();
         match row.quota.filter(|_| self.is_temporary(queue)).map(|at| &self.quotas[at].quota) {
@@ -143,7 +147,7 @@ impl Queues {
 
     /// Checks that the topic, with all its subscriptions, is within one queue's share of the
     /// shard's disk and memory. A refusal names the subscription that uses the most.
-    fn validate_share(&self, topic: u32, bytes: u64) -> Result<(), Refusal> {
+    fn validate_share(&self, topic: QueueId, bytes: u64) -> Result<(), Refusal> {
         let sizes = |size: fn(&Queue) -> u64| {
             let all = self.with_subscriptions(topic);
             all.map(move |queue| (self.sum_sub_queues(Some(queue), size), queue))
@@ -180,7 +184,7 @@ impl Queues {
         Ok(())
     }
 
-    fn when_full(&self, queue: u32, code: Code) -> Code {
+    fn when_full(&self, queue: QueueId, code: Code) -> Code {
         if self.queues[queue].policy().when_full == WhenFull::Wait { Code::Busy } else { code }
     }
 
@@ -229,7 +233,7 @@ impl Queues {
     /// its own conflict.
     pub(in crate::machine::queues) fn conflict_in_all(
         &self,
-        topic: u32,
+        topic: QueueId,
         draft: &Draft<'_>,
     ) -> Option<u64> {
         let headers = Headers::new(draft.headers);
@@ -247,7 +251,7 @@ impl Queues {
     pub(in crate::machine::queues) fn fan_out(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         id: u64,
         draft: &Draft<'_>,
     ) {
@@ -307,7 +311,7 @@ impl Queues {
     pub(in crate::machine::queues) fn advance_after_send(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         count: usize,
         context: &mut ApplyContext<'_>,
     ) {
@@ -321,7 +325,7 @@ impl Queues {
     fn advance_subscriptions(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         count: usize,
         context: &mut ApplyContext<'_>,
     ) {
@@ -344,7 +348,7 @@ impl Queues {
 
     /// True if a subscription drops its oldest messages, and has more waiting than its capacity.
     #[inline]
-    pub(super) fn has_excess(&self, queue: u32) -> bool {
+    pub(super) fn has_excess(&self, queue: QueueId) -> bool {
         let row = &self.queues[queue];
         if !row.drops_oldest() {
             return false;
@@ -359,9 +363,9 @@ impl Queues {
     pub(super) fn drop_oldest(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         most: usize,
-        must: fn(&Queues, u32) -> bool,
+        must: fn(&Queues, QueueId) -> bool,
     ) {
         let mut from = 0;
         let mut dropped = 0;

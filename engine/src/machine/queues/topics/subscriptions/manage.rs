@@ -6,7 +6,7 @@ use crate::budget::node::Shortage;
 use crate::limits::{SESSION_SUBSCRIPTIONS_MAX, SHARD_PARTITIONS_MAX};
 use crate::machine::ApplyContext;
 use crate::machine::queues::Queues;
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use wire::Code;
 use wire::limits::SUBSCRIPTIONS_MAX;
 use wire::message::QueueSubscribe;
@@ -84,7 +84,7 @@ impl Queues {
     /// free position.
     fn validate_creation(
         &self,
-        topic: u32,
+        topic: QueueId,
         name: &[u8],
         owner: Option<[u8; 16]>,
     ) -> Result<u32, Code> {
@@ -124,7 +124,7 @@ impl Queues {
     fn set_default(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         exists: bool,
         settings: &Subscription<'_>,
     ) -> Result<u64, Code> {
@@ -141,7 +141,7 @@ impl Queues {
 
     /// Gives a change of the coordinator's subscriptions a version, and announces it to the other
     /// partitions.
-    fn note_change(&mut self, registry: &mut SessionRegistry, topic: u32) -> u64 {
+    fn note_change(&mut self, registry: &mut SessionRegistry, topic: QueueId) -> u64 {
         let version = registry.issue();
         let subscribers = self.subscribers_mut(topic);
         subscribers.version = version;
@@ -186,7 +186,7 @@ impl Queues {
     pub(in crate::machine::queues) fn reconcile_subscriptions(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
     ) {
         if self.queues[topic].subscribers.is_none() {
             return;

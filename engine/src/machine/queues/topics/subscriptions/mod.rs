@@ -34,9 +34,8 @@ pub use self::backfill::BackfillCopy;
 pub use self::backfill::BackfillTurn;
 use super::{Partition, PolicyId};
 use crate::machine::ApplyContext;
-use crate::machine::collections::slab::NIL;
 use crate::machine::queues::{Queue, Queues};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::Elapsed;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -57,7 +56,7 @@ pub(in crate::machine::queues) struct Subscribers {
     /// The newest version that the coordinator has announced.
     announced: u64,
     /// The slots of the named subscriptions' partitions, ordered by position. Derived state.
-    queues: Vec<u32>,
+    queues: Vec<QueueId>,
     /// The number of sends for which the default subscription had no room. Not replicated state.
     refused: u64,
 }
@@ -75,8 +74,8 @@ impl Subscribers {
 
 /// The additional state of a partition that belongs to a subscription.
 pub(in crate::machine::queues) struct Subscriber {
-    /// The slot of the topic's partition, or [`NIL`] once the subscription has ended.
-    topic: u32,
+    /// The slot of the topic's partition, or [`QueueId::NIL`] once the subscription has ended.
+    topic: QueueId,
     /// The subscription's number in its topic, below [`wire::limits::SUBSCRIPTIONS_MAX`]. It is
     /// reused after a deletion.
     position: u32,
@@ -109,7 +108,7 @@ struct Definition<'a> {
 impl Subscriber {
     fn new(position: u32) -> Subscriber {
         Subscriber {
-            topic: NIL,
+            topic: QueueId::NIL,
             position,
             from_retained: false,
             drops_oldest: false,
@@ -124,7 +123,7 @@ impl Subscriber {
     }
 
     pub(in crate::machine::queues) fn has_ended(&self) -> bool {
-        self.topic == NIL
+        self.topic == QueueId::NIL
     }
 
     #[inline]
@@ -142,7 +141,7 @@ impl Queue {
 
     /// The slots of a topic partition's named subscriptions.
     #[inline]
-    pub(in crate::machine::queues) fn subscriptions(&self) -> &[u32] {
+    pub(in crate::machine::queues) fn subscriptions(&self) -> &[QueueId] {
         self.subscribers.as_ref().map_or(&[], |it| &it.queues)
     }
 
@@ -164,47 +163,47 @@ impl Queues {
     /// Iterates over the slots of a queue and of its named subscriptions.
     pub(in crate::machine::queues) fn with_subscriptions(
         &self,
-        queue: u32,
-    ) -> impl Iterator<Item = u32> {
+        queue: QueueId,
+    ) -> impl Iterator<Item = QueueId> {
         [queue].into_iter().chain(self.queues[queue].subscriptions().iter().copied())
     }
 
     /// The slot of the topic's partition that a subscription's partition belongs to. For any other
     /// queue, its own slot.
-    pub(in crate::machine::queues) fn topic_of(&self, queue: u32) -> u32 {
+    pub(in crate::machine::queues) fn topic_of(&self, queue: QueueId) -> QueueId {
         self.queues[queue].subscription().filter(|it| !it.has_ended()).map_or(queue, |it| it.topic)
     }
 
     /// True for each sub-queue of a subscription that ends with a session.
     #[inline(never)]
-    pub(in crate::machine::queues) fn is_temporary(&self, queue: u32) -> bool {
+    pub(in crate::machine::queues) fn is_temporary(&self, queue: QueueId) -> bool {
         let live = self.queues[queue].side(SubQueue::Live);
         live.and_then(|it| self.queues[it].subscription()).is_some_and(|it| it.is_temporary)
     }
 
     #[inline]
-    fn subscriber(&self, queue: u32) -> &Subscriber {
+    fn subscriber(&self, queue: QueueId) -> &Subscriber {
         self.queues[queue].subscription().expect("it is a subscription's partition")
     }
 
-    fn subscriber_mut(&mut self, queue: u32) -> &mut Subscriber {
+    fn subscriber_mut(&mut self, queue: QueueId) -> &mut Subscriber {
         let it = self.partition_mut(queue).subscription.as_mut();
         it.expect("it is a subscription's partition")
     }
 
-    fn subscribers_mut(&mut self, topic: u32) -> &mut Subscribers {
+    fn subscribers_mut(&mut self, topic: QueueId) -> &mut Subscribers {
         self.save_queue(topic);
         self.queues.row_mut(topic).subscribers.get_or_insert_with(|| Box::new(Subscribers::NONE))
     }
 
     /// The index of the subscription with this position in a topic's list, or the index at which it
     /// would be inserted.
-    fn find_position(&self, topic: u32, position: u32) -> Result<usize, usize> {
+    fn find_position(&self, topic: QueueId, position: u32) -> Result<usize, usize> {
         let all = self.queues[topic].subscriptions();
         all.binary_search_by_key(&position, |queue| self.subscriber(*queue).position)
     }
 
-    fn definition(&self, queue: u32) -> Definition<'_> {
+    fn definition(&self, queue: QueueId) -> Definition<'_> {
         let subscriber = self.subscriber(queue);
         let &Subscriber { position, from_retained, drops_oldest, is_temporary, .. } = subscriber;
         let &Partition { incarnation, version, policy, .. } = self.partition(queue);
@@ -216,7 +215,7 @@ impl Queues {
     }
 
     /// The name that a subscription's partition has beside the topic's partition in slot `topic`.
-    fn name_beside(&self, topic: u32, subscription: &[u8]) -> Vec<u8> {
+    fn name_beside(&self, topic: QueueId, subscription: &[u8]) -> Vec<u8> {
         let partition = self.partition(topic).place;
         let topic = partition::topic(&self.queues[topic].name, partition);
         Address { topic, subscription, partition }.name()
@@ -227,7 +226,7 @@ impl Queues {
     fn create_subscription(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         definition: &Definition<'_>,
         owner: Option<[u8; 16]>,
         context: &mut ApplyContext<'_>,
@@ -263,7 +262,7 @@ impl Queues {
     fn update_subscription(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         definition: &Definition<'_>,
         context: &mut ApplyContext<'_>,
     ) {
@@ -281,7 +280,7 @@ impl Queues {
     }
 
     /// Enters a subscription's partition in the derived indexes.
-    fn attach(&mut self, topic: u32, queue: u32) {
+    fn attach(&mut self, topic: QueueId, queue: QueueId) {
         let at = self.find_position(topic, self.subscriber(queue).position);
         self.subscribers_mut(topic).queues.insert(at.expect_err("the position is free"), queue);
 
@@ -303,7 +302,7 @@ impl Queues {
     pub(in crate::machine::queues) fn end_subscription(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
     ) {
         let &Subscriber { topic, position, owner, .. } = self.subscriber(queue);
         let at = self.find_position(topic, position).expect("its topic lists it");
@@ -316,7 +315,7 @@ impl Queues {
         self.backfills.remove(&(topic, number));
 
         let subscriber = self.subscriber_mut(queue);
-        subscriber.topic = NIL;
+        subscriber.topic = QueueId::NIL;
         subscriber.owner = None;
         subscriber.backfill = None;
         subscriber.work_due = registry.clock();
@@ -330,7 +329,7 @@ impl Queues {
     pub(in crate::machine::queues) fn end_subscribers(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
     ) {
         while let Some(&queue) = self.queues[topic].subscriptions().last() {
             self.end_subscription(registry, queue);
@@ -344,7 +343,7 @@ impl Queues {
 
     /// Makes the partition's timer due if it has messages to copy or to remove. The caller must
     /// then refresh the partition.
-    fn plan_work(&mut self, registry: &SessionRegistry, queue: u32) {
+    fn plan_work(&mut self, registry: &SessionRegistry, queue: QueueId) {
         let subscriber = self.subscriber(queue);
         let has_work = subscriber.has_ended()
             || subscriber.backfill.is_some_and(|it| it.is_copying())
@@ -358,7 +357,7 @@ impl Queues {
     pub(in crate::machine::queues) fn subscription_due(
         &mut self,
         registry: &mut SessionRegistry,
-        queue: u32,
+        queue: QueueId,
     ) {
         self.subscriber_mut(queue).work_due = Elapsed::MAX;
 
@@ -378,7 +377,7 @@ impl Queues {
     }
 
     /// True for the partition of an ended subscription that has no messages left.
-    pub(in crate::machine::queues) fn is_drained(&self, queue: u32) -> bool {
+    pub(in crate::machine::queues) fn is_drained(&self, queue: QueueId) -> bool {
         self.queues[queue].subscription().is_some_and(Subscriber::has_ended)
             && !self.is_in_use(queue)
     }

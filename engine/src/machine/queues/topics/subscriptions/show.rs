@@ -5,7 +5,7 @@ use crate::machine::ReadAt;
 use crate::machine::pagination::ListPage;
 use crate::machine::queues::show::LIST_LIMITS;
 use crate::machine::queues::{Queue, Queues};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::Elapsed;
 use alloc::vec::Vec;
 use wire::message::{QueueSubscribe, SubscriptionList};
@@ -35,7 +35,7 @@ impl Queues {
     /// does. Returns `None` if the request names another version than the present one.
     pub(in crate::machine) fn widens_filter(&self, request: &QueueSubscribe<'_>) -> Option<bool> {
         let is_live =
-            |queue: &u32| self.queues[*queue].subscription().is_some_and(|it| !it.has_ended());
+            |queue: &QueueId| self.queues[*queue].subscription().is_some_and(|it| !it.has_ended());
         let queue = self.queues.find(request.name).filter(is_live)?;
         if self.version(Some(queue)) != request.version {
             return None;
@@ -82,8 +82,9 @@ impl Queues {
 
         let slots = self.queues.slots();
         let page = ListPage::read(list.cursor, at.tenure, slots, &LIST_LIMITS, |slot, out| {
-            if self.queues.get(slot).is_some_and(|row| is_listed(row))
-                && let Some(state) = self.subscription_state(registry, slot, at.clock)
+            let queue = QueueId(slot);
+            if self.queues.get(queue).is_some_and(is_listed)
+                && let Some(state) = self.subscription_state(registry, queue, at.clock)
             {
                 state.write(out);
             }
@@ -96,7 +97,7 @@ impl Queues {
     fn subscription_state(
         &self,
         registry: &SessionRegistry,
-        queue: u32,
+        queue: QueueId,
         now: Elapsed,
     ) -> Option<SubscriptionState<'_>> {
         let row = &self.queues[queue];

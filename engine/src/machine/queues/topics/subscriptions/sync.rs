@@ -18,7 +18,7 @@ use super::Definition;
 use crate::limits::TOPIC_INQUIRY_MS;
 use crate::machine::ApplyContext;
 use crate::machine::queues::{Queue, Queues};
-use crate::machine::sessions::SessionRegistry;
+use crate::machine::sessions::{QueueId, SessionRegistry};
 use crate::time::{Elapsed, millis};
 use alloc::vec::Vec;
 use wire::WireError;
@@ -104,7 +104,7 @@ impl Queues {
     pub(in crate::machine::queues) fn expect_subscriptions(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         version: u64,
     ) {
         if version == 0 {
@@ -122,7 +122,7 @@ impl Queues {
     /// had subscriptions.
     pub(in crate::machine::queues) fn write_changes(
         &self,
-        topic: u32,
+        topic: QueueId,
         after: u64,
         out: &mut Vec<u8>,
     ) -> Option<()> {
@@ -168,7 +168,7 @@ impl Queues {
     pub(in crate::machine::queues) fn apply_changes(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         page: &[u8],
         context: &mut ApplyContext<'_>,
     ) -> Option<u64> {
@@ -210,7 +210,7 @@ impl Queues {
     fn adopt_definition(
         &mut self,
         registry: &mut SessionRegistry,
-        topic: u32,
+        topic: QueueId,
         definition: &Definition<'_>,
         context: &mut ApplyContext<'_>,
     ) -> bool {
