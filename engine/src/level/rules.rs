@@ -1,5 +1,5 @@
-//! The rules that differ between feature levels. Other code asks [`Level::rules`], and does not
-//! compare levels.
+//! The rules that differ between feature levels. Code asks [`Level::rules`] for one by its name.
+//! Only the level that a kind of request or entry needs is compared directly.
 
 use super::Level;
 

@@ -28,8 +28,9 @@
 //! argument and sees no other service, which `harness/tidy` enforces. Any new table must be listed
 //! in [`snapshot::SECTIONS`] and in `inspect.rs`.
 //!
-//! Code that runs only below some feature level is in the `compat.rs` of its folder. Old logs
-//! replay through it, so its behaviour must not change.
+//! Each behaviour that depends on the feature level has a name in [`Rules`]. Most code for older
+//! levels is inline, behind a test of that rule, and the larger parts are in the `compat.rs` of
+//! their folder. Old logs replay through this code, so its behaviour must not change.
 //!
 //! # Invariants
 //!
