@@ -143,9 +143,13 @@ pub fn version_of_snapshot(front: &[u8]) -> u32 {
         // highest bit is set.
         let mut from = Reader::new(front);
         let count = from.u32().ok()?;
-        let members = u64::from(count & (u32::MAX >> 1)) * 24 + u64::from(count >> 31) * 8;
-        from.take(usize::try_from(members).ok()?).ok()?;
-        match (&from.array().ok()?, from.u32().ok()?) {
+        let members = u64::from(count & (u32::MAX >> 1));
+        let extra_bytes = if count >> 31 == 1 { 8 } else { 0 };
+        from.take(usize::try_from(members * 24 + extra_bytes).ok()?).ok()?;
+
+        let magic = from.array().ok()?;
+        let format = from.u32().ok()?;
+        match (&magic, format) {
             // Snapshot format 2 predates feature levels, so treat it as level 1.
             (b"TCMM", 2) => Some(1),
             (b"TCMM", 3) => from.u32().ok(),
@@ -164,6 +168,7 @@ impl Head {
         put_u32_at(&mut head, 32, self.shards);
         put_u64_at(&mut head, 40, self.cache_bytes_max);
         put_u64_at(&mut head, 48, self.taken_us);
+
         let sum = crate::crc::sum(&head[HEAD_CHECKED_FROM..]);
         put_u32_at(&mut head, 8, sum);
         head
@@ -180,11 +185,14 @@ impl Head {
             VERSION_OLDEST..=VERSION => {}
             got => return Err(BackupError::NewerFormat { got }),
         }
+
         let shards = u32_at(head, 32);
         if shards == 0 || shards == u32::MAX {
             return Err(damaged(HEAD_BYTES as u64, "it names no shards"));
         }
-        let (cache_bytes_max, taken_us) = (u64_at(head, 40), u64_at(head, 48));
+
+        let cache_bytes_max = u64_at(head, 40);
+        let taken_us = u64_at(head, 48);
         let cluster = array_at(head, 16);
         Ok(Head { cluster, shards, cache_bytes_max, taken_us })
     }
@@ -209,7 +217,10 @@ impl Section {
         if u32_at(section, 4) != group {
             return Err(damaged(at, "the groups are not in their order"));
         }
-        let (index, term, length) = (u64_at(section, 8), u64_at(section, 16), u64_at(section, 24));
+
+        let index = u64_at(section, 8);
+        let term = u64_at(section, 16);
+        let length = u64_at(section, 24);
         Ok(Section { group, index, term, length })
     }
 }
@@ -351,6 +362,7 @@ impl Parser {
                 let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
                 let (now, later) = bytes.split_at(count);
                 bytes = later;
+
                 self.at += now.len() as u64;
                 self.sum = crate::crc::append(self.sum, now);
                 self.section = crate::crc::append(self.section, now);
@@ -358,6 +370,9 @@ impl Parser {
                 self.next = Parser::bytes_left(left - now.len() as u64);
                 continue;
             }
+
+            // The other parts have a fixed size, and are collected in `kept` until they are
+            // complete.
             let size = match self.next {
                 Next::Head => HEAD_BYTES,
                 Next::Section => SECTION_BYTES,
@@ -370,9 +385,11 @@ impl Parser {
             let count = (size - self.kept_bytes).min(bytes.len());
             let (now, later) = bytes.split_at(count);
             bytes = later;
+
             self.kept[self.kept_bytes..self.kept_bytes + count].copy_from_slice(now);
             self.kept_bytes += count;
             self.at += count as u64;
+
             if self.kept_bytes == size {
                 self.kept_bytes = 0;
                 let whole = self.kept;
@@ -403,6 +420,7 @@ impl Parser {
         let before = self.sum;
         let covered = if self.next == Next::End { END_BYTES - SUM_BYTES } else { whole.len() };
         self.sum = crate::crc::append(before, &whole[..covered]);
+
         match self.next {
             Next::Head => {
                 let head = Head::decode(whole)?;
@@ -428,10 +446,10 @@ impl Parser {
                 each(Part::SectionEnd);
             }
             Next::End => {
-                let right = whole[..8] == *MAGIC_END
+                let is_valid = whole[..8] == *MAGIC_END
                     && u64_at(whole, 8) == self.at
                     && u32_at(whole, 16) == self.sum;
-                if !right {
+                if !is_valid {
                     return Err(damaged(self.at, "its end does not match what stands before it"));
                 }
                 self.next = Next::Nothing;

@@ -36,9 +36,11 @@ pub fn read(writes: &[u8]) -> impl Iterator<Item = Result<Request<'_>, Code>> {
 /// body.
 pub fn split(writes: &[u8]) -> impl Iterator<Item = Result<(Kind, &[u8]), Code>> {
     fn next<'a>(from: &mut Reader<'a>) -> Result<(Kind, &'a [u8]), Short> {
-        let (kind, length) = (from.u16()?, from.u32()?);
+        let kind = from.u16()?;
+        let length = from.u32()?;
         Ok((Kind(kind), from.take(length as usize)?))
     }
+
     let mut rest = Reader::new(writes);
     core::iter::from_fn(move || {
         if rest.is_empty() {

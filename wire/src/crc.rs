@@ -86,28 +86,38 @@ mod x86 {
         let mut state = !sum;
         if bytes.len() >= 3 * LANE_BYTES {
             let (blocks, rest) = bytes.as_chunks();
-            (state, bytes) = (in_lanes(state, blocks), rest);
+            state = in_lanes(state, blocks);
+            bytes = rest;
         }
+
         while let Some((first, rest)) = bytes.split_first_chunk::<64>() {
-            (state, bytes) = (in_words(state, first), rest);
+            state = in_words(state, first);
+            bytes = rest;
         }
         if bytes.is_empty() {
             return !state;
         }
+
+        // Fewer than 64 bytes remain, so each smaller power of two is needed at most once.
         if let Some((first, rest)) = bytes.split_first_chunk::<32>() {
-            (state, bytes) = (in_words(state, first), rest);
+            state = in_words(state, first);
+            bytes = rest;
         }
         if let Some((first, rest)) = bytes.split_first_chunk::<16>() {
-            (state, bytes) = (in_words(state, first), rest);
+            state = in_words(state, first);
+            bytes = rest;
         }
         if let Some((first, rest)) = bytes.split_first_chunk::<8>() {
-            (state, bytes) = (in_words(state, first), rest);
+            state = in_words(state, first);
+            bytes = rest;
         }
         if let Some((first, rest)) = bytes.split_first_chunk::<4>() {
-            (state, bytes) = (_mm_crc32_u32(state, u32_at(first, 0)), rest);
+            state = _mm_crc32_u32(state, u32_at(first, 0));
+            bytes = rest;
         }
         if let Some((first, rest)) = bytes.split_first_chunk::<2>() {
-            (state, bytes) = (_mm_crc32_u16(state, u16_at(first, 0)), rest);
+            state = _mm_crc32_u16(state, u16_at(first, 0));
+            bytes = rest;
         }
         !bytes.first().map_or(state, |last| _mm_crc32_u8(state, *last))
     }
@@ -126,12 +136,15 @@ mod x86 {
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     fn in_lanes(mut state: u32, blocks: &[[u8; 3 * LANE_BYTES]]) -> u32 {
         for block in blocks {
-            let (mut first, mut second, mut third) = (u64::from(state), 0, 0);
+            let mut first = u64::from(state);
+            let mut second = 0;
+            let mut third = 0;
             for word in 0..LANE_BYTES / 8 {
                 first = _mm_crc32_u64(first, u64_at(block, 8 * word));
                 second = _mm_crc32_u64(second, u64_at(block, LANE_BYTES + 8 * word));
                 third = _mm_crc32_u64(third, u64_at(block, 2 * LANE_BYTES + 8 * word));
             }
+
             state = scale(first as u32, FACTORS[1][2 * LANE_BYTES / 256])
                 ^ scale(second as u32, FACTORS[0][LANE_BYTES])
                 ^ third as u32;
@@ -143,7 +156,8 @@ mod x86 {
     #[target_feature(enable = "sse4.2,pclmulqdq")]
     pub fn shift(state: u32, bytes: usize) -> Option<u32> {
         let state = scale(state, *FACTORS[2].get(bytes >> 16)?);
-        Some(scale(scale(state, FACTORS[1][(bytes >> 8) % 256]), FACTORS[0][bytes % 256]))
+        let state = scale(state, FACTORS[1][(bytes >> 8) % 256]);
+        Some(scale(state, FACTORS[0][bytes % 256]))
     }
 
     /// Returns `state * factor * x^33`.
@@ -161,14 +175,18 @@ mod x86 {
     /// The factor for `n` bytes is `x^(8n - 33)`.
     const fn factors() -> [[u32; 256]; 3] {
         let inverse_of_x = POLYNOMIAL << 1 | 1;
-        let (mut table, mut step, mut place) = ([[power(inverse_of_x, 33); 256]; 3], ONE >> 8, 0);
+        let mut table = [[power(inverse_of_x, 33); 256]; 3];
+        let mut step = ONE >> 8;
+        let mut place = 0;
+
         while place < table.len() {
             let mut digit = 1;
             while digit < 256 {
                 table[place][digit] = multiply(table[place][digit - 1], step);
                 digit += 1;
             }
-            (step, place) = (power(step, 256), place + 1);
+            step = power(step, 256);
+            place += 1;
         }
         table
     }
@@ -176,7 +194,8 @@ mod x86 {
     const fn power(base: u32, mut exponent: u32) -> u32 {
         let mut result = ONE;
         while exponent > 0 {
-            (result, exponent) = (multiply(result, base), exponent - 1);
+            result = multiply(result, base);
+            exponent -= 1;
         }
         result
     }
@@ -185,7 +204,8 @@ mod x86 {
         let mut product = 0;
         while left != 0 {
             product ^= (left >> 31) * right;
-            (left, right) = (left << 1, (right >> 1) ^ ((right & 1) * POLYNOMIAL));
+            left <<= 1;
+            right = (right >> 1) ^ ((right & 1) * POLYNOMIAL);
         }
         product
     }

@@ -115,13 +115,19 @@ impl<'a> Detail<'a> {
     /// Creates a deadlock cycle with as many of its members as fit in [`DETAIL_BYTES_MAX`].
     pub fn cycle(all: Vec<Member<'a>>) -> Detail<'a> {
         let length = u16::try_from(all.len()).unwrap_or(u16::MAX);
+
+        // The tag and the length take 3 bytes.
         let mut left = DETAIL_BYTES_MAX - 3;
-        let fits = |member: &Member<'_>| {
-            let rest = left.checked_sub(MEMBER_BYTES + member.lock.len());
-            left = rest.unwrap_or(0);
-            rest.is_some()
-        };
-        Detail::Circle { length, members: all.into_iter().take_while(fits).collect() }
+        let mut fitting = 0;
+        for member in &all {
+            let Some(rest) = left.checked_sub(MEMBER_BYTES + member.lock.len()) else { break };
+            left = rest;
+            fitting += 1;
+        }
+
+        let mut members = all;
+        members.truncate(fitting);
+        Detail::Circle { length, members }
     }
 
     /// Appends the encoding to `out`: at most [`DETAIL_BYTES_MAX`] bytes.
@@ -179,17 +185,22 @@ impl<'a> Detail<'a> {
         if bytes.is_empty() {
             return Ok(None);
         }
+
         let mut from = Reader::new(bytes);
         let detail = match from.u8()? {
             VERSION => Detail::Version(from.u64()?),
             HOLDER => {
-                let (fence, mode) = (from.u64()?, LockMode::from_number(from.u8()?));
+                let fence = from.u64()?;
+                let mode = LockMode::from_number(from.u8()?);
                 Detail::Holder { fence, mode: mode.ok_or(WireError::Malformed)? }
             }
             CYCLE => {
-                let (length, mut members) = (from.u16()?, Vec::new());
+                let length = from.u16()?;
+                let mut members = Vec::new();
                 while !from.is_empty() {
-                    let (owner, transaction, bytes) = (from.u64()?, from.u64()?, from.u16()?);
+                    let owner = from.u64()?;
+                    let transaction = from.u64()?;
+                    let bytes = from.u16()?;
                     let lock = Cow::Borrowed(from.take(bytes.into())?);
                     members.push(Member { owner, transaction, lock });
                 }
@@ -204,6 +215,7 @@ impl<'a> Detail<'a> {
                 return Ok(Some(Detail::Later { tag, bytes }));
             }
         };
+
         if from.is_empty() { Ok(Some(detail)) } else { Err(WireError::Malformed) }
     }
 

@@ -46,6 +46,7 @@ pub fn split(bytes: &[u8], frame_bytes_max: usize) -> Result<Option<Frame<'_>>, 
     if length > frame_bytes_max - HEADER_BYTES {
         return Err(WireError::TooLarge { length, max: frame_bytes_max - HEADER_BYTES });
     }
+
     let used = HEADER_BYTES + length;
     let Some(frame) = bytes.get(..used) else {
         return Ok(None);

@@ -90,6 +90,7 @@ impl Header {
         if b[13] != 0 {
             return Err(WireError::Flags { got: b[13] });
         }
+
         let header = Header {
             kind: Kind(u16_at(b, 14)),
             request: u64_at(b, 16),

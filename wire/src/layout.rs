@@ -51,7 +51,8 @@ impl Layout {
     /// The layout of a cluster that began with `initial_shards` and has `count` shards now. `None`
     /// if there is no such layout.
     pub fn with_count(initial_shards: u32, count: u32) -> Option<Layout> {
-        let base = initial_shards << count.checked_div(initial_shards)?.checked_ilog2()?;
+        let doublings = count.checked_div(initial_shards)?.checked_ilog2()?;
+        let base = initial_shards << doublings;
         Layout::new(base, count - base)
     }
 

@@ -54,9 +54,11 @@ pub fn is_valid(name: &[u8]) -> bool {
 fn first_brace(name: &[u8]) -> Option<usize> {
     // `fold` has no early exit, so the compiler merges the eight comparisons into one.
     let is_plain = |word: &[u8; 8]| word.iter().fold(true, |plain, b| plain & (*b != b'{'));
+
     // `as_chunks` skips a final partial chunk, so also check the name's last 8 bytes, which include
     // that chunk.
-    if name.last_chunk().is_some_and(is_plain) && name.as_chunks().0.iter().all(is_plain) {
+    let (words, _) = name.as_chunks();
+    if name.last_chunk().is_some_and(is_plain) && words.iter().all(is_plain) {
         return None;
     }
     name.iter().position(|b| *b == b'{')

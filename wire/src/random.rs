@@ -75,7 +75,8 @@ impl Random {
     /// Returns 16 random bytes, for use as an id.
     pub fn id(&mut self) -> [u8; 16] {
         let mut id = [0; 16];
-        for half in id.as_chunks_mut::<8>().0 {
+        let (halves, _) = id.as_chunks_mut::<8>();
+        for half in halves {
             *half = u64_bytes(self.draw());
         }
         id
@@ -121,6 +122,7 @@ macro_rules! numbers {
                     }
                     Bound::Unbounded => $ty::MAX,
                 };
+
                 // The casts are lossless: no type here is wider than `u64`, and the result is
                 // within the range.
                 self.within(first as u64, last as u64) as $ty

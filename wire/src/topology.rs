@@ -47,7 +47,10 @@ pub fn ids_collide(one: u32, other: u32) -> bool {
 /// the meta shard, and shard `s` is group `s + 1`.
 pub fn engine_of_group(group: u32, engines: u32) -> u32 {
     assert!(engines > 0, "a node has at least one engine");
-    group.wrapping_sub(1) % engines * u32::from(group > 0)
+    match group.checked_sub(1) {
+        Some(shard) => shard % engines,
+        None => 0,
+    }
 }
 
 /// Appends a node's row.
@@ -65,7 +68,9 @@ pub fn write_placement(placement: &Placement, out: &mut Vec<u8>) {
     out.put_u32(placement.shard);
     out.put_u32(placement.leader);
     out.put_u8(count);
-    placement.replicas.iter().for_each(|replica| out.put_u32(*replica));
+    for replica in &placement.replicas {
+        out.put_u32(*replica);
+    }
 }
 
 /// Decodes a sequence of node rows.
@@ -73,9 +78,12 @@ pub fn write_placement(placement: &Placement, out: &mut Vec<u8>) {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_nodes(rows: &[u8]) -> Result<Vec<Node>, WireError> {
-    let (mut rows, mut nodes) = (Reader::new(rows), Vec::new());
+    let mut rows = Reader::new(rows);
+    let mut nodes = Vec::new();
     while !rows.is_empty() {
-        let (id, engines, length) = (rows.u32()?, rows.u32()?, rows.u16()?);
+        let id = rows.u32()?;
+        let engines = rows.u32()?;
+        let length = rows.u16()?;
         let address = rows.take(usize::from(length))?;
         let address = core::str::from_utf8(address).map_err(|_| WireError::Malformed)?;
         nodes.push(Node { id, engines, address: String::from(address) });
@@ -88,9 +96,12 @@ pub fn read_nodes(rows: &[u8]) -> Result<Vec<Node>, WireError> {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_placement(rows: &[u8]) -> Result<Vec<Placement>, WireError> {
-    let (mut rows, mut placement) = (Reader::new(rows), Vec::new());
+    let mut rows = Reader::new(rows);
+    let mut placement = Vec::new();
     while !rows.is_empty() {
-        let (shard, leader, count) = (rows.u32()?, rows.u32()?, rows.u8()?);
+        let shard = rows.u32()?;
+        let leader = rows.u32()?;
+        let count = rows.u8()?;
         let mut replicas = Vec::with_capacity(usize::from(count));
         for _ in 0..count {
             replicas.push(rows.u32()?);

@@ -23,6 +23,7 @@ impl Policy {
         out.put_u8(FORMAT);
         out.put_u64(self.version);
         out.put_u32(self.last_id.0);
+
         put_list(out, &self.roles, |out, role| {
             put_bytes(out, role.name.as_bytes());
             put_list(out, &role.permissions, |out, permission| {
@@ -30,6 +31,7 @@ impl Policy {
                 put_bytes(out, &permission.prefix);
             });
         });
+
         put_list(out, &self.principals, put_principal);
         put_list(out, &self.revoked_initial, |out, hash| out.put(&hash.0));
     }
@@ -47,7 +49,8 @@ impl Policy {
     /// [`WireError::Malformed`] if the bytes are not exactly one policy.
     pub fn decode(bytes: &[u8]) -> Result<Policy, WireError> {
         let mut from = Reader::new(bytes);
-        policy(&mut from).filter(|_| from.is_empty()).ok_or(WireError::Malformed)
+        let policy = policy(&mut from);
+        policy.filter(|_| from.is_empty()).ok_or(WireError::Malformed)
     }
 }
 
@@ -59,6 +62,7 @@ fn put_principal(out: &mut Vec<u8>, principal: &Principal) {
         out.put(&token.hash.0);
         out.put_u64(token.expires_unix_ms);
     });
+
     let Quota { connections, requests_per_second, bytes_per_second, locks, waiters } =
         principal.quota;
     out.put_u32(connections);
@@ -70,7 +74,9 @@ fn put_principal(out: &mut Vec<u8>, principal: &Principal) {
 
 fn put_list<T>(out: &mut Vec<u8>, items: &[T], mut put: impl FnMut(&mut Vec<u8>, &T)) {
     out.put_u32(u32::try_from(items.len()).expect("a policy is far below 4 GiB"));
-    items.iter().for_each(|item| put(out, item));
+    for item in items {
+        put(out, item);
+    }
 }
 
 fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
@@ -78,7 +84,11 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 fn policy(from: &mut Reader<'_>) -> Option<Policy> {
-    from.u8().ok().filter(|format| *format == FORMAT)?;
+    let format = from.u8().ok()?;
+    if format != FORMAT {
+        return None;
+    }
+
     Some(Policy {
         version: from.u64().ok()?,
         last_id: PrincipalId(from.u32().ok()?),

@@ -191,6 +191,7 @@ impl FromStr for Permission {
     fn from_str(text: &str) -> Result<Permission, String> {
         let (verb, prefix) = text.split_once('=').unwrap_or((text, ""));
         let verb: Verb = verb.parse()?;
+
         // Reject `VERB=`. It can result from an unset shell variable, and its empty prefix would
         // grant the verb on all names.
         if prefix.is_empty() && text.contains('=') {
@@ -200,6 +201,7 @@ impl FromStr for Permission {
             let hint = "it matches every name that starts with it, so leave the * out";
             return Err(format!("a prefix is not a pattern: {hint}"));
         }
+
         let permission = Permission::new(verb, prefix);
         permission.validate().map(|()| permission)
     }

@@ -207,10 +207,17 @@ impl Policy {
         if self.named(name).is_some() || [ADMIN, ANONYMOUS].contains(&name) {
             return Err(format!("the principal \"{name}\" already exists"));
         }
+
         let id = PrincipalId(self.last_id.0.checked_add(1).ok_or("no principal number is left")?);
         self.last_id = id;
-        let (name, roles, tokens) = (name.into(), Vec::new(), Vec::new());
-        self.principals.push(Principal { id, name, roles, tokens, quota: Quota::default() });
+
+        self.principals.push(Principal {
+            id,
+            name: name.into(),
+            roles: Vec::new(),
+            tokens: Vec::new(),
+            quota: Quota::default(),
+        });
         Ok(self.principals.last_mut().expect("it was just added"))
     }
 
@@ -251,6 +258,7 @@ impl Policy {
             Credential::Delegated(PrincipalId::ANONYMOUS) => None,
             Credential::Delegated(id) => self.name_of(*id).map(|_| (*id, u64::MAX)),
         };
+
         match found {
             None => Err(Code::CredentialRevoked),
             Some((_, expires)) if expires <= unix_ms => Err(Code::CredentialExpired),
@@ -263,9 +271,10 @@ impl Policy {
         match id {
             PrincipalId::ANONYMOUS => Rights::anonymous(),
             PrincipalId::ADMIN => Rights::of([&Permission::new(Verb::ClusterAdmin, "")]),
-            _ => Rights::of(
-                self.principal(id).into_iter().flat_map(|it| self.grants(it)).map(|it| it.1),
-            ),
+            _ => {
+                let grants = self.principal(id).into_iter().flat_map(|it| self.grants(it));
+                Rights::of(grants.map(|(_, permission)| permission))
+            }
         }
     }
 
@@ -287,11 +296,11 @@ impl Policy {
     /// its roles.
     pub fn excerpt(&self, id: PrincipalId) -> Policy {
         let own = self.principal(id).map(|it| Principal { tokens: Vec::new(), ..it.clone() });
-        let has = |role: &&Role| own.as_ref().is_some_and(|it| it.roles.contains(&role.name));
+        let is_held = |role: &&Role| own.as_ref().is_some_and(|it| it.roles.contains(&role.name));
         Policy {
             version: self.version,
             last_id: id.max(PrincipalId::ADMIN),
-            roles: self.roles.iter().filter(has).cloned().collect(),
+            roles: self.roles.iter().filter(is_held).cloned().collect(),
             principals: own.into_iter().collect(),
             revoked_initial: Vec::new(),
         }
@@ -308,30 +317,42 @@ impl Policy {
                 "the policy exceeds {max} KiB. Remove unused tokens or principals"
             ));
         }
+
         let mut roles = BTreeSet::new();
         for Role { name, permissions } in &self.roles {
             validate_name("role", name)?;
             permissions.iter().try_for_each(Permission::validate)?;
-            if !roles.insert(name) {
+            let is_new = roles.insert(name);
+            if !is_new {
                 return Err(format!("the role \"{name}\" is listed twice"));
             }
         }
+
         let mut names = BTreeSet::from([ADMIN, ANONYMOUS]);
         let mut ids = BTreeSet::from([PrincipalId::ADMIN, PrincipalId::ANONYMOUS]);
         let mut tokens = BTreeSet::new();
         for principal @ Principal { id, name, .. } in &self.principals {
             validate_name("principal", name)?;
             let wrong = |what: &str| Err(format!("the principal \"{name}\" {what}"));
-            if !names.insert(name) || !ids.insert(*id) || *id > self.last_id {
+
+            let is_new_name = names.insert(name);
+            let is_unique = is_new_name && ids.insert(*id);
+            if !is_unique || *id > self.last_id {
                 return wrong("needs a name and a number of its own");
             }
+
             if let Some(role) = principal.roles.iter().find(|role| !roles.contains(role)) {
                 let role = role.as_bytes().readable();
                 return wrong(&format!("has the role \"{role}\", which does not exist"));
             }
-            if !principal.tokens.iter().all(|token| tokens.insert(token.hash)) {
-                return wrong("has a token that is listed twice");
+
+            for token in &principal.tokens {
+                let is_new = tokens.insert(token.hash);
+                if !is_new {
+                    return wrong("has a token that is listed twice");
+                }
             }
+
             if self.grants(principal).nth(PERMISSIONS_MAX).is_some() {
                 return wrong(&format!("has more than {PERMISSIONS_MAX} permissions"));
             }

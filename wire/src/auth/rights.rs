@@ -61,6 +61,7 @@ impl fmt::Display for Denial<'_> {
         let Denial::Lacks(Need { verbs, scope }) = self else {
             return f.write_str(self.code().advice());
         };
+
         write!(f, "not allowed: the request needs the permission {verbs}")?;
         match scope {
             Scope::Cluster | Scope::Listing([]) => Ok(()),
@@ -128,13 +129,15 @@ impl Rights {
     pub fn of<'a>(permissions: impl IntoIterator<Item = &'a Permission>) -> Rights {
         let mut rights = Rights::default();
         for permission in permissions {
-            let (verbs, prefix) = (permission.verbs(), &permission.prefix[..]);
+            let verbs = permission.verbs();
+            let prefix = &permission.prefix[..];
             match rights.prefixes.iter_mut().find(|it| *it.bytes == *prefix) {
                 _ if prefix.is_empty() => rights.everywhere = rights.everywhere.union(verbs),
                 Some(held) => held.verbs = held.verbs.union(verbs),
                 None => rights.prefixes.push(Prefix::new(verbs, prefix)),
             }
         }
+
         let storage = Verbs::of(&[Verb::CacheRead, Verb::CacheWrite]);
         if rights.allows_all(Verb::ScriptRun) && rights.everywhere != Verbs::ALL {
             rights.prefixes.push(Prefix::new(storage, redis::SCRIPTS));

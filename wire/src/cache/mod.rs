@@ -140,7 +140,8 @@ pub fn put_key(out: &mut Vec<u8>, key: &[u8]) {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not a valid list.
 pub fn read_keys(row: &[u8]) -> Result<Vec<&[u8]>, WireError> {
-    let (mut from, mut keys) = (Reader::new(row), Vec::new());
+    let mut from = Reader::new(row);
+    let mut keys = Vec::new();
     while !from.is_empty() {
         let length = from.u16()?;
         keys.push(from.take(length.into())?);
@@ -160,9 +161,11 @@ pub fn put_value(out: &mut Vec<u8>, version: u64, value: &[u8]) {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_values(rows: &[u8]) -> Result<Vec<(u64, &[u8])>, WireError> {
-    let (mut from, mut values) = (Reader::new(rows), Vec::new());
+    let mut from = Reader::new(rows);
+    let mut values = Vec::new();
     while !from.is_empty() {
-        let (version, length) = (from.u64()?, from.u32()?);
+        let version = from.u64()?;
+        let length = from.u32()?;
         values.push((version, from.take(length as usize)?));
     }
     Ok(values)
@@ -201,7 +204,8 @@ impl<'a> Fetched<'a> {
     /// [`WireError::Malformed`] if the bytes are not a valid row.
     #[inline]
     pub fn read(from: &mut Reader<'a>) -> Result<Fetched<'a>, WireError> {
-        let (version, length) = (from.u64()?, from.u32()?);
+        let version = from.u64()?;
+        let length = from.u32()?;
         let mut rest = Reader::new(from.take(length as usize)?);
         Ok(Fetched { version, left_ms: rest.u64()?, value: rest.rest() })
     }
@@ -235,10 +239,13 @@ pub enum OwnerAnswer {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
-    let (mut from, mut rows) = (Reader::new(rows), Vec::new());
+    let mut from = Reader::new(rows);
+    let mut rows = Vec::new();
     while !from.is_empty() {
-        let (version, left_ms, value_bytes, length) =
-            (from.u64()?, from.u64()?, from.u32()?, from.u16()?);
+        let version = from.u64()?;
+        let left_ms = from.u64()?;
+        let value_bytes = from.u32()?;
+        let length = from.u16()?;
         rows.push(Row { key: from.take(length.into())?, version, left_ms, value_bytes });
     }
     Ok(rows)
@@ -249,10 +256,12 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_changes(rows: &[u8]) -> Result<Vec<Change<'_>>, WireError> {
-    let (mut from, mut changes) = (Reader::new(rows), Vec::new());
+    let mut from = Reader::new(rows);
+    let mut changes = Vec::new();
     while !from.is_empty() {
-        let (number, became, length) =
-            (from.u64()?, ChangeKind::from_number(from.u8()?), from.u16()?);
+        let number = from.u64()?;
+        let became = ChangeKind::from_number(from.u8()?);
+        let length = from.u16()?;
         let key = from.take(length.into())?;
         let length = from.u32()?;
         changes.push(Change { number, became, key, value: from.take(length as usize)? });

@@ -78,7 +78,9 @@ impl Policy {
     /// # Errors
     /// [`WireError::Malformed`] if the bytes are not a valid policy.
     pub fn read(from: &mut Reader<'_>) -> Result<Policy, WireError> {
-        let (bytes_max, ttl_ms, jitter_ms) = (from.u64()?, from.u32()?, from.u32()?);
+        let bytes_max = from.u64()?;
+        let ttl_ms = from.u32()?;
+        let jitter_ms = from.u32()?;
         let sharing = NearCacheMode::from_number(from.u8()?).ok_or(WireError::Malformed)?;
         let eviction = Eviction::from_number(from.u8()?).ok_or(WireError::Malformed)?;
         Ok(Policy { bytes_max, ttl_ms, jitter_ms, sharing, eviction })
@@ -89,7 +91,9 @@ impl Row<'_> {
     /// Appends the encoded row to `out`.
     pub fn write(&self, out: &mut Vec<u8>) {
         self.policy.write(out);
-        [self.bytes, self.hits, self.misses].into_iter().for_each(|number| out.put_u64(number));
+        out.put_u64(self.bytes);
+        out.put_u64(self.hits);
+        out.put_u64(self.misses);
         put_key(out, self.name);
     }
 }
@@ -99,10 +103,14 @@ impl Row<'_> {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
-    let (mut from, mut rows) = (Reader::new(rows), Vec::new());
+    let mut from = Reader::new(rows);
+    let mut rows = Vec::new();
     while !from.is_empty() {
         let policy = Policy::read(&mut from)?;
-        let (bytes, hits, misses, length) = (from.u64()?, from.u64()?, from.u64()?, from.u16()?);
+        let bytes = from.u64()?;
+        let hits = from.u64()?;
+        let misses = from.u64()?;
+        let length = from.u16()?;
         rows.push(Row { name: from.take(length.into())?, policy, bytes, hits, misses });
     }
     Ok(rows)
@@ -110,7 +118,8 @@ pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
 
 /// The encoded row of an example namespace.
 pub(crate) fn example_row() -> Vec<u8> {
-    let (mut out, policy) = (Vec::new(), Policy { ttl_ms: 60_000, ..Policy::DEFAULT });
+    let mut out = Vec::new();
+    let policy = Policy { ttl_ms: 60_000, ..Policy::DEFAULT };
     Row { name: b"user", policy, bytes: 0, hits: 9, misses: 1 }.write(&mut out);
     out
 }

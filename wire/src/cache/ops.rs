@@ -215,6 +215,7 @@ impl<'a> Keyed<'a> {
             Op::Length => (9, 0, 0),
             Op::AbsentSince(mark) => (10, 0, mark),
         };
+
         out.put(&[if self.joins { kind | JOINS } else { kind }, condition]);
         out.put_u64(number);
         put_key(out, self.key);
@@ -228,16 +229,28 @@ impl<'a> Keyed<'a> {
     pub fn each(ops: &'a [u8]) -> impl Iterator<Item = Result<Keyed<'a>, WireError>> {
         let mut rest = Reader::new(ops);
         core::iter::from_fn(move || {
-            let next = (!rest.is_empty()).then(|| Keyed::read(&mut rest))?;
-            Some(next.inspect_err(|_| rest = Reader::new(&[])))
+            if rest.is_empty() {
+                return None;
+            }
+
+            let next = Keyed::read(&mut rest);
+            if next.is_err() {
+                rest = Reader::new(&[]);
+            }
+            Some(next)
         })
     }
 
     #[inline]
     fn read(from: &mut Reader<'a>) -> Result<Keyed<'a>, WireError> {
-        let (kind, condition, number, length) = (from.u8()?, from.u8()?, from.u64()?, from.u16()?);
-        let (key, length) = (from.take(length.into())?, from.u32()?);
-        let value = from.take(length as usize)?;
+        let kind = from.u8()?;
+        let condition = from.u8()?;
+        let number = from.u64()?;
+        let key_bytes = from.u16()?;
+        let key = from.take(key_bytes.into())?;
+        let value_bytes = from.u32()?;
+        let value = from.take(value_bytes as usize)?;
+
         let when = [When::Always, When::Absent, When::Present].get(usize::from(condition));
         let op = match (kind & !JOINS, when, number) {
             (1, Some(When::Always), _) => Op::Check(number),
@@ -256,6 +269,7 @@ impl<'a> Keyed<'a> {
             (10, Some(When::Always), _) => Op::AbsentSince(number),
             _ => return Err(WireError::Malformed),
         };
+
         let is_valid = name::is_valid(key)
             && value.len() <= VALUE_BYTES_MAX
             && op.value().len() == value.len();
@@ -286,11 +300,13 @@ impl<'a> IfValue<'a> {
     /// Appends the encoded condition to `out`.
     #[inline]
     pub fn write(&self, out: &mut Vec<u8>) {
+        let length = match self.value {
+            Some(value) => u32::try_from(value.len()).expect("a value has its limit"),
+            None => u32::MAX,
+        };
+
         out.put_u16(self.index);
-        out.put_u32(
-            self.value
-                .map_or(u32::MAX, |it| u32::try_from(it.len()).expect("a value has its limit")),
-        );
+        out.put_u32(length);
         out.put(self.value.unwrap_or_default());
     }
 
@@ -298,12 +314,15 @@ impl<'a> IfValue<'a> {
     /// rise and are in the list.
     #[inline]
     pub fn read_all(conditions: &'a [u8], ops: usize) -> Option<Vec<IfValue<'a>>> {
-        let (mut from, mut all) = (Reader::new(conditions), Vec::<IfValue<'a>>::new());
+        let mut from = Reader::new(conditions);
+        let mut all = Vec::<IfValue<'a>>::new();
         while !from.is_empty() {
-            let (index, length) = (from.u16().ok()?, from.u32().ok()?);
+            let index = from.u16().ok()?;
+            let length = from.u32().ok()?;
             if usize::from(index) >= ops || all.last().is_some_and(|last| last.index >= index) {
                 return None;
             }
+
             let value =
                 if length == u32::MAX { None } else { Some(from.take(length as usize).ok()?) };
             all.push(IfValue { index, value });
@@ -374,7 +393,8 @@ impl<'a> Entry<'a> {
             Op::Expire(ttl_ms, when) if !when.holds(ttl_ms, self.left_ms) => return Ok(0),
             Op::Persist if self.left_ms == NO_EXPIRY => return Ok(0),
             Op::Put(value, ttl, _) => {
-                (self.kept, self.tail) = (0, Cow::Borrowed(value));
+                self.kept = 0;
+                self.tail = Cow::Borrowed(value);
                 self.write(ttl);
             }
             Op::Delete => self.write(Ttl::Ms(0)),
@@ -414,9 +434,11 @@ impl<'a> Entry<'a> {
             Ttl::Keep | Ttl::None => NO_EXPIRY,
             Ttl::Ms(ttl_ms) => ttl_ms,
         };
+
         self.has_new_ttl = true;
         if !self.exists() {
-            (self.kept, self.tail) = (0, Cow::default());
+            self.kept = 0;
+            self.tail = Cow::default();
         }
     }
 
@@ -427,7 +449,9 @@ impl<'a> Entry<'a> {
             _ => None,
         };
         let sum = before.ok_or(Failure::NotInteger)?.checked_add(by).ok_or(Failure::Overflow)?;
-        (self.kept, self.tail) = (0, Cow::Owned(sum.to_string().into_bytes()));
+
+        self.kept = 0;
+        self.tail = Cow::Owned(sum.to_string().into_bytes());
         self.write(Ttl::Keep);
         Ok(sum.cast_unsigned())
     }
@@ -451,13 +475,15 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
         _ => return None,
     };
     digits.iter().try_fold(0_i64, |number, digit| {
-        number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
+        let digit = i64::from(char::from(*digit).to_digit(10)?);
+        number.checked_mul(10)?.checked_add(sign * digit)
     })
 }
 
 /// The encoding of an example operation.
 pub(crate) fn example() -> Vec<u8> {
-    let (mut out, op) = (Vec::new(), Op::Put(&b"Ada"[..], Ttl::Ms(60_000), When::Absent));
+    let mut out = Vec::new();
+    let op = Op::Put(&b"Ada"[..], Ttl::Ms(60_000), When::Absent);
     Keyed { joins: false, key: b"user/1", op }.write(&mut out);
     out
 }

@@ -155,7 +155,8 @@ impl Epoch {
     /// True if `next` may follow this epoch: a conversion begins, advances, is given up, or turns
     /// back.
     pub fn leads_to(self, next: Epoch) -> bool {
-        let (same, other) = (self.layout(), self.layout().other());
+        let same = self.layout();
+        let other = self.layout().other();
         let steps: &[_] = match self.phase() {
             Phase::Serving => &[(Phase::Checking, other)],
             Phase::Checking => &[(Phase::Moving, same), (Phase::Serving, other)],

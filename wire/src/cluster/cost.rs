@@ -42,14 +42,17 @@ impl Cost {
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_text(self.refusal.as_deref().unwrap_or(""), out);
         out.put_u32(self.warnings.len() as u32);
-        self.warnings.iter().for_each(|text| put_text(text, out));
+        for text in &self.warnings {
+            put_text(text, out);
+        }
+
         out.put_u32(self.nodes.len() as u32);
-        for it in &self.nodes {
-            out.put_u32(it.id);
-            for bytes in [it.memory_bytes, it.memory_free_bytes, it.disk_bytes, it.disk_free_bytes]
-            {
-                out.put_u64(bytes);
-            }
+        for node in &self.nodes {
+            out.put_u32(node.id);
+            out.put_u64(node.memory_bytes);
+            out.put_u64(node.memory_free_bytes);
+            out.put_u64(node.disk_bytes);
+            out.put_u64(node.disk_free_bytes);
         }
     }
 

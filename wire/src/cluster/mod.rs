@@ -140,12 +140,15 @@ impl State {
     /// Appends the encoded state to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let count = |length: usize| u32::try_from(length).expect("nodes and shards are limited");
+
         out.put_u64(self.epoch);
-        let (base, split) = (self.layout.base(), self.layout.split());
+        let base = self.layout.base();
+        let split = self.layout.split();
         for number in [self.level, self.birth_shards, base, split, self.target_shards] {
             out.put_u32(number);
         }
         self.settings.encode(out);
+
         out.put_u32(count(self.nodes.len()));
         for node in &self.nodes {
             out.put_u32(node.id);
@@ -153,12 +156,15 @@ impl State {
             node.profile.encode(out);
             put_text(&node.address, out);
         }
+
         out.put_u32(count(self.groups.len()));
         for group in &self.groups {
             out.put_u32(group.leader);
             for ids in [&group.voters, &group.observers] {
                 out.put_u8(u8::try_from(ids.len()).expect("a group has few replicas"));
-                ids.iter().for_each(|id| out.put_u32(*id));
+                for id in ids {
+                    out.put_u32(*id);
+                }
             }
         }
     }

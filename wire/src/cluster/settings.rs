@@ -98,9 +98,11 @@ impl Settings {
 impl Change {
     /// The setting's name.
     pub fn name(&self) -> &'static str {
-        self.parts().1
+        let (_, name, _) = self.parts();
+        name
     }
 
+    /// The setting's number on the wire, its name, and its value (0 if the value is a text).
     fn parts(&self) -> (u8, &'static str, u64) {
         match *self {
             Change::CacheTotal(number) => (1, "cache-total", number),
@@ -135,9 +137,10 @@ impl Change {
     /// # Errors
     /// [`WireError::Malformed`] if a change is badly encoded or names an unknown setting.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Change>, WireError> {
-        let (mut from, mut changes) = (Reader::new(bytes), Vec::new());
+        let mut from = Reader::new(bytes);
+        let mut changes = Vec::new();
         while !from.is_empty() {
-            changes.push(match from.u8()? {
+            let change = match from.u8()? {
                 1 => Change::CacheTotal(from.u64()?),
                 2 => Change::CacheSize(from.u64()?),
                 3 => Change::LocksMax(from.u64()?),
@@ -153,7 +156,8 @@ impl Change {
                 9 => Change::RespEpoch(Epoch(from.u64()?)),
                 10 => Change::RespRefusal(take_text(&mut from)?),
                 _ => return Err(WireError::Malformed),
-            });
+            };
+            changes.push(change);
         }
         Ok(changes)
     }
@@ -166,7 +170,10 @@ impl fmt::Display for Change {
                 write!(f, "{} = {text:?}", self.name())
             }
             Change::RespLayout(layout) => write!(f, "{} = {layout}", self.name()),
-            _ => write!(f, "{} = {}", self.name(), self.parts().2),
+            _ => {
+                let (_, name, number) = self.parts();
+                write!(f, "{name} = {number}")
+            }
         }
     }
 }

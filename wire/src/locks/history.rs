@@ -166,8 +166,12 @@ impl<'a> GrantOrWait<'a> {
     }
 
     fn read(from: &mut Reader<'a>) -> Result<GrantOrWait<'a>, WireError> {
-        let (ended_ms, lasted_ms, owner) = (from.u64()?, from.u64()?, from.u64()?);
-        let (transaction, number, weight) = (from.u64()?, from.u64()?, from.u32()?);
+        let ended_ms = from.u64()?;
+        let lasted_ms = from.u64()?;
+        let owner = from.u64()?;
+        let transaction = from.u64()?;
+        let number = from.u64()?;
+        let weight = from.u32()?;
         let mode = LockMode::from_number(from.u8()?).ok_or(WireError::Malformed)?;
         let end = EndReason::from_number(from.u8()?);
         let note = take_short(from)?;
@@ -187,8 +191,12 @@ impl<'a> Activity<'a> {
     }
 
     fn read(from: &mut Reader<'a>) -> Result<Activity<'a>, WireError> {
-        let (grants, waits, waited_ms) = (from.u32()?, from.u32()?, from.u64()?);
-        let (within_ms, is_cut, name) = (from.u64()?, from.u8()?, take_long(from)?);
+        let grants = from.u32()?;
+        let waits = from.u32()?;
+        let waited_ms = from.u64()?;
+        let within_ms = from.u64()?;
+        let is_cut = from.u8()?;
+        let name = take_long(from)?;
         Ok(Activity { grants, waits, waited_ms, within_ms, is_cut, name })
     }
 }
@@ -203,7 +211,8 @@ impl<'a> Deadlock<'a> {
     }
 
     fn read(from: &mut Reader<'a>) -> Result<Deadlock<'a>, WireError> {
-        let (ended_ms, cycle) = (from.u64()?, Detail::decode(take_long(from)?)?);
+        let ended_ms = from.u64()?;
+        let cycle = Detail::decode(take_long(from)?)?;
         Ok(Deadlock { ended_ms, circle: cycle.ok_or(WireError::Malformed)? })
     }
 }
@@ -220,8 +229,12 @@ impl<'a> Revocation<'a> {
     }
 
     fn read(from: &mut Reader<'a>) -> Result<Revocation<'a>, WireError> {
-        let (ended_ms, fence, owner, by) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
-        let (name, reason) = (take_long(from)?, take_short(from)?);
+        let ended_ms = from.u64()?;
+        let fence = from.u64()?;
+        let owner = from.u64()?;
+        let by = from.u64()?;
+        let name = take_long(from)?;
+        let reason = take_short(from)?;
         Ok(Revocation { ended_ms, fence, owner, by, name, reason })
     }
 }
@@ -273,7 +286,8 @@ fn all<'a, T>(
     rows: &'a [u8],
     read: impl Fn(&mut Reader<'a>) -> Result<T, WireError>,
 ) -> Result<Vec<T>, WireError> {
-    let (mut from, mut all) = (Reader::new(rows), Vec::new());
+    let mut from = Reader::new(rows);
+    let mut all = Vec::new();
     while !from.is_empty() {
         all.push(read(&mut from)?);
     }

@@ -76,12 +76,17 @@ impl<'a> Party<'a> {
     }
 
     fn read(from: &mut Reader<'a>) -> Result<Party<'a>, WireError> {
-        let (owner, transaction, number) = (from.u64()?, from.u64()?, from.u64()?);
-        let (since_ms, left_ms) = (from.u64()?, from.u64()?);
-        let (acquires, weight) = (from.u32()?, from.u32()?);
+        let owner = from.u64()?;
+        let transaction = from.u64()?;
+        let number = from.u64()?;
+        let since_ms = from.u64()?;
+        let left_ms = from.u64()?;
+        let acquires = from.u32()?;
+        let weight = from.u32()?;
         let mode = LockMode::from_number(from.u8()?).ok_or(WireError::Malformed)?;
         let length = from.u8()?;
         let note = from.take(length.into())?;
+
         #[rustfmt::skip]
         let party = Party { owner, transaction, number, since_ms, left_ms, acquires, weight, mode, note };
         Ok(party)
@@ -105,7 +110,8 @@ impl Row<'_> {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_parties(rows: &[u8]) -> Result<Vec<Party<'_>>, WireError> {
-    let (mut rows, mut parties) = (Reader::new(rows), Vec::new());
+    let mut rows = Reader::new(rows);
+    let mut parties = Vec::new();
     while !rows.is_empty() {
         parties.push(Party::read(&mut rows)?);
     }
@@ -117,9 +123,12 @@ pub fn read_parties(rows: &[u8]) -> Result<Vec<Party<'_>>, WireError> {
 /// # Errors
 /// [`WireError::Malformed`] if the bytes are not valid rows.
 pub fn read_rows(rows: &[u8]) -> Result<Vec<Row<'_>>, WireError> {
-    let (mut from, mut rows) = (Reader::new(rows), Vec::new());
+    let mut from = Reader::new(rows);
+    let mut rows = Vec::new();
     while !from.is_empty() {
-        let (holders, waiters, length) = (from.u32()?, from.u32()?, from.u16()?);
+        let holders = from.u32()?;
+        let waiters = from.u32()?;
+        let length = from.u16()?;
         let name = from.take(length.into())?;
         rows.push(Row { name, holders, waiters, party: Party::read(&mut from)? });
     }

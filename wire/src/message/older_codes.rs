@@ -44,6 +44,7 @@ impl Code {
         if self.since() <= version {
             return self;
         }
+
         // A client that sends a request kind from a later release also knows that release's codes,
         // whichever protocol version it negotiated.
         let known = match Request::facts_of(request).map(|facts| facts.level) {
@@ -51,6 +52,7 @@ impl Code {
             Some(3..=13) => version.max(2),
             Some(_) => version.max(3),
         };
+
         let mut code = self;
         while code.since() > known {
             code = code.predecessor();

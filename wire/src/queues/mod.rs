@@ -379,18 +379,16 @@ row::rows! {
 impl<'a> Draft<'a> {
     /// Creates a message with this payload and default options.
     pub const fn of(payload: &'a [u8]) -> Draft<'a> {
-        let (group, dedup, tag, headers) = (&[], &[], &[], &[]);
-        let (priority, weight, unique) = (128, 1, Unique::No);
         Draft {
-            priority,
-            weight,
-            unique,
+            priority: 128,
+            weight: 1,
+            unique: Unique::No,
             delay_ms: 0,
             ttl_ms: 0,
-            group,
-            dedup,
-            tag,
-            headers,
+            group: &[],
+            dedup: &[],
+            tag: &[],
+            headers: &[],
             payload,
         }
     }
@@ -420,11 +418,11 @@ impl<'a> Draft<'a> {
     /// field.
     #[inline]
     pub fn validate(&self) -> Result<(), Code> {
-        validate_length(
-            self.group.len().max(self.dedup.len()).max(self.tag.len()) <= LABEL_BYTES_MAX,
-        )?;
+        let label_bytes = self.group.len().max(self.dedup.len()).max(self.tag.len());
+        validate_length(label_bytes <= LABEL_BYTES_MAX)?;
         validate_length(self.headers.len() <= HEADERS_BYTES_MAX)?;
         validate_length(self.headers.len() + self.payload.len() <= VALUE_BYTES_MAX)?;
+
         validate_range(self.weight > 0 && self.delay_ms.max(self.ttl_ms) <= DELAY_MS_MAX)?;
         validate_range(self.unique == Unique::No || !self.group.is_empty())?;
         validate_range(Header::each(self.headers).all(|header| header.is_ok()))
@@ -489,6 +487,7 @@ impl Policy {
             self.retain_ms,
         ];
         let breaker = [self.breaker_window_ms, self.breaker_pause_ms];
+
         (1..=PARTITIONS_MAX).contains(&self.partitions)
             && times.iter().all(|time| *time <= DELAY_MS_MAX)
             && breaker.iter().all(|time| (1..=DELAY_MS_MAX).contains(time))

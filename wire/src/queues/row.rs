@@ -30,15 +30,23 @@ pub trait Row<'a>: Sized {
     /// [`WireError::Malformed`] if the bytes are not a valid row, or continue after it.
     fn only(bytes: &'a [u8]) -> Result<Self, WireError> {
         let mut from = Reader::new(bytes);
-        Self::read(&mut from).ok().filter(|_| from.is_empty()).ok_or(WireError::Malformed)
+        let row = Self::read(&mut from).ok();
+        row.filter(|_| from.is_empty()).ok_or(WireError::Malformed)
     }
 
     /// Iterates over the rows in `bytes`. Iteration ends after the first error.
     fn each(bytes: &'a [u8]) -> impl Iterator<Item = Result<Self, WireError>> {
         let mut from = Reader::new(bytes);
         core::iter::from_fn(move || {
-            let row = (!from.is_empty()).then(|| Self::read(&mut from))?;
-            Some(row.inspect_err(|_| from = Reader::new(&[])))
+            if from.is_empty() {
+                return None;
+            }
+
+            let row = Self::read(&mut from);
+            if row.is_err() {
+                from = Reader::new(&[]);
+            }
+            Some(row)
         })
     }
 }

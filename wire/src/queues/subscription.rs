@@ -42,8 +42,11 @@ impl<'a> Address<'a> {
     pub fn parse(name: &'a [u8]) -> Option<Address<'a>> {
         let inner = name.strip_suffix(b"}")?;
         (1..inner.len()).filter(|at| inner[*at] == b'@').find_map(|at| {
-            let (topic, rest) = (&inner[..at], &inner[at + 1..]);
-            let (subscription, rest) = rest.split_at(rest.iter().position(|it| *it == b'{')?);
+            let topic = &inner[..at];
+            let rest = &inner[at + 1..];
+            let brace = rest.iter().position(|it| *it == b'{')?;
+            let (subscription, rest) = rest.split_at(brace);
+
             let partition = match rest[1..].strip_prefix(topic)? {
                 [] => 0,
                 [b'#', digits @ ..] if matches!(digits, [b'1'..=b'9', ..]) => {
@@ -51,6 +54,7 @@ impl<'a> Address<'a> {
                 }
                 _ => return None,
             };
+
             let is_valid = partition < PARTITIONS_MAX && is_name(subscription);
             is_valid.then_some(Address { topic, subscription, partition })
         })
@@ -62,7 +66,9 @@ impl<'a> Address<'a> {
     /// The reason why it cannot, as a message for the user.
     pub fn validate(&self) -> Result<(), &'static str> {
         let last = Address { partition: PARTITIONS_MAX - 1, ..*self };
-        let (own, topics) = (last.name(), partition::name(self.topic, last.partition));
+        let own = last.name();
+        let topics = partition::name(self.topic, last.partition);
+
         if !is_name(self.subscription) {
             Err("a subscription's name has 1 to 64 letters, digits and the characters . _ - :")
         } else if !name::is_valid(&own) {
@@ -117,14 +123,14 @@ pub fn is_filter(filter: &[u8]) -> bool {
 /// Returns whether the valid filter `new` selects no message that the valid filter `old` does not.
 pub fn is_as_narrow(new: &[u8], old: &[u8]) -> bool {
     let conditions = |filter| Condition::each(filter).flatten();
-    let is_implied = |it: Condition<'_>| {
-        conditions(old).filter(|wider| wider.header == it.header).any(|wider| {
-            match wider.is_prefix {
-                true => it.value.starts_with(wider.value),
-                false => !it.is_prefix && it.value == wider.value,
-            }
+    let is_implied = |narrow: Condition<'_>| {
+        let mut on_same_header = conditions(old).filter(|wider| wider.header == narrow.header);
+        on_same_header.any(|wider| match wider.is_prefix {
+            true => narrow.value.starts_with(wider.value),
+            false => !narrow.is_prefix && narrow.value == wider.value,
         })
     };
+
     conditions(old).all(|Condition { header, .. }| {
         let mut alternatives = conditions(new).filter(|it| it.header == header).peekable();
         alternatives.peek().is_some() && alternatives.all(is_implied)
@@ -152,14 +158,18 @@ impl<'a> Headers<'a> {
     }
 
     fn satisfy_conditions(&self, filter: &[u8]) -> bool {
-        let (mut results, mut count) = ([(&[][..], false); FILTER_CONDITIONS_MAX], 0);
-        for (result, it) in results.iter_mut().zip(Condition::each(filter).flatten()) {
-            let holds = |value: &[u8]| match it.is_prefix {
-                true => value.starts_with(it.value),
-                false => value == it.value,
+        let mut results = [(&[][..], false); FILTER_CONDITIONS_MAX];
+        let mut count = 0;
+        for (result, condition) in results.iter_mut().zip(Condition::each(filter).flatten()) {
+            let holds = |value: &[u8]| match condition.is_prefix {
+                true => value.starts_with(condition.value),
+                false => value == condition.value,
             };
-            (*result, count) = ((it.header, self.get(it.header).is_some_and(holds)), count + 1);
+            *result = (condition.header, self.get(condition.header).is_some_and(holds));
+            count += 1;
         }
+
+        // Conditions on the same header are alternatives, so one of them is enough.
         let results = &results[..count];
         results.iter().all(|&(header, holds)| holds || results.contains(&(header, true)))
     }
@@ -169,6 +179,7 @@ impl<'a> Headers<'a> {
         if self.rows.len() <= HEADERS_SCANNED_BYTES_MAX {
             return all.find(|it| it.name == name).map(|it| it.value);
         }
+
         let index = self.index.get_or_init(|| {
             let mut index: Vec<_> = all.collect();
             index.sort_by_key(|it| it.name);

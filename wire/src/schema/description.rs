@@ -93,15 +93,19 @@ impl Message {
                 }
                 continue;
             }
+
             let ty = match field.word {
                 "u8" | "u16" | "u32" | "u64" => field.word,
                 "id" | "session" => "id",
                 "name" | "value" | "bytes" => "bytes",
                 _ => "u8",
             };
-            let (name, doc, must) = (field.name, text(field.doc), field.must());
+            let name = field.name;
+            let doc = text(field.doc);
+            let must = field.must();
             rows.push(Row { at: 0, size: 0, name, ty, doc, must });
         }
+
         let mut at = 0;
         for row in &mut rows {
             let size = match row.ty {
@@ -111,9 +115,11 @@ impl Message {
                 "u64" | "bytes" => 8,
                 _ => 16,
             };
-            (row.at, row.size) = (at, size);
+            row.at = at;
+            row.size = size;
             at += size;
         }
+
         assert_eq!(at, self.fixed, "the rows of {} are its fixed part", self.name);
         rows
     }
@@ -137,10 +143,10 @@ impl FieldRow {
                 None => String::new(),
             },
             _ if !self.choices.is_empty() => {
-                let named = |name: &str| {
+                let is_allowed = |name: &str| {
                     range.is_empty() || range.split('|').any(|one| one.trim().ends_with(name))
                 };
-                let rows = self.choices.iter().filter(|(_, name)| named(name));
+                let rows = self.choices.iter().filter(|(_, name)| is_allowed(name));
                 let rows: Vec<String> =
                     rows.map(|(number, _)| alloc::format!("{number}")).collect();
                 rows.join(", ")

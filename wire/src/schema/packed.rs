@@ -38,9 +38,12 @@ fn take_number(from: &mut Reader<'_>) -> Option<u64> {
     if byte < 0x80 {
         return Some(byte.into());
     }
-    let (mut number, mut shift) = (u64::from(byte & 0x7f), 0);
+
+    let mut number = u64::from(byte & 0x7f);
+    let mut shift = 0;
     while byte >= 0x80 {
-        (byte, shift) = (from.u8().ok()?, shift + 7);
+        byte = from.u8().ok()?;
+        shift += 7;
         number |= u64::from(byte & 0x7f).checked_shl(shift)?;
     }
     Some(number)
@@ -91,6 +94,7 @@ impl Packed<'_> for Call {
         let has_numbers = self.sequence != previous.sequence.wrapping_add(1)
             || self.answered_below != previous.answered_below;
         out.push(u8::from(has_session) * HAS_SESSION + u8::from(has_numbers) * HAS_NUMBERS);
+
         if has_session {
             out.extend_from_slice(&self.session);
         }
@@ -98,12 +102,14 @@ impl Packed<'_> for Call {
             put_number(self.sequence, out);
             put_number(self.sequence.wrapping_sub(self.answered_below), out);
         }
+
         *previous = *self;
     }
 
     #[inline(always)]
     fn unpack(previous: &mut Call, from: &mut Reader<'_>) -> Option<Self> {
         let flags = from.u8().ok().filter(|flags| *flags <= HAS_SESSION | HAS_NUMBERS)?;
+
         if flags & HAS_SESSION != 0 {
             previous.session = from.array().ok()?;
         }

@@ -172,6 +172,7 @@ impl Call {
         if self.sequence == 0 || self.answered_below > self.sequence {
             return Err(Code::BadMessage);
         }
+
         let (first, room) = match Call::is_in_wait_window(self.sequence) {
             false => (1, WINDOW_REPLIES_MAX),
             true => (Call::WAIT_WINDOW_START, WINDOW_WAITS_MAX),

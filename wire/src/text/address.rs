@@ -36,16 +36,19 @@ impl<'a> Address<'a> {
         if items(text).nth(1).is_some() {
             return Err(wrong("it is a list. Write one HOST:PORT"));
         }
+
         let (host, port) = match text.rsplit_once(':') {
             Some((host, port)) if is_ipv6(host) || !is_ipv6(text) => (host, Some(port)),
             _ => (text, None),
         };
-        if host.is_empty() || (port.is_none() && host.bytes().all(|b| b.is_ascii_digit())) {
+        let is_bare_port = port.is_none() && host.bytes().all(|b| b.is_ascii_digit());
+        if host.is_empty() || is_bare_port {
             return Err(wrong("the host is missing. Write HOST:PORT"));
         }
         if !is_ipv6(host) && !is_name_or_ipv4(host, port.is_some()) {
             return Err(wrong("the host is neither a name nor an IP address. Write HOST:PORT"));
         }
+
         let port = port.map(str::parse).transpose();
         let port = port.map_err(|_| wrong("the port must be a number up to 65535"))?;
         Ok(Address { text, host: unbracketed(host), port })
@@ -125,6 +128,7 @@ fn is_name_or_ipv4(host: &str, has_port: bool) -> bool {
     if !host.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
         return is_name(host);
     }
+
     // The system resolver also accepts short and zero-padded IPv4 forms, such as 127.1. Accept
     // those only with a port, because without one they are more likely a typing error.
     let parts = host.split('.').count();

@@ -31,6 +31,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 pub fn duration_in(text: &str, bare_unit: Duration) -> Result<Duration, String> {
     let wrong = |why: &str| format!("{text:?} is not a duration: {why}");
     let malformed = || wrong("write a number and a unit, such as 250ms, 1.5s, 5m, 1h30m or 7d");
+
     let mut rest = text.trim_matches(SPACES);
     let mut total = None::<u128>;
     loop {
@@ -48,13 +49,16 @@ pub fn duration_in(text: &str, bare_unit: Duration) -> Result<Duration, String> 
             "d" | "day" | "days" => 86_400 * NANOS_PER_SECOND,
             _ => return Err(wrong("the units are ns, us, ms, s, m, h and d, in lower case")),
         };
+
         let sum = total.unwrap_or(0).saturating_add(number.times(nanos));
         if after.is_empty() {
             let seconds = u64::try_from(sum / NANOS_PER_SECOND);
             let seconds = seconds.map_err(|_| wrong("it is too long"))?;
             return Ok(Duration::new(seconds, (sum % NANOS_PER_SECOND) as u32));
         }
-        (total, rest) = (Some(sum), after);
+
+        total = Some(sum);
+        rest = after;
     }
 }
 
@@ -67,15 +71,18 @@ pub fn duration_in(text: &str, bare_unit: Duration) -> Result<Duration, String> 
 pub fn size(text: &str) -> Result<u64, String> {
     let wrong = |why: &str| format!("{text:?} is not a size: {why}");
     let malformed = || wrong("write a number and a unit, such as 4096, 64MiB, 1.5GiB or 1GB");
+
     let trimmed = text.trim();
     let Some((number, unit, "")) = term(trimmed.strip_prefix('+').unwrap_or(trimmed)) else {
         return Err(malformed());
     };
+
     let unit = unit.to_ascii_lowercase();
     let bytes = match unit.as_bytes() {
         b"" | b"b" | b"byte" | b"bytes" if number.fraction.is_empty() => 1,
         [prefix, suffix @ ..] => {
-            let power = (1..).zip(b"kmgt").find(|(_, it)| *it == prefix).ok_or_else(malformed)?.0;
+            let found = (1..).zip(b"kmgt").find(|(_, letter)| *letter == prefix);
+            let (power, _) = found.ok_or_else(malformed)?;
             match suffix {
                 b"" | b"i" | b"ib" => 1024u128.pow(power),
                 b"b" => 1000u128.pow(power),
@@ -84,6 +91,7 @@ pub fn size(text: &str) -> Result<u64, String> {
         }
         [] => return Err(malformed()),
     };
+
     u64::try_from(number.times(bytes)).map_err(|_| wrong("it is too large"))
 }
 
@@ -101,6 +109,7 @@ impl Decimal<'_> {
             let digits = digits.bytes().map(|digit| u128::from(digit - b'0'));
             digits.fold(0u128, |sum, digit| sum.saturating_mul(10).saturating_add(digit))
         };
+
         let fraction = &self.fraction[..self.fraction.len().min(FRACTION_DIGITS_MAX)];
         let scale = 10u128.pow(fraction.len() as u32);
         let part = value(fraction).saturating_mul(unit).saturating_add(scale / 2) / scale;
