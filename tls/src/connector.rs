@@ -63,6 +63,7 @@ impl Connector {
         let identity = identity.map(|(chain, key)| pem::pair(&chain, &key)).transpose();
         let identity =
             identity.map_err(|error| error.about("the client certificate is unusable"))?;
+
         let checks_host = matches!(trust, Trust::CaPem(_));
         let config = match trust {
             Trust::Fingerprints(pinned) if pinned.is_empty() => {
@@ -82,6 +83,7 @@ impl Connector {
                 client_config(verifier, identity, Vec::new())
             }
         };
+
         Ok(Connector { config: Arc::new(move || Arc::clone(&config)), checks_host, identify: None })
     }
 
@@ -101,6 +103,7 @@ impl Connector {
             }
             Err(_) => ServerName::try_from(ANY_NAME).expect("the constant is a DNS name"),
         };
+
         let connection =
             ClientConnection::new((self.config)(), name).map_err(Error::from_rustls)?;
         Ok(Session::client(connection, self.identify))
@@ -134,6 +137,7 @@ pub(crate) fn client_config(
         Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
         None => builder.with_no_client_auth(),
     };
+
     config.resumption = Resumption::disabled();
     config.alpn_protocols = protocols;
     Arc::new(config)

@@ -50,7 +50,8 @@ pub fn text(bytes: &[u8]) -> Result<String, Error> {
 /// Parses all sections of a PEM file. Fails if there are none.
 pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
     let text = text(bytes)?;
-    let (mut sections, mut rest) = (Vec::new(), text.as_str());
+    let mut sections = Vec::new();
+    let mut rest = text.as_str();
     while let Some((_, section)) = rest.split_once("-----BEGIN ") {
         let number = sections.len() + 1;
         let cut = || {
@@ -61,9 +62,11 @@ pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
         let (label, section) = section.split_once("-----").ok_or_else(cut)?;
         let (body, after) =
             section.split_once(&format!("-----END {label}-----")).ok_or_else(cut)?;
+
         if label == "ENCRYPTED PRIVATE KEY" || body.contains("Proc-Type:") {
             return Err(Error::config(ENCRYPTED));
         }
+
         let body: String = body.split_whitespace().collect();
         let bytes = STANDARD.decode(body).map_err(|_| {
             Error::config(format!("PEM section {number} is not valid base64. Copy the file again"))
@@ -71,6 +74,7 @@ pub fn sections(bytes: &[u8]) -> Result<Vec<Section>, Error> {
         sections.push(Section { label: label.to_owned(), bytes });
         rest = after;
     }
+
     if sections.is_empty() {
         return Err(Error::config(match bytes {
             [0x30, 0x80..=0x83, ..] => {
@@ -123,6 +127,7 @@ pub fn certified(
             "the private key is damaged, or is not RSA (2048 bits or more), ECDSA or Ed25519",
         )
     })?;
+
     let pair = CertifiedKey::new(chain, key);
     match pair.keys_match() {
         Ok(()) => Ok(pair),

@@ -121,6 +121,7 @@ impl Session {
         if let State::Failed { error, .. } = &self.state {
             return Err(error.clone());
         }
+
         let mut alert = Vec::new();
         while !ciphertext.is_empty() && !self.received_close {
             if let Err(error) = self.advance(&mut ciphertext, plaintext, &mut alert) {
@@ -143,16 +144,19 @@ impl Session {
         if self.handshake_bytes == 0 && !matches!(ciphertext[0], HANDSHAKE_RECORD | ALERT_RECORD) {
             return Err(self.plain_text());
         }
+
         let read = match &mut self.state {
             State::Accepting { acceptor, .. } => acceptor.read_tls(ciphertext),
             State::Running(connection) => connection.read_tls(ciphertext),
             State::Failed { error, .. } => return Err(error.clone()),
         };
         let read = read.map_err(|_| oversized())?;
+
         self.accept(alert)?;
         if let State::Running(connection) = &mut self.state {
             let state = connection.process_new_packets().map_err(Error::from_rustls)?;
             self.received_close = state.peer_has_closed();
+
             if !self.is_established && !connection.is_handshaking() {
                 if let Some((identify, chain)) = self.identify.zip(connection.peer_certificates()) {
                     (self.remote, self.issuer) = identify(chain)?;
@@ -160,6 +164,7 @@ impl Session {
                 self.is_established = true;
                 self.handshake_bytes += read;
             }
+
             let mut reader = connection.reader();
             while let Ok(chunk @ [_, ..]) = reader.fill_buf() {
                 let length = chunk.len();
@@ -167,6 +172,7 @@ impl Session {
                 reader.consume(length);
             }
         }
+
         if !self.is_established {
             self.handshake_bytes += read;
             if self.handshake_bytes > HANDSHAKE_BYTES_MAX {
@@ -183,11 +189,14 @@ impl Session {
             refusal.write_all(alert).expect("a Vec takes every byte");
             Error::from_rustls(error)
         };
+
         let Some(accepted) = acceptor.accept().map_err(&mut refuse)? else { return Ok(()) };
         let (config, identify) = chooser.choose(&accepted.client_hello());
         let connection = accepted.into_connection(config).map_err(&mut refuse)?;
+
         let unsent = std::mem::take(unsent);
-        (self.state, self.identify) = (running(connection.into()), Some(identify));
+        self.state = running(connection.into());
+        self.identify = Some(identify);
         self.send(&unsent);
         Ok(())
     }
@@ -264,8 +273,9 @@ impl Session {
     /// discarded.
     pub fn close(&mut self) {
         if let State::Running(connection) = &mut self.state
-            && !std::mem::replace(&mut self.sent_close, true)
+            && !self.sent_close
         {
+            self.sent_close = true;
             connection.send_close_notify();
         }
     }

@@ -52,7 +52,8 @@ impl<S: Read + Write> Stream<S> {
     pub fn handshake(&mut self) -> io::Result<()> {
         self.write_output()?;
         while self.session.is_handshaking() {
-            if !self.read_input()? {
+            let is_open = self.read_input()?;
+            if !is_open {
                 let text = "the other side closed the connection during the TLS handshake";
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
             }
@@ -72,6 +73,7 @@ impl<S: Read + Write> Stream<S> {
 
     fn write_output(&mut self) -> io::Result<()> {
         self.session.take_output(&mut self.unwritten);
+
         let mut written = 0;
         let result = loop {
             if written == self.unwritten.len() {
@@ -84,6 +86,7 @@ impl<S: Read + Write> Stream<S> {
                 Err(error) => break Err(error),
             }
         };
+
         self.unwritten.drain(..written);
         result
     }
@@ -96,11 +99,13 @@ impl<S: Read + Write> Stream<S> {
         if self.session.is_closed() {
             return Ok(false);
         }
+
         let mut ciphertext = [0; READ_BYTES];
         let count = match self.socket.read(&mut ciphertext) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => return Ok(true),
             count => count?,
         };
+
         if let Err(error) = self.session.receive(&ciphertext[..count], &mut self.plaintext) {
             // Try to send the alert, but report the TLS error even if that write fails.
             let _ = self.write_output();
@@ -115,13 +120,16 @@ impl<S: Read + Write> Read for Stream<S> {
         if self.session.is_handshaking() {
             self.handshake()?;
         }
+
         while self.consumed == self.plaintext.len() && !buffer.is_empty() {
             self.plaintext.clear();
             self.consumed = 0;
-            if !self.read_input()? {
+            let is_open = self.read_input()?;
+            if !is_open {
                 return Ok(0);
             }
         }
+
         let count = (&self.plaintext[self.consumed..]).read(buffer)?;
         self.consumed += count;
         Ok(count)

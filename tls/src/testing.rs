@@ -105,7 +105,9 @@ impl Ca {
         let params = parameters(common_name, unix_ms().min(expires_ms), expires_ms);
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let (certificate, key) = self.0.issue(params, &hosts).expect("the names are valid");
-        let (mut certificate_pem, mut key_pem) = (String::new(), String::new());
+
+        let mut certificate_pem = String::new();
+        let mut key_pem = String::new();
         pem::write(&mut certificate_pem, pem::CERTIFICATE, &certificate);
         pem::write_key(&mut key_pem, &key);
         (certificate_pem.into_bytes(), key_pem.into_bytes())
@@ -124,6 +126,7 @@ impl JwtIssuer {
     pub fn generate(algorithm: &str, kid: &str) -> JwtIssuer {
         let generate = |algorithm| KeyPair::generate_for(algorithm).expect("it is supported");
         let algorithm: Algorithm = algorithm.parse().expect("it is a JWT algorithm");
+
         let key = match algorithm {
             Algorithm::ES256 => {
                 EncodingKey::from_ec_der(generate(&rcgen::PKCS_ECDSA_P256_SHA256).serialized_der())
@@ -143,6 +146,7 @@ impl JwtIssuer {
                 EncodingKey::from_rsa_der(&pair.serialized_der()[PKCS8_HEADER_BYTES..])
             }
         };
+
         JwtIssuer { header: Header { kid: Some(kid.to_owned()), ..Header::new(algorithm) }, key }
     }
 
@@ -177,6 +181,7 @@ pub fn converse(a: &mut Session, b: &mut Session) -> [Result<Vec<u8>, Error>; 2]
             *result = Err(error);
         }
     };
+
     while a.wants_write() || b.wants_write() {
         pass(a, b, &mut results[1]);
         pass(b, a, &mut results[0]);

@@ -56,6 +56,7 @@ impl ServerCertVerifier for ByCa {
         if roots.is_empty() {
             return Err(rustls::CertificateError::UnknownIssuer.into());
         }
+
         let certificate = ParsedCertificate::try_from(certificate)?;
         let algorithms = PROVIDER.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, &roots, chain, now, algorithms)?;

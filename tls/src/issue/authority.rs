@@ -34,10 +34,12 @@ impl Authority {
     /// Generates a CA. Its name is unique, so that a certificate's issuer field identifies it among
     /// several trusted CAs.
     pub fn generate() -> Authority {
-        let (name, now) = (format!("Tercet CA {}", hex(&random::<8>())), unix_ms());
+        let name = format!("Tercet CA {}", hex(&random::<8>()));
+        let now = unix_ms();
         let mut params = parameters(&name, now, now + CA_LIFETIME_MS);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+
         let key = new_key();
         let certificate = params.self_signed(&key).expect("the parameters are valid");
         Authority { certificate: certificate.into(), key: key.into() }
@@ -69,15 +71,18 @@ impl Authority {
     ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), Error> {
         use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
         let failed = |error| Error::config(format!("cannot issue a certificate: {error}"));
+
         params.subject_alt_names = CertificateParams::new(names).map_err(failed)?.subject_alt_names;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ServerAuth, ClientAuth];
         params.use_authority_key_identifier_extension = true;
+
         let signer = KeyPair::try_from(&self.key).map_err(failed)?;
         let issuer = rcgen::Issuer::from_ca_cert_der(&self.certificate, signer).map_err(failed)?;
         let key = new_key();
-        Ok((params.signed_by(&key, &issuer).map_err(failed)?.into(), key.into()))
+        let certificate = params.signed_by(&key, &issuer).map_err(failed)?;
+        Ok((certificate.into(), key.into()))
     }
 }
 
@@ -88,6 +93,7 @@ pub fn parameters(common_name: &str, issued_ms: u64, expires_ms: u64) -> Certifi
         let date = OffsetDateTime::from_unix_timestamp((unix_ms / 1000).cast_signed());
         date.expect("the clock shows a year before 10000")
     };
+
     let mut params = CertificateParams::default();
     params.not_before = date(issued_ms.saturating_sub(BACKDATED_MS));
     params.not_after = date(expires_ms);

@@ -48,8 +48,8 @@ impl NodeSecret {
     /// As [`NodeSecret::parse`].
     pub fn from_bytes(bytes: &[u8]) -> Result<NodeSecret, Error> {
         let sections = pem::sections(bytes)?;
-        let Some((hashes, pairs)) = sections.split_last().filter(|it| it.0.label == ADMIN_HASHES)
-        else {
+        let split = sections.split_last().filter(|(last, _)| last.label == ADMIN_HASHES);
+        let Some((hashes, pairs)) = split else {
             return Err(Error::config(format!(
                 "the last section is not {ADMIN_HASHES}, so the file is truncated or is not a node secret. Use the node-secret.pem that `tercet init` wrote"
             )));
@@ -57,6 +57,7 @@ impl NodeSecret {
         let (admin_hashes, []) = hashes.bytes.as_chunks::<32>() else {
             return Err(Error::config(format!("the section {ADMIN_HASHES} is damaged")));
         };
+
         let mut cas = Vec::new();
         for (number, pair) in (1..).zip(pairs.chunks(2)) {
             let ca = match (&pair[0], pair.get(1).and_then(pem::Section::key)) {
@@ -70,6 +71,7 @@ impl NodeSecret {
         if cas.is_empty() {
             return Err(Error::config("the node secret contains no CA"));
         }
+
         Ok(NodeSecret { cas, admin_hashes: admin_hashes.to_vec() })
     }
 
@@ -93,7 +95,9 @@ impl NodeSecret {
     /// `curl --cacert`.
     pub fn ca_pem(&self) -> String {
         let mut text = String::new();
-        self.cas.iter().for_each(|ca| pem::write(&mut text, pem::CERTIFICATE, &ca.certificate));
+        for ca in &self.cas {
+            pem::write(&mut text, pem::CERTIFICATE, &ca.certificate);
+        }
         text
     }
 

@@ -25,7 +25,9 @@ pub fn identify(
     presented: &[u8],
     unix_ms: u64,
 ) -> Result<Verified, (Code, String)> {
-    let (remote, anchor) = (&handshake.remote, handshake.anchor);
+    let remote = &handshake.remote;
+    let anchor = handshake.anchor;
+
     // Strip a byte order mark and surrounding whitespace, which a token may have if it was read
     // from a file.
     let presented = presented.strip_prefix("\u{feff}".as_bytes()).unwrap_or(presented).trim_ascii();
@@ -47,16 +49,20 @@ pub fn identify(
             _ => Ok(Credential::Anonymous.into()),
         };
     }
+
     if let Some(number) = presented.strip_prefix(DELEGATION) {
         return delegated(remote, number).map(Verified::from);
     }
-    if JWT_STARTS.iter().any(|it| presented.starts_with(it)) && presented.contains(&b'.') {
+
+    let starts_like_jwt = JWT_STARTS.iter().any(|it| presented.starts_with(it));
+    if starts_like_jwt && presented.contains(&b'.') {
         let Some(jwt) = &state.jwt else {
             let text = "this node accepts no JWTs. Use a token, or start the node with --jwt-keys";
             return Err((Code::CredentialRevoked, text.into()));
         };
         return jwt.verify(presented, unix_ms);
     }
+
     // Compare hashes rather than tokens, so that timing reveals nothing about a valid token.
     let hash = TokenHash(sha256(presented));
     if state.admin_hashes.contains(&hash.0) {

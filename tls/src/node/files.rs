@@ -33,13 +33,16 @@ impl<T> Parsed<T> {
         parse: impl FnOnce(&[Vec<u8>]) -> Result<T, Error>,
     ) -> Result<Option<Parsed<T>>, Error> {
         let names = files.map(|(flag, path)| format!("{flag} {}", path.display()));
-        let contents = files.iter().zip(&names);
-        let contents = contents.map(|((_, path), name)| read(path).map_err(|it| it.about(name)));
-        let contents = contents.collect::<Result<Vec<_>, _>>()?;
+        let mut contents = Vec::new();
+        for ((_, path), name) in files.iter().zip(&names) {
+            contents.push(read(path).map_err(|error| error.about(name))?);
+        }
+
         let hashes: Vec<_> = contents.iter().map(|bytes| sha256(bytes)).collect();
         if old.is_some_and(|old| old.hashes == hashes) {
             return Ok(None);
         }
+
         let value = parse(&contents).map_err(|error| error.about(names.join(" and ")))?;
         Ok(Some(Parsed { value, hashes }))
     }
@@ -79,40 +82,36 @@ impl Files {
     /// file.
     pub fn refresh(&mut self, settings: &Settings, unix_ms: u64) -> Result<(), Error> {
         let client_cas = self.client_cas.as_ref().map_or(&[][..], |cas| &cas.value);
-        let secret = read_secret(settings, Some(&self.secret), client_cas).map(|new| {
-            if let Some(new) = new {
+        let secret = match read_secret(settings, Some(&self.secret), client_cas) {
+            Ok(Some(new)) => {
                 self.secret = new;
                 self.version += 1;
+                Ok(())
             }
-        });
+            Ok(None) => Ok(()),
+            Err(error) => Err(error),
+        };
+
         let certificate = settings.certificate.as_ref().map_or(Ok(None), |(chain, key)| {
             let files = [("--tls-cert", chain.as_path()), ("--tls-key", key)];
-            Parsed::read(files, self.certificate.as_ref(), |it| {
-                let pair = pem::pair(&it[0], &it[1])?;
-                pair.cert.iter().try_for_each(|certificate| parse(certificate).map(drop))?;
-                // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid
-                // one. At startup, accept it, because the node can still serve its peers and the
-                // clients that pin the node CA with `ca=`. Both get the node's own certificate
-                // instead of `--tls-cert`.
-                match (why_invalid(&pair, unix_ms), &self.certificate) {
-                    (Some(why), Some(old)) if why_invalid(&old.value, unix_ms).is_none() => {
-                        Err(Error::config(why))
-                    }
-                    _ => Ok(Arc::new(pair)),
-                }
+            Parsed::read(files, self.certificate.as_ref(), |contents| {
+                self.parse_certificate(&contents[0], &contents[1], unix_ms)
             })
         });
+
         let client_cas = settings.client_ca.as_ref().map_or(Ok(None), |path| {
-            Parsed::read([("--client-ca", path)], self.client_cas.as_ref(), |it| {
-                let cas = pem::certificates(&it[0])?;
+            Parsed::read([("--client-ca", path)], self.client_cas.as_ref(), |contents| {
+                let cas = pem::certificates(&contents[0])?;
                 pem::roots(&cas)?;
                 require_distinct(&self.secret.value, &cas).map(|()| cas)
             })
         });
+
         let jwt = settings.jwt.as_ref().map_or(Ok(None), |jwt| {
-            let parse = |it: &[Vec<u8>]| Verifier::new(&it[0], jwt).map(Arc::new);
+            let parse = |contents: &[Vec<u8>]| Verifier::new(&contents[0], jwt).map(Arc::new);
             Parsed::read([("--jwt-keys", &jwt.keys)], self.jwt.as_ref(), parse)
         });
+
         let results = [
             secret,
             adopt(certificate, &mut self.certificate, &mut self.version),
@@ -129,13 +128,38 @@ impl Files {
         let keys = self.jwt.iter().flat_map(|jwt| jwt.value.warnings.clone());
         invalid.map(|why| format!("--tls-cert: {why}")).chain(keys).collect()
     }
+
+    /// Parses the contents of `--tls-cert` and `--tls-key`.
+    fn parse_certificate(
+        &self,
+        chain: &[u8],
+        key: &[u8],
+        unix_ms: u64,
+    ) -> Result<Arc<CertifiedKey>, Error> {
+        let pair = pem::pair(chain, key)?;
+        for certificate in &pair.cert {
+            parse(certificate)?;
+        }
+
+        // Reject an expired or not yet valid `--tls-cert` only if it would replace a valid one. At
+        // startup, accept it, because the node can still serve its peers and the clients that pin
+        // the node CA with `ca=`. Both get the node's own certificate instead of `--tls-cert`.
+        match (why_invalid(&pair, unix_ms), &self.certificate) {
+            (Some(why), Some(old)) if why_invalid(&old.value, unix_ms).is_none() => {
+                Err(Error::config(why))
+            }
+            _ => Ok(Arc::new(pair)),
+        }
+    }
 }
 
 /// Returns the reason why a certificate is outside its validity period at `unix_ms`, or `None` if
 /// there is no such reason.
 fn why_invalid(pair: &CertifiedKey, unix_ms: u64) -> Option<String> {
     let certificate = parse(pair.cert.first()?).ok()?;
-    let (from, until) = (certificate.validity().not_before, certificate.validity().not_after);
+    let from = certificate.validity().not_before;
+    let until = certificate.validity().not_after;
+
     let now = (unix_ms / 1000).cast_signed();
     if until.timestamp() < now {
         return Some(format!("the certificate expired on {until}. Renew it"));
@@ -161,8 +185,8 @@ fn read_secret(
     old: Option<&Parsed<NodeSecret>>,
     client_cas: &[CertificateDer<'_>],
 ) -> Result<Option<Parsed<NodeSecret>>, Error> {
-    Parsed::read([("--node-secret", &settings.node_secret)], old, |it| {
-        let secret = NodeSecret::from_bytes(&it[0])?;
+    Parsed::read([("--node-secret", &settings.node_secret)], old, |contents| {
+        let secret = NodeSecret::from_bytes(&contents[0])?;
         require_distinct(&secret, client_cas).map(|()| secret)
     })
 }

@@ -42,16 +42,21 @@ pub fn node(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
 pub fn client(chain: &[CertificateDer<'_>]) -> Result<(Remote, Vec<u8>), Error> {
     let Some(certificate) = chain.first() else { return Ok((Remote::Unknown, Vec::new())) };
     let certificate = parse(certificate).map_err(|_| untrusted("is malformed"))?;
+
     // Reject a node's certificate that is presented as a client's. Chain verification does not rule
     // this out: if a client CA has signed the node CA, node certificates chain up to that client CA
     // too.
     if node_id(&certificate).is_some() {
         return Err(untrusted("is a node's, which never identifies a client"));
     }
+
     let mut names = certificate.subject().iter_common_name().map(|name| name.as_str());
-    let (Some(Ok(name)), None) = (names.next(), names.next()) else {
+    let first = names.next();
+    let has_more = names.next().is_some();
+    let Some(Ok(name)) = first.filter(|_| !has_more) else {
         return Err(untrusted("needs exactly one common name (CN): the name of its principal"));
     };
+
     let expires_unix_ms = expires_unix_ms(&certificate);
     Ok((Remote::Client { name: name.to_owned(), expires_unix_ms }, Vec::new()))
 }

@@ -35,7 +35,9 @@ pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
         None if set["kty"].is_string() => std::slice::from_ref(&set),
         None => return Err(Error::config(format!("the file has no array `keys`. {REMEDY}"))),
     };
-    let (mut keys, mut warnings) = (Vec::new(), Vec::new());
+
+    let mut keys = Vec::new();
+    let mut warnings = Vec::new();
     for (number, jwk) in (1..).zip(listed) {
         // Skip keys that are not for signing, without a warning. Providers publish their encryption
         // keys in the same set.
@@ -47,6 +49,7 @@ pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
             Err(why) => warnings.push(format!("key {number} of --jwt-keys is ignored: {why}")),
         }
     }
+
     if keys.is_empty() {
         warnings.push(format!("--jwt-keys has no signing key, so every JWT is refused. {REMEDY}"));
     }
@@ -56,7 +59,8 @@ pub fn read(file: &[u8]) -> Result<(Vec<Key>, Vec<String>), Error> {
 fn read_key(jwk: &Value) -> Result<Key, String> {
     let (key, bytes, mut algorithms) = match (jwk["kty"].as_str(), jwk["crv"].as_str()) {
         (Some("RSA"), _) => {
-            let (modulus, exponent) = (integer(jwk, "n")?, integer(jwk, "e")?);
+            let modulus = integer(jwk, "n")?;
+            let exponent = integer(jwk, "e")?;
             let bits = modulus.len() * 8;
             if !(2048..=8192).contains(&bits) {
                 return Err(format!("it has {bits} bits, and an RSA key needs 2048 to 8192"));
@@ -77,12 +81,14 @@ fn read_key(jwk: &Value) -> Result<Key, String> {
         }
         _ => return Err("it is not an RSA, P-256, P-384 or Ed25519 key".into()),
     };
+
     if let Some(name) = jwk["alg"].as_str() {
         match name.parse::<Algorithm>() {
             Ok(named) if algorithms.contains(&named) => algorithms = vec![named],
             _ => return Err(format!("its `alg` is {name:?}, and must be one of {algorithms:?}")),
         }
     }
+
     let id = jwk["kid"].as_str().map(str::to_owned);
     Ok(Key { id, key, algorithms, anchor: Anchor::of(&[b"jwk", &bytes]) })
 }

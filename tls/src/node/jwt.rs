@@ -31,6 +31,7 @@ impl Verifier {
         validation.set_issuer(&[&settings.issuer]);
         validation.set_audience(&[&settings.audience]);
         validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
+
         // Disable the library's expiry check, because it reads the system clock. The function
         // `named` checks `exp` instead, against the time that is passed to `verify`.
         validation.validate_exp = false;
@@ -48,6 +49,7 @@ impl Verifier {
             key.algorithms.contains(&header.alg)
                 && (header.kid.is_none() || key.id.is_none() || key.id == header.kid)
         };
+
         let mut refusal =
             invalid("names a key or an algorithm that is not in the node's --jwt-keys");
         for key in self.keys.iter().filter(fits).take(TRIED_MAX) {
@@ -75,6 +77,7 @@ fn named(claims: &Value, unix_ms: u64) -> Result<Credential, (Code, String)> {
         Some(seconds) => Ok((seconds * 1000.0) as u64),
         None => Err(invalid("has an `exp` or `nbf` that is not a number")),
     };
+
     let expires_unix_ms = time(&claims["exp"])?;
     if expires_unix_ms <= unix_ms {
         return Err((Code::CredentialExpired, "the JWT has expired. Get a new one".into()));
@@ -82,6 +85,7 @@ fn named(claims: &Value, unix_ms: u64) -> Result<Credential, (Code, String)> {
     if !claims["nbf"].is_null() && time(&claims["nbf"])? > unix_ms.saturating_add(SKEW_MS) {
         return Err(invalid("is not valid yet. Check the clocks of the node and the issuer"));
     }
+
     match claims["sub"].as_str() {
         Some(name) => Ok(Credential::Named { name: name.to_owned(), expires_unix_ms }),
         None => Err(invalid("has a `sub` that is not a string")),

@@ -38,20 +38,29 @@ pub fn sign(key: &Key, login: &Login) -> Option<String> {
         Credential::Named { name, expires_unix_ms } => ("named", name.as_bytes(), *expires_unix_ms),
         Credential::Anonymous | Credential::Delegated(_) => return None,
     };
-    let (expires, subject) = (expires.min(login.expires_unix_ms), BASE64.encode(subject));
+
+    let expires = expires.min(login.expires_unix_ms);
+    let subject = BASE64.encode(subject);
     let anchor = login.verified.anchor.map(|it| BASE64.encode(it.0)).unwrap_or_default();
     let signed = format!("{expires}.{kind}.{subject}.{anchor}");
-    Some(format!("{signed}.{}", BASE64.encode(hmac::sign(key, signed.as_bytes()))))
+    let tag = BASE64.encode(hmac::sign(key, signed.as_bytes()));
+    Some(format!("{signed}.{tag}"))
 }
 
 /// Verifies and decodes a login. Returns `None` unless one of `keys` signed it.
 pub fn open(keys: &[Key], text: &[u8]) -> Option<Login> {
     let (signed, tag) = str::from_utf8(text).ok()?.rsplit_once('.')?;
     let tag = BASE64.decode(tag).ok()?;
-    keys.iter().find(|key| hmac::verify(key, signed.as_bytes(), &tag).is_ok())?;
+    let is_signed = keys.iter().any(|key| hmac::verify(key, signed.as_bytes(), &tag).is_ok());
+    if !is_signed {
+        return None;
+    }
+
     let fields: Vec<&str> = signed.split('.').collect();
     let [expires, kind, subject, anchor] = fields[..] else { return None };
-    let (expires_unix_ms, subject) = (expires.parse().ok()?, BASE64.decode(subject).ok()?);
+    let expires_unix_ms = expires.parse().ok()?;
+    let subject = BASE64.decode(subject).ok()?;
+
     let credential = match kind {
         "initial" => Credential::Initial(TokenHash(subject.try_into().ok()?)),
         "token" => Credential::Token(TokenHash(subject.try_into().ok()?)),

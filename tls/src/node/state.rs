@@ -61,6 +61,7 @@ impl State {
         let secret = &files.secret.value;
         let cas: Vec<_> = secret.cas.iter().map(|ca| ca.certificate.clone()).collect();
         let roots = pem::roots(&cas)?;
+
         // Build two chains. Peers have the CA certificates, so they get the node's certificate
         // alone (`own`). A client may know only the CA's fingerprint, so it also gets the CA
         // certificate (`with_ca`).
@@ -78,6 +79,7 @@ impl State {
         let by_node_ca =
             WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider());
         let by_node_ca = by_node_ca.build().expect("a node secret has at least one CA");
+
         let operators = files.certificate.as_ref().map(|pair| &pair.value);
         let pinning_clients = server_config(with_ca.into(), by_client_ca.clone(), None);
         let clients = match operators {
@@ -92,12 +94,15 @@ impl State {
         for (kind, all) in [("node-ca", &cas[..]), ("server", chain), ("client-ca", client_cas)] {
             add_expiries(&mut expiries, kind, all)?;
         }
+
         let ca_names = cas.iter().map(|ca| Ok(parse(ca)?.subject().as_raw().to_vec()));
         let by_ca = Arc::new(ByCa { known: roots, pinned: Vec::new() });
+
         let client_cas = client_cas.iter().map(ClientCa::new).collect::<Result<Vec<_>, _>>()?;
         let mut anchors: BTreeSet<_> = client_cas.iter().map(|ca| ca.anchor).collect();
         anchors.extend(secret.admin_hashes().iter().copied().map(Anchor));
         anchors.extend(files.jwt.iter().flat_map(|jwt| jwt.value.anchors()));
+
         Ok(State {
             peers: server_config(own.clone().into(), by_node_ca, Some(PEER_PROTOCOL)),
             pinning_clients,
@@ -151,7 +156,9 @@ struct ClientCa {
 
 impl ClientCa {
     fn new(ca: &CertificateDer<'static>) -> Result<ClientCa, Error> {
-        let (parsed, roots) = (parse(ca)?, pem::roots(std::slice::from_ref(ca))?);
+        let parsed = parse(ca)?;
+        let roots = pem::roots(std::slice::from_ref(ca))?;
+
         // Hash only the CA's name and public key, so that renewing its certificate does not change
         // the anchor.
         let anchor = Anchor::of(&[parsed.subject().as_raw(), parsed.public_key().raw]);
@@ -198,6 +205,7 @@ fn issue(ca: &Authority, node: u32, more: &[String], unix_ms: u64) -> Result<Cer
             names.push(name.to_owned());
         }
     }
+
     let params = parameters(&names[0], unix_ms, unix_ms + CERTIFICATE_LIFETIME_MS);
     let (certificate, key) = ca.issue(params, &names)?;
     pem::certified(vec![certificate], &key)
@@ -231,6 +239,7 @@ fn server_config(
         .expect("the provider supports TLS 1.3")
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
+
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     config.alpn_protocols.extend(protocol.map(<[u8]>::to_vec));
