@@ -43,7 +43,8 @@ impl Cache {
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Operation<Vec<Result<Option<Entry>, Error>>> {
-        let (keys, pipeline) = (Keys::new(keys), Pipeline::new(Arc::clone(&self.handle)));
+        let keys = Keys::new(keys);
+        let pipeline = Pipeline::new(Arc::clone(&self.handle));
         let layout = self.handle.layout();
         Operation::new(async move { Ok(keys.read(pipeline, layout).await) }).begun()
     }
@@ -70,14 +71,16 @@ impl Cache {
         entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
         ttl: impl Into<Option<Duration>>,
     ) -> Operation<Vec<Result<u64, Error>>> {
-        let ((expect, version), call) = (Expect::Anything.wire(), Call::NONE);
+        let (expect, version) = Expect::Anything.wire();
         let ttl_ms = checked_ttl_ms(ttl.into());
         let puts = entries.into_iter().map(|(key, value)| {
-            let (key, value) = (key.as_ref(), value.as_ref());
+            let key = key.as_ref();
+            let value = value.as_ref();
             let ttl_ms = ttl_ms.clone().map_err(|what| invalid("put", key, what))?;
-            Ok(Op::new(CachePut { call, version, ttl_ms, expect, key, value }))
+            Ok(Op::new(CachePut { call: Call::NONE, version, ttl_ms, expect, key, value }))
         });
         let puts: Result<Vec<Op>, Error> = puts.collect();
+
         let mut pipeline = Pipeline::new(Arc::clone(&self.handle));
         Operation::new(async move { Ok(pipeline.run(puts?, CALLS_IN_FLIGHT, version_of).await) })
             .begun()
@@ -94,11 +97,14 @@ struct Keys {
 impl Keys {
     fn new(keys: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Keys {
         let mut bytes = Vec::new();
-        let ranges = Vec::from_iter(keys.into_iter().map(|key| {
+        let keys = keys.into_iter();
+        let (keys_min, _) = keys.size_hint();
+        let mut ranges = Vec::with_capacity(keys_min);
+        for key in keys {
             let start = bytes.len();
             bytes.extend_from_slice(key.as_ref());
-            start..bytes.len()
-        }));
+            ranges.push(start..bytes.len());
+        }
         Keys { bytes, ranges }
     }
 
@@ -116,16 +122,19 @@ impl Keys {
         mut pipeline: Pipeline,
         layout: Layout,
     ) -> Vec<Result<Option<Entry>, Error>> {
-        let (mut by_shard, mut singles) = (vec![Vec::new(); layout.count() as usize], Vec::new());
+        let mut by_shard = vec![Vec::new(); layout.count() as usize];
+        let mut singles = Vec::new();
         for at in 0..self.ranges.len() {
             match self.get(at) {
                 key if name::is_valid(key) => by_shard[layout.shard(key) as usize].push(at),
                 _ => singles.push(at),
             }
         }
+
         let mut groups = Vec::from_iter(by_shard.iter().flat_map(|it| it.chunks(APPLY_OPS_MAX)));
         // In the caller's order, the requests in flight are spread over the shards.
         groups.sort_unstable_by_key(|group| group[0]);
+
         let mut results = Vec::from_iter(self.ranges.iter().map(|_| Ok(None)));
         while !groups.is_empty() {
             let fetches = groups.iter().map(|group| self.fetch(group)).collect();
@@ -136,21 +145,28 @@ impl Keys {
                         // A reply ends at 1 MiB. Ask for the rest in groups of the size that did
                         // fit.
                         groups.extend(group[entries.len()..].chunks(entries.len()));
-                        group.iter().zip(entries).for_each(|(at, entry)| results[*at] = Ok(entry));
+                        for (at, entry) in group.iter().zip(entries) {
+                            results[*at] = Ok(entry);
+                        }
                     }
                     _ => singles.extend(group),
                 }
             }
         }
+
         let gets = singles.iter().map(|at| Op::new(CacheGet { key: self.get(*at) })).collect();
         let replies = pipeline.run(gets, CALLS_IN_FLIGHT, entry_of).await;
-        singles.into_iter().zip(replies).for_each(|(at, reply)| results[at] = reply);
+        for (at, reply) in singles.into_iter().zip(replies) {
+            results[at] = reply;
+        }
         results
     }
 
     fn fetch(&self, group: &[usize]) -> Op {
         let mut more = Vec::with_capacity(group.iter().map(|at| 2 + self.get(*at).len()).sum());
-        group[1..].iter().for_each(|at| put_key(&mut more, self.get(*at)));
+        for at in &group[1..] {
+            put_key(&mut more, self.get(*at));
+        }
         Op::new(CacheFetch { key: self.get(group[0]), more: &more }).at_present_level()
     }
 }
@@ -160,7 +176,9 @@ fn entries_of(outcome: Outcome) -> Result<Vec<Option<Entry>>, Error> {
     let OwnedReply::Rows { rows, .. } = outcome?.reply else {
         unreachable!("a read is answered with rows")
     };
-    let (mut from, mut values) = (Reader::new(&rows), Values::new(&rows));
+
+    let mut from = Reader::new(&rows);
+    let mut values = Values::new(&rows);
     let fetched = std::iter::from_fn(|| Fetched::read(&mut from).ok());
     let entries = fetched.map(|Fetched { version, value, .. }| {
         (version > 0).then(|| Entry { version, value: values.keep(value) })

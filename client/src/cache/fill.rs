@@ -197,6 +197,7 @@ pub(crate) fn get_or_fill(
             Some(Filled::Absent) => return Ok(Filled::Absent),
             stale => stale.filter(|_| while_filling == WhileFilling::TakesStale),
         };
+
         match (fill.lock_exclusively(Duration::ZERO).await, stale) {
             (Ok(guard), _) => fill.begin(Some(guard)).await,
             (Err(error), _) if !is_taken(&error) && !is_at_quota(&error) => Err(error),
@@ -219,6 +220,7 @@ impl Fill {
             }
             admitted => admitted,
         };
+
         match admitted {
             Ok(guard) => drop(guard),
             Err(error) if is_taken(&error) => return self.read_or(error).await,
@@ -228,6 +230,7 @@ impl Fill {
         if let Some(known @ (Filled::Line(_) | Filled::Absent)) = self.read().await? {
             return Ok(known);
         }
+
         match self.lock_exclusively(LAST_WAIT).await {
             Err(error) if !is_taken(&error) => Err(error),
             granted => self.begin(granted.ok()).await,
@@ -321,24 +324,29 @@ pub(crate) fn own_key(handle: Arc<Handle>, key: Vec<u8>) -> Operation<Vec<u8>> {
 /// may use them. Otherwise they are moved under the shortest prefix of `key` on which the caller
 /// has all `FILL` permissions.
 fn permitted(grants: &Grants, key: &[u8], shared: [Vec<u8>; 2]) -> Result<[Vec<u8>; 2], Error> {
-    if grants.allow(&[Verb::LockUse], &shared[0])
-        && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], &shared[1])
+    let [lock, note] = &shared;
+    if grants.allow(&[Verb::LockUse], lock)
+        && grants.allow(&[Verb::CacheRead, Verb::CacheWrite], note)
     {
         return Ok(shared);
     }
+
     let mut prefix = grants.prefixes(FILL).into_iter().find(|it| key.starts_with(it));
     // A caller that may not fill can still use a filler's note (a stale value or a negative
     // result). If it cannot read the default note, look for the note under a prefix that it may
     // read.
-    if prefix.is_none() && !grants.allow(&[Verb::CacheRead], &shared[1]) {
+    if prefix.is_none() && !grants.allow(&[Verb::CacheRead], note) {
         prefix = grants.prefixes(&[Verb::CacheRead]).into_iter().find(|it| key.starts_with(it));
     }
     let Some(prefix) = prefix else { return Ok(shared) };
+
     let names = shared.map(|it| [prefix, RESERVED, it.as_slice()].concat());
     if names.iter().all(|it| name::is_valid(it) && name::tag(it) == name::tag(key)) {
         return Ok(names);
     }
-    let most = NAME_BYTES_MAX.saturating_sub(names[1].len() - key.len());
+
+    let [_, note] = &names;
+    let most = NAME_BYTES_MAX.saturating_sub(note.len() - key.len());
     let what = format!(
         "a key to fill under the principal's prefix must have at most {most} bytes, and that prefix must not end inside a hash tag"
     );

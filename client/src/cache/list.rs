@@ -78,24 +78,32 @@ impl List {
     pub fn page(mut self) -> Pending<Page> {
         let (shard, cursor) = self.pages.next();
         let list = CacheList { cursor, rows_max: CACHE_ROWS_MAX, prefix: &self.pages.prefix };
-        let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
+        let op = Op::new(list);
+        let handle = Arc::clone(&self.pages.handle);
         let is_resumed = self.pages.needs_layout_check();
+
         let finish = move |_, outcome: Outcome| {
             let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
                 unreachable!("a list is answered with rows")
             };
-            let rows = read_rows(&rows).expect(VALIDATED).into_iter();
-            let new = rows.filter(|row| self.pages.is_new(row.key));
-            let entries = new.map(|row| Listed {
-                key: row.key.to_vec(),
-                version: row.version,
-                left: (row.left_ms > 0).then(|| Duration::from_millis(row.left_ms)),
-                value_bytes: row.value_bytes,
-            });
-            let entries = entries.collect();
+
+            let mut entries = Vec::new();
+            for row in read_rows(&rows).expect(VALIDATED) {
+                let is_new = self.pages.is_new(row.key);
+                if is_new {
+                    entries.push(Listed {
+                        key: row.key.to_vec(),
+                        version: row.version,
+                        left: (row.left_ms > 0).then(|| Duration::from_millis(row.left_ms)),
+                        value_bytes: row.value_bytes,
+                    });
+                }
+            }
+
             let continues = self.pages.advance(shard, cursor);
             Ok(Page { lines: entries, rest: continues.then_some(self) })
         };
+
         match is_resumed {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),

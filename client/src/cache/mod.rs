@@ -124,12 +124,18 @@ impl Cache {
             );
             return Pending::failed(invalid("read", key, what));
         }
+
         let mut more = Vec::new();
-        keys[1..].iter().for_each(|key| put_key(&mut more, key.as_ref()));
+        for key in &keys[1..] {
+            put_key(&mut more, key.as_ref());
+        }
+
         let layout = self.handle.layout();
-        let (asked, shard) = (Moment::now(), Watermarks::key(layout, key));
+        let asked = Moment::now();
+        let shard = Watermarks::key(layout, key);
         let at_least = self.handle.watermarks().at_least(asked, shard, freshness);
         let op = Op::new(CacheRead { at_least, key, more: &more });
+
         self.handle.call(op, Duration::ZERO, None, move |handle, outcome| {
             let OwnedReply::Rows { cursor: mark, rows } = outcome?.reply else {
                 unreachable!("a read is answered with rows")
@@ -137,6 +143,7 @@ impl Cache {
             if at_least == 0 && handle.layout() == layout {
                 handle.watermarks().on_watermark(asked, shard, mark);
             }
+
             let entry = |(version, value)| {
                 (version > 0).then(|| Entry { version, value: rows.slice_ref(value) })
             };
@@ -183,14 +190,16 @@ impl Cache {
     /// fails with the code `LockTimeout` if the key is not filled in time, or with `LockHeld` if
     /// `wait` is zero.
     pub fn get_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
-        let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
+        let handle = Arc::clone(&self.handle);
+        let key = key.as_ref().to_vec();
         fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::Waits)
     }
 
     /// Like [`Cache::get_or_fill`], but while another caller fills the key, it immediately returns
     /// the stale value that an earlier filler [kept](crate::Filler::keep_stale), if there is one.
     pub fn get_stale_or_fill(&self, key: impl AsRef<[u8]>, wait: Duration) -> Operation<Filled> {
-        let (handle, key) = (Arc::clone(&self.handle), key.as_ref().to_vec());
+        let handle = Arc::clone(&self.handle);
+        let key = key.as_ref().to_vec();
         fill::get_or_fill(self.clone(), handle, key, wait, WhileFilling::TakesStale)
     }
 
@@ -218,6 +227,7 @@ impl Cache {
             Ok(ttl_ms) => ttl_ms,
             Err(what) => return Pending::failed(invalid("touch", key, what)),
         };
+
         let op = Op::new(CacheTouch { call: Call::NONE, ttl_ms, key });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match found(outcome)? {
             Some(Answer { reply: OwnedReply::Token(version), .. }) => Ok(Some(version)),
@@ -252,8 +262,8 @@ impl Cache {
             Ok(ttl_ms) => ttl_ms,
             Err(what) => return Pending::failed(invalid("increment", key, what)),
         };
-        let (call, by) = (Call::NONE, by.cast_unsigned());
-        let op = Op::new(CacheIncrement { call, by, ttl_ms, key });
+
+        let op = Op::new(CacheIncrement { call: Call::NONE, by: by.cast_unsigned(), ttl_ms, key });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
             OwnedReply::Token(sum) => Ok(sum.cast_signed()),
             _ => unreachable!("an increment is answered with a token"),
@@ -265,8 +275,8 @@ impl Cache {
     ///
     /// Fails with the code `TooLarge` if the value would exceed 1 MiB. Needs feature level 11.
     pub fn append(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Pending<u64> {
-        let (call, key, value) = (Call::NONE, key.as_ref(), value.as_ref());
-        let op = Op::new(CacheAppend { call, key, value });
+        let op =
+            Op::new(CacheAppend { call: Call::NONE, key: key.as_ref(), value: value.as_ref() });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
             OwnedReply::Token(version) => Ok(version),
             _ => unreachable!("an append is answered with a token"),
@@ -421,9 +431,10 @@ impl Put {
     /// Encodes the request.
     pub(crate) fn op(&self) -> Result<Op, Error> {
         let ttl_ms = checked_ttl_ms(self.ttl).map_err(|what| invalid("put", &self.key, what))?;
-        let ((expect, version), call) = (self.expect.wire(), Call::NONE);
-        let (key, value) = (&self.key[..], &self.value[..]);
-        let op = Op::new(CachePut { call, version, ttl_ms, expect, key, value });
+        let (expect, version) = self.expect.wire();
+        let key = &self.key[..];
+        let value = &self.value[..];
+        let op = Op::new(CachePut { call: Call::NONE, version, ttl_ms, expect, key, value });
         Ok(op.guarded(self.guard.as_ref()))
     }
 
@@ -494,8 +505,8 @@ impl Delete {
 
     /// Encodes the request.
     pub(crate) fn op(&self) -> Op {
-        let ((expect, version), call) = (self.expect.wire(), Call::NONE);
-        let op = Op::new(CacheDelete { call, version, expect, key: &self.key });
+        let (expect, version) = self.expect.wire();
+        let op = Op::new(CacheDelete { call: Call::NONE, version, expect, key: &self.key });
         op.guarded(self.guard.as_ref())
     }
 

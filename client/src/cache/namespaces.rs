@@ -98,7 +98,9 @@ impl Namespaces {
     }
 
     fn configure(&self, name: &[u8], policy: Policy, on_full: Option<OnFull>) -> Operation<()> {
-        let (handle, name) = (Arc::clone(&self.handle), name.to_vec());
+        let handle = Arc::clone(&self.handle);
+        let name = name.to_vec();
+
         Operation::new(async move {
             if name.contains(&b'/') {
                 let what =
@@ -109,6 +111,7 @@ impl Namespaces {
                 let what = "the TTL must be at most 30 days, and the jitter at most 12 hours";
                 return Err(invalid("configure namespace", &name, what.into()));
             }
+
             // Read the shard count again after each reply, because the shard may have split before
             // it answered.
             for shard in (0..).take_while(|shard| *shard < handle.shards()) {
@@ -147,12 +150,13 @@ impl Namespaces {
                 Err(Error::Refused { code: Code::UnknownKind, .. }) => Vec::new(),
                 never => never?,
             };
-            let with_on_full = |it: Listed| match never
-                .iter()
-                .find(|never| never.namespace.name == it.namespace.name)
-            {
-                Some(never) => (it.into_never_evicting(never), OnFull::Refuse),
-                None => (it.into_namespace(), OnFull::Evict),
+
+            let with_on_full = |listed: Listed| {
+                let name = &listed.namespace.name;
+                match never.iter().find(|it| it.namespace.name == *name) {
+                    Some(never) => (listed.into_never_evicting(never), OnFull::Refuse),
+                    None => (listed.into_namespace(), OnFull::Evict),
+                }
             };
             Ok(all.into_iter().map(with_on_full).collect())
         })
@@ -163,7 +167,11 @@ impl Namespaces {
 async fn list(handle: Arc<Handle>, op: Op) -> Result<Vec<Listed>, Error> {
     let mut all = BTreeMap::<_, Listed>::new();
     for shard in (0..).take_while(|shard| *shard < handle.shards()) {
-        all.values_mut().for_each(|listed| listed.shards_without += 1);
+        // Count the shard as lacking every namespace. `Listed::add` undoes that for those it lists.
+        for listed in all.values_mut() {
+            listed.shards_without += 1;
+        }
+
         let given = handle.call_shard(op.clone(), shard, Duration::ZERO, |_, it| Ok(it?.reply));
         let OwnedReply::Rows { rows, .. } = given.await? else {
             unreachable!("a list is answered with rows")
@@ -185,14 +193,17 @@ struct Listed {
 
 impl Listed {
     fn of(row: &Row<'_>, shards_without: u32) -> Listed {
-        let (name, policy) = (row.name.to_vec(), row.policy);
+        let name = row.name.to_vec();
+        let policy = row.policy;
         let namespace = Namespace { name, policy, shards_apart: 0, bytes: 0, hits: 0, misses: 0 };
         Listed { namespace, shards_without }
     }
 
     fn add(&mut self, row: &Row<'_>) {
         self.shards_without -= 1;
-        self.namespace.shards_apart += u32::from(row.policy != self.namespace.policy);
+        if row.policy != self.namespace.policy {
+            self.namespace.shards_apart += 1;
+        }
         self.namespace.bytes += row.bytes;
         self.namespace.hits += row.hits;
         self.namespace.misses += row.misses;

@@ -30,11 +30,11 @@ impl Position {
             let layout = Layout::with_count(initial_shards, count).filter(|_| self.first == 0)?;
             return Some((0..count).map(|shard| layout.range(shard)).collect());
         };
+
         // Use the range that the shard had when it was created. The watch catches up with any later
         // splits from there.
-        let range =
-            Layout::with_count(initial_shards, initial_shards.max(self.first.checked_add(1)?))?
-                .range(self.first);
+        let shards_at_creation = initial_shards.max(self.first.checked_add(1)?);
+        let range = Layout::with_count(initial_shards, shards_at_creation)?.range(self.first);
         (count == 1 && range.contains_hash(hash)).then(|| vec![range])
     }
 }
@@ -62,6 +62,7 @@ impl FromStr for Position {
                 cursors: cursors.collect::<Option<_>>()?,
             })
         };
+
         read().ok_or_else(|| Error::Invalid {
             subject: String::from("read the position of a watch"),
             what: format!("{text:?} is not a position. Pass the whole text of a watch's position"),

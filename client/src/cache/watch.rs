@@ -67,8 +67,12 @@ pub struct Watch {
     has_ended: bool,
 }
 
-/// A poll's result: the cursor for the next poll, and the changes that this poll returned.
-type Changes = (u64, Vec<Change>);
+/// A poll's result.
+struct Changes {
+    /// The cursor for the next poll.
+    cursor: u64,
+    changes: Vec<Change>,
+}
 
 struct Watched {
     /// The range of names that `cursor` covers. The shard may have split since the cursor was
@@ -91,23 +95,36 @@ impl Watch {
     pub(super) fn resume(handle: &Arc<Handle>, prefix: &[u8], from: &Position) -> Operation<Watch> {
         let subject = format!("resume the watch of \"{}\"", prefix.readable());
         let initial_shards = handle.shared().with(|inner, _| inner.core.birth_shards());
-        let error = if from.cluster != cluster_of(handle) {
+        if from.cluster != cluster_of(handle) {
             let text = "the position belongs to another cluster. Start a new watch, then read the keys again";
-            let (text, node) = (String::from(text), String::from("this client"));
-            Error::Refused { code: Code::ChangesForgotten, subject, node, text, detail: None }
-        } else if let Some(ranges) = from.ranges(initial_shards, hash_of_prefix(prefix)) {
-            let shards =
-                ranges.into_iter().zip(&from.cursors).map(|(it, at)| Watched::new(it, *at));
-            return Watch::of(handle, prefix, shards.collect()).start_resumed(subject);
-        } else {
-            Error::Invalid { subject, what: String::from(OTHER_SHARDS) }
+            let refused = Error::Refused {
+                code: Code::ChangesForgotten,
+                subject,
+                node: String::from("this client"),
+                text: String::from(text),
+                detail: None,
+            };
+            return Operation::new(Pending::failed(refused));
+        }
+
+        let Some(ranges) = from.ranges(initial_shards, hash_of_prefix(prefix)) else {
+            let invalid = Error::Invalid { subject, what: String::from(OTHER_SHARDS) };
+            return Operation::new(Pending::failed(invalid));
         };
-        Operation::new(Pending::failed(error))
+
+        let shards = ranges.into_iter().zip(&from.cursors).map(|(it, at)| Watched::new(it, *at));
+        Watch::of(handle, prefix, shards.collect()).start_resumed(subject)
     }
 
     fn of(handle: &Arc<Handle>, prefix: &[u8], shards: Vec<Watched>) -> Watch {
-        let (handle, prefix, cluster) = (Arc::clone(handle), prefix.to_vec(), cluster_of(handle));
-        Watch { handle, prefix, cluster, shards, next_index: 0, has_ended: false }
+        Watch {
+            handle: Arc::clone(handle),
+            prefix: prefix.to_vec(),
+            cluster: cluster_of(handle),
+            shards,
+            next_index: 0,
+            has_ended: false,
+        }
     }
 
     /// Like [`Watch::start`], but for a saved position. The position may name shards that this
@@ -122,6 +139,7 @@ impl Watch {
         if last < self.handle.shards() {
             return self.start();
         }
+
         Operation::new(async move {
             while last >= self.handle.shards() {
                 let layout = self.handle.layout();
@@ -138,20 +156,22 @@ impl Watch {
     /// Polls each shard once from its cursor, so that the watch is established or refused before it
     /// is returned.
     fn start(mut self) -> Operation<Watch> {
-        for it in &mut self.shards {
-            it.in_flight = Some(request_changes(
-                &self.handle,
-                it.range.shard,
-                it.cursor,
-                &self.prefix,
-                Duration::ZERO,
-            ));
+        for watched in &mut self.shards {
+            let shard = watched.range.shard;
+            let poll =
+                request_changes(&self.handle, shard, watched.cursor, &self.prefix, Duration::ZERO);
+            watched.in_flight = Some(poll);
         }
+
         Operation::new(async move {
             let mut at = 0;
             while at < self.shards.len() {
                 let reply = poll_fn(|context| self.poll_reply(at, Duration::ZERO, context)).await;
-                at += usize::from(reply?);
+                // After a split, the index has a half of the shard, which is polled next.
+                let is_buffered = reply?;
+                if is_buffered {
+                    at += 1;
+                }
             }
             Ok(self)
         })
@@ -168,10 +188,11 @@ impl Watch {
         let next = |range: Range| {
             let mut moduli =
                 std::iter::successors(Some(range.modulus), |modulus| Some(modulus / 2));
-            let it = moduli.find_map(|modulus| by_shard.get(&(range.shard % modulus)));
-            let it = it.expect("the watched ranges cover the prefix");
-            it.buffered.front().map_or(it.cursor, |change| change.number)
+            let watched = moduli.find_map(|modulus| by_shard.get(&(range.shard % modulus)));
+            let watched = watched.expect("the watched ranges cover the prefix");
+            watched.buffered.front().map_or(watched.cursor, |change| change.number)
         };
+
         let first = ranges(layout, &self.prefix).next().map_or(0, |range| range.shard);
         let cursors = ranges(layout, &self.prefix).map(next).collect();
         Position { cluster: self.cluster, first, cursors }
@@ -225,17 +246,14 @@ impl Watch {
     /// not answer. It sends nothing while all long polls are open.
     pub fn confirm(&self) -> Operation<()> {
         let mut probes = Vec::new();
-        for it in &self.shards {
-            if !it.in_flight.as_ref().is_some_and(Pending::is_in_first_attempt) {
-                probes.push(request_changes(
-                    &self.handle,
-                    it.range.shard,
-                    0,
-                    &self.prefix,
-                    Duration::ZERO,
-                ));
+        for watched in &self.shards {
+            let is_open = watched.in_flight.as_ref().is_some_and(Pending::is_in_first_attempt);
+            if !is_open {
+                let shard = watched.range.shard;
+                probes.push(request_changes(&self.handle, shard, 0, &self.prefix, Duration::ZERO));
             }
         }
+
         Operation::new(async move {
             for probe in probes {
                 // Ignore a refusal, such as one after a split, because it shows that the shard is
@@ -253,10 +271,12 @@ impl Watch {
         // A split adds a shard, which must be polled too. That shifts the indexes, so the round
         // restarts.
         while polled < self.shards.len() {
-            let (at, count) = (self.next_index, self.shards.len());
+            let at = self.next_index;
+            let count = self.shards.len();
             let next = self.poll_shard(at, context);
             self.next_index = (at + 1) % self.shards.len();
             polled = if self.shards.len() == count { polled + 1 } else { 0 };
+
             if let Poll::Ready(next) = next {
                 self.has_ended |= next.as_ref().is_err_and(|error| {
                     error.code() == Some(Code::ChangesForgotten)
@@ -290,19 +310,21 @@ impl Watch {
         wait: Duration,
         context: &mut Context<'_>,
     ) -> Poll<Result<bool, Error>> {
-        let it = &mut self.shards[at];
-        let (range, cursor) = (it.range, it.cursor);
-        let request_changes =
-            || request_changes(&self.handle, range.shard, cursor, &self.prefix, wait);
-        let reply = std::task::ready!(
-            Pin::new(it.in_flight.get_or_insert_with(request_changes)).poll(context)
-        );
-        it.in_flight = None;
-        if self.handle.layout().range(range.shard).modulus <= range.modulus {
-            let (cursor, buffered) = reply?;
-            (it.cursor, it.buffered) = (cursor, buffered.into());
+        let watched = &mut self.shards[at];
+        let Watched { range, cursor, .. } = *watched;
+        let request = || request_changes(&self.handle, range.shard, cursor, &self.prefix, wait);
+        let in_flight = watched.in_flight.get_or_insert_with(request);
+        let reply = std::task::ready!(Pin::new(in_flight).poll(context));
+        watched.in_flight = None;
+
+        let has_split = self.handle.layout().range(range.shard).modulus > range.modulus;
+        if !has_split {
+            let Changes { cursor, changes } = reply?;
+            watched.cursor = cursor;
+            watched.buffered = changes.into();
             return Poll::Ready(Ok(true));
         }
+
         let hash = hash_of_prefix(&self.prefix);
         let halves =
             range.halves().into_iter().filter(|it| hash.is_none_or(|h| it.contains_hash(h)));
@@ -348,6 +370,7 @@ fn request_changes(
 ) -> Pending<Changes> {
     let wait_ms = crate::runtime::clock::millis(wait);
     let op = Op::new(CacheWatch { cursor, wait_ms, prefix });
+
     // A retried poll waits for the full time again, so allow for two waits.
     handle.call_shard(op, shard, 2 * wait, |_, outcome| {
         let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
@@ -359,6 +382,6 @@ fn request_changes(
             number: change.number,
             value: rows.slice_ref(change.value),
         });
-        Ok((cursor, changes.collect()))
+        Ok(Changes { cursor, changes: changes.collect() })
     })
 }

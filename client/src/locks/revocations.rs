@@ -46,6 +46,7 @@ pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
     if handle.is_proxied() {
         return;
     }
+
     let first = handle.with_extension(|new: &mut Option<NewGuards>| {
         let is_first = new.is_none();
         let new = new.get_or_insert_default();
@@ -53,10 +54,13 @@ pub(super) fn register(handle: &Handle, held: &Arc<Held>) {
         is_first.then(|| new.clone())
     });
     let Some(new) = first else { return };
+
     let interval = handle.shared().config.session_ttl / ROUNDS_PER_TTL;
     handle.shared().with(|inner, now| {
-        inner.with_task(now, |it: &mut Checks, _| {
-            (it.new, it.interval, it.round_at) = (new, interval, Some(now + interval));
+        inner.with_task(now, |checks: &mut Checks, _| {
+            checks.new = new;
+            checks.interval = interval;
+            checks.round_at = Some(now + interval);
         });
     });
 }
@@ -95,9 +99,12 @@ impl Checks {
 impl Task for Checks {
     fn on_outcome(&mut self, token: u64, op: &Op, outcome: Outcome<'_>, cx: &mut Context<'_>) {
         let asked = self.in_flight.remove(&token).expect("each call has one outcome");
-        if let (Some(held), Outcome::Refused { code, by, said }) = (asked.upgrade(), outcome) {
+        if let Some(held) = asked.upgrade()
+            && let Outcome::Refused { code, by, said } = outcome
+        {
             held.note_loss(&Error::refused(op, code, &by, &said));
         }
+
         self.waiting.push(asked);
         self.ask(cx);
     }

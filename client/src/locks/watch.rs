@@ -67,9 +67,15 @@ impl Held {
         session_lease: Arc<SharedLease>,
         until: Moment,
     ) -> Arc<Held> {
-        let (loss, guarded, number) = (OnceLock::new(), AtomicBool::new(true), OnceLock::new());
-        let until = AtomicU64::new(until.0);
-        Arc::new(Held { name, fence, session_lease, until, loss, guarded, number })
+        Arc::new(Held {
+            name,
+            fence,
+            session_lease,
+            until: AtomicU64::new(until.0),
+            loss: OnceLock::new(),
+            guarded: AtomicBool::new(true),
+            number: OnceLock::new(),
+        })
     }
 
     /// Returns the expiry time of the lease.
@@ -87,6 +93,7 @@ impl Held {
         if let Some(error) = self.loss.get() {
             return Some(error.clone());
         }
+
         let run_out = (now >= self.until()).then(|| String::from(LEASE_ENDED));
         let why = self.session_lease.lost(now).or(run_out)?;
         let subject = format!("lock \"{}\"", self.name.readable());
@@ -123,8 +130,8 @@ impl Held {
     ) -> Pending<T> {
         let slot = handle.shared().slots.open();
         handle.shared().with(|inner, now| {
-            inner.with_task(now, |it: &mut Notices, cx| {
-                it.begin(self, event, slot, cx);
+            inner.with_task(now, |notices: &mut Notices, cx| {
+                notices.begin(self, event, slot, cx);
             });
         });
         Pending::detached(Arc::clone(handle.shared()), slot, finish)
@@ -158,15 +165,23 @@ impl LockEvent {
 }
 
 /// Identifies a watch by the number of its lock guard and the event that it waits for.
-type WatchKey = (u64, LockEvent);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct WatchKey {
+    guard: u64,
+    event: LockEvent,
+}
 
 /// Encodes a `WatchKey` as the token that identifies the watch's call.
-fn token_of((guard, event): WatchKey) -> u64 {
-    guard * 2 + u64::from(event == LockEvent::Waiters)
+fn token_of(WatchKey { guard, event }: WatchKey) -> u64 {
+    match event {
+        LockEvent::Loss => guard * 2,
+        LockEvent::Waiters => guard * 2 + 1,
+    }
 }
 
 fn key_of(token: u64) -> WatchKey {
-    (token / 2, if token % 2 == 1 { LockEvent::Waiters } else { LockEvent::Loss })
+    let event = if token % 2 == 1 { LockEvent::Waiters } else { LockEvent::Loss };
+    WatchKey { guard: token / 2, event }
 }
 
 struct Watch {
@@ -203,16 +218,21 @@ impl Notices {
             self.guards += 1;
             self.guards
         });
-        let key = (*number, event);
+        let key = WatchKey { guard: *number, event };
+
         if let Some(watch) = self.watches.get_mut(&key) {
             watch.slots.retain(|slot| cx.is_awaited(*slot));
-            return watch.slots.push(slot);
+            watch.slots.push(slot);
+            return;
         }
+
         if self.watches.len() >= NOTICES_MAX {
             let subject = format!("watch lock \"{}\"", held.name.readable());
             let what = format!("{NOTICES_MAX} lock watches");
-            return cx.complete(slot, Err(Error::TooManyCalls { subject, what }));
+            cx.complete(slot, Err(Error::TooManyCalls { subject, what }));
+            return;
         }
+
         self.watches.insert(key, Watch { held: Arc::clone(held), slots: vec![slot] });
         self.poll(key, cx);
     }
@@ -222,10 +242,12 @@ impl Notices {
     fn poll(&mut self, key: WatchKey, cx: &mut Context<'_>) {
         let Some(Watch { held, .. }) = self.watches.get(&key) else { return };
         if let Some(error) = held.lost(cx.now) {
-            return self.end(key, &Err(error), cx);
+            self.end(key, &Err(error), cx);
+            return;
         }
+
         let limit = held.until().since(cx.now).min(2 * NOTICE_WAIT);
-        cx.submit(token_of(key), held.request(key.1, NOTICE_WAIT), limit);
+        cx.submit(token_of(key), held.request(key.event, NOTICE_WAIT), limit);
     }
 
     /// Delays a watch's next poll, at most until the lease ends.
@@ -249,6 +271,7 @@ impl Task for Notices {
         // Ignore the outcome if the watch has already ended, because the grant expired by the
         // client's clock.
         let Some(watch) = self.watches.get_mut(&key) else { return };
+
         match outcome {
             CoreOutcome::Done { reply: Reply::Notice(notice), .. } if notice.waiters > 0 => {
                 let given = OwnedReply::Notice(notice);
@@ -258,7 +281,8 @@ impl Task for Notices {
             // The poll ended without an event, or timed out. If the lease has expired, `poll`
             // reports the loss instead of polling again.
             CoreOutcome::Done { .. } | CoreOutcome::Failed(Failure::Deadline { .. }) => {
-                if watch.is_wanted(key.1, cx) {
+                let is_wanted = watch.is_wanted(key.event, cx);
+                if is_wanted {
                     self.poll(key, cx);
                 } else {
                     self.watches.remove(&key);
@@ -266,19 +290,21 @@ impl Task for Notices {
             }
             CoreOutcome::Refused { code, by, said } => {
                 let error = Error::refused(op, code, &by, &said);
-                if !watch.held.note_loss(&error) && key.1 == LockEvent::Loss {
+                let is_lost = watch.held.note_loss(&error);
+                if !is_lost && key.event == LockEvent::Loss {
                     // This refusal does not mean that the lock is lost, so poll again later. Use a
                     // long delay if the cluster is too old to support watches. Even then the watch
                     // is useful, because it detects the expiry of the session or the lease by the
                     // client's clock.
                     let older = matches!(code, Code::LevelTooLow | Code::UnknownKind);
                     let delay = if older { NOTICE_WAIT } else { NOTICE_REST };
-                    return self.delay(cx.now, key, delay);
+                    self.delay(cx.now, key, delay);
+                    return;
                 }
                 self.end(key, &Err(error), cx);
             }
             // The client is at its limit of open calls, so retry later.
-            CoreOutcome::Failed(Failure::TooManyCalls { .. }) if key.1 == LockEvent::Loss => {
+            CoreOutcome::Failed(Failure::TooManyCalls { .. }) if key.event == LockEvent::Loss => {
                 self.delay(cx.now, key, NOTICE_REST);
             }
             CoreOutcome::Failed(failure) => self.end(key, &Err(Error::failed(op, failure)), cx),
@@ -304,7 +330,9 @@ impl Task for Notices {
         while self.wake_at() <= cx.now
             && let Some((_, key)) = self.retries.pop_first()
         {
-            if self.watches.get_mut(&key).is_some_and(|watch| watch.is_wanted(key.1, cx)) {
+            let Some(watch) = self.watches.get_mut(&key) else { continue };
+            let is_wanted = watch.is_wanted(key.event, cx);
+            if is_wanted {
                 self.poll(key, cx);
             } else {
                 self.watches.remove(&key);

@@ -56,18 +56,18 @@ impl Queue {
     /// Messages of equal priority are delivered in push order if each push completes before the
     /// next starts. Concurrent pushes may be reordered by a retry.
     pub fn push(&self, payload: impl Into<Vec<u8>>) -> Pending<u64> {
-        self.handle.call(self.push_op(&payload.into()), Duration::ZERO, None, |_, outcome| {
-            match outcome?.reply {
-                OwnedReply::Token(id) => Ok(id),
-                _ => unreachable!("a push is answered with a token"),
-            }
+        let op = self.push_op(&payload.into());
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
+            OwnedReply::Token(id) => Ok(id),
+            _ => unreachable!("a push is answered with a token"),
         })
     }
 
     /// Encodes a push.
     pub(crate) fn push_op(&self, payload: &[u8]) -> Op {
-        let (call, priority, name) = (Call::NONE, self.priority, &self.name[..]);
-        Op::new(QueuePush { call, priority, name, payload }).guarded(self.guard.as_ref())
+        let push =
+            QueuePush { call: Call::NONE, priority: self.priority, name: &self.name, payload };
+        Op::new(push).guarded(self.guard.as_ref())
     }
 
     /// Encodes an ack.
@@ -84,8 +84,8 @@ impl Queue {
     /// session ends. If the pending call is dropped, the message is returned to the queue as soon
     /// as it arrives.
     pub fn pop(&self, visibility: Duration, wait: Duration) -> Pending<Option<Message>> {
-        let (wait_ms, visibility_ms) = (millis(wait), millis(visibility));
-        let (name, guard) = (self.name.clone(), self.guard.clone());
+        let wait_ms = millis(wait);
+        let visibility_ms = millis(visibility);
         let subject = || format!("pop from queue \"{}\"", self.name.readable());
         if wait_ms > WAIT_MS_MAX {
             let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
@@ -95,8 +95,10 @@ impl Queue {
             let what = out_of_range("the visibility timeout", 1, LEASE_MS_MAX, visibility);
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
-        let call = Call::NONE;
-        let op = Op::new(QueuePop { call, wait_ms, visibility_ms, name: &name });
+
+        let name = self.name.clone();
+        let guard = self.guard.clone();
+        let op = Op::new(QueuePop { call: Call::NONE, wait_ms, visibility_ms, name: &name });
         self.handle.call(op, wait, None, move |handle, outcome| {
             let answer = match outcome {
                 Ok(answer) => answer,
@@ -106,6 +108,7 @@ impl Queue {
             let OwnedReply::Delivery { id, delivery, priority, payload } = answer.reply else {
                 unreachable!("a pop is answered with a delivery")
             };
+
             let queue = Queue { handle, name, priority, guard };
             Ok(Some(Message { queue, id, delivery, priority, payload }))
         })
@@ -130,6 +133,7 @@ impl Queue {
             let what = out_of_range("the delay", 0, LEASE_MS_MAX, delay);
             return Pending::failed(Error::Invalid { subject, what });
         }
+
         let call = Call::NONE;
         let op = Op::new(QueueNack { call, id, delivery, delay_ms, name: &self.name });
         let op = op.guarded(self.guard.as_ref());

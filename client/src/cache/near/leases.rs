@@ -38,10 +38,13 @@ impl Near {
             let layout = self.shared.layout();
             (entries.on_layout(layout), change(entries, layout))
         });
+
         // Start polling each shard that a split has created. The new shard delays writes until it
         // hears from the near caches that had a lease from its parent. It also needs the poll's
         // reply to ask this near cache to give up ownership of a key that moved in the split.
-        children.into_iter().for_each(|child| self.follow(child));
+        for child in children {
+            self.follow(child);
+        }
         result
     }
 
@@ -50,7 +53,12 @@ impl Near {
     /// unused, and the polling stops at once.
     pub(super) fn follow(self: &Arc<Near>, shard: u32) {
         let is_polled = &self.polled[shard as usize];
-        if !is_polled.load(Ordering::Relaxed) && !is_polled.swap(true, Ordering::Relaxed) {
+        if is_polled.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let was_polled = is_polled.swap(true, Ordering::Relaxed);
+        if !was_polled {
             spawn(poll(Arc::downgrade(self), Arc::clone(&self.shared), shard));
         }
     }
@@ -62,6 +70,7 @@ impl Near {
             self.change_releases(|releases| releases + requests.len());
             requests
         });
+
         let until = Moment::now() + RELEASE_MAX;
         for (shard, request) in requests {
             let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
@@ -97,7 +106,9 @@ impl Near {
         let OwnedReply::Invalidations { tenure, lease_ms, last, ref keys } = *given else {
             unreachable!("a poll is answered with invalidations")
         };
-        let (invalidations, shard) = (CacheNews { tenure, lease_ms, last, keys }, poll.0);
+        let invalidations = CacheNews { tenure, lease_ms, last, keys };
+        let (shard, _, _) = poll;
+
         self.report_if_asked(shard, keys);
         self.on_recalled(keys);
         let (is_leased, announcement) = self.with_entries(|entries, _| {
@@ -106,6 +117,7 @@ impl Near {
             let is_applied = entries.on_invalidations(Moment::now(), poll, &invalidations).is_ok();
             (is_applied && lease_ms > 0, entries.take_announcement(shard))
         });
+
         if let Some(request) = announcement {
             let sent = self.shared.ask_shard(Op::new(request), shard, Duration::ZERO, |_| Ok(()));
             // The announcement tells a new leader that this near cache has no entries from earlier
@@ -126,11 +138,13 @@ async fn poll(near: Weak<Near>, shared: Arc<Shared>, shard: u32) {
         if reply.is_ok() {
             pause = pause.min(REFUSED_PAUSE_MAX);
         }
+
         let is_leased = match (reply, near.upgrade()) {
             (Err(Error::Closed { .. }), _) | (_, None) => return,
             (Ok(given), Some(near)) => near.on_invalidations((shard, request.epoch, sent), &given),
             (Err(_), _) => false,
         };
+
         if is_leased {
             pause = PAUSE_MIN;
         } else {

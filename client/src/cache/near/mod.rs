@@ -110,6 +110,7 @@ impl NearCache {
     pub(crate) fn new(handle: Arc<Handle>, bytes_max: usize) -> Result<NearCache, Error> {
         let mut id = [0; 16];
         getrandom::fill(&mut id).map_err(|error| Error::Machine { what: error.to_string() })?;
+
         let shards = handle.shards().max(wire::layout::SHARDS_MAX);
         let near = Arc::new(Near {
             shared: Arc::clone(handle.shared()),
@@ -121,6 +122,7 @@ impl NearCache {
             is_cluster_older: AtomicBool::new(false),
         });
         handle.flush_on_close(Arc::<Near>::downgrade(&near));
+
         let _last = Arc::new(LastUser { near: Arc::clone(&near), _handle: Arc::clone(&handle) });
         Ok(NearCache { _last, handle, near, ttl: None })
     }

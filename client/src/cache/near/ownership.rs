@@ -84,13 +84,16 @@ impl Near {
     /// Waits until all earlier writers of a key are done.
     pub(super) async fn acquire_permit(self: &Arc<Near>, key: &[u8]) -> Result<WritePermit, Error> {
         self.check_process()?;
+
         let key = Arc::<[u8]>::from(key);
         let (ticket, is_first) = self.ownership().enqueue(&key);
         let permit = WritePermit { near: Arc::clone(self), key, ticket };
         if is_first {
             return Ok(permit);
         }
-        let (key, until) = (&permit.key, Moment::now() + self.shared.config.deadline);
+
+        let key = &permit.key;
+        let until = Moment::now() + self.shared.config.deadline;
         let is_first = self.wait(until, |state, waker| {
             if state.writer(key) == Some(ticket) {
                 return Some(());
@@ -107,14 +110,20 @@ impl Near {
     /// Reads a key if this near cache owns it.
     pub(super) async fn read_owned(self: &Arc<Near>, key: &[u8]) -> Result<Option<Entry>, Error> {
         self.check_process()?;
+
         // The read waits only for the ownership claim that is in flight now, not for the claims of
         // later writers.
         let mut claimant = None;
         let is_answered = |state: &Ownership| {
-            state.owned.state(key) != State::Claimed
-                || *claimant.get_or_insert(state.writer(key)) != state.writer(key)
+            if state.owned.state(key) != State::Claimed {
+                return true;
+            }
+            let writer = state.writer(key);
+            let claimant = *claimant.get_or_insert(writer);
+            claimant != writer
         };
         self.wait_for_replies(is_answered).await;
+
         self.admit(key, Intent { access: Access::Get, is_through: false }).await
     }
 
@@ -131,52 +140,70 @@ impl Near {
         key: &[u8],
         intent: Intent,
     ) -> Result<Option<Entry>, Error> {
-        let Intent { access, is_through } = intent;
-        let try_admit = |state: &mut Ownership| {
-            let now = Moment::now();
-            if state.owned.must_wait(now, key, access) || (is_through && state.owned.is_held(key)) {
-                state.owned.want(key);
-                return None;
-            }
-            if state.owned.take_loss(key, access) {
-                let (subject, code) = (subject(access, key), Code::NotOwner);
-                let (node, text) = ("the near cache".into(), LOST.into());
-                return Some(Err(Error::Refused { code, subject, node, text, detail: None }));
-            }
-            let owned = state.owned.get(now, key).filter(|_| access != Access::Put);
-            Some(Ok(owned.map(|(version, value)| {
-                let is_clean = state.owned.state(key) == State::Exclusive;
-                self.table.counters.count(if is_clean {
-                    Counter::Exclusive
-                } else {
-                    Counter::Modified
-                });
-                Entry { version, value: value.clone() }
-            })))
-        };
-        if let Some(admitted) = try_admit(&mut self.ownership()) {
+        if let Some(admitted) = self.try_admit(&mut self.ownership(), key, intent) {
             return admitted;
         }
+
         self.send_due();
         let admitted = self.wait(Moment::now() + self.shared.config.deadline, |state, waker| {
-            try_admit(state).or_else(|| state.add_waiter(waker))
+            self.try_admit(state, key, intent).or_else(|| state.add_waiter(waker))
         });
         let last = "the key's write-back is not answered";
-        admitted.await.unwrap_or_else(|| Err(self.gave_up(access, key, last)))
+        admitted.await.unwrap_or_else(|| Err(self.gave_up(intent.access, key, last)))
+    }
+
+    /// Returns the result of [`Near::admit`], or `None` if the call must wait for the key's
+    /// write-back.
+    fn try_admit(
+        &self,
+        state: &mut Ownership,
+        key: &[u8],
+        intent: Intent,
+    ) -> Option<Result<Option<Entry>, Error>> {
+        let Intent { access, is_through } = intent;
+        let now = Moment::now();
+        if state.owned.must_wait(now, key, access) || (is_through && state.owned.is_held(key)) {
+            state.owned.want(key);
+            return None;
+        }
+
+        let is_lost = state.owned.take_loss(key, access);
+        if is_lost {
+            return Some(Err(Error::Refused {
+                code: Code::NotOwner,
+                subject: subject(access, key),
+                node: "the near cache".into(),
+                text: LOST.into(),
+                detail: None,
+            }));
+        }
+
+        let owned = state.owned.get(now, key).filter(|_| access != Access::Put);
+        let Some((version, value)) = owned else { return Some(Ok(None)) };
+        let is_clean = state.owned.state(key) == State::Exclusive;
+        self.table.counters.count(if is_clean { Counter::Exclusive } else { Counter::Modified });
+        Some(Ok(Some(Entry { version, value: value.clone() })))
     }
 
     /// Buffers a write in memory if possible. Otherwise the result says how to send the write to
     /// the cluster.
-    pub(super) fn buffer(self: &Arc<Near>, key: &[u8], value: &Bytes, it: Intent) -> WriteOutcome {
-        let (mut state, now) = (self.ownership(), Moment::now());
-        let outcome = match it.access {
+    pub(super) fn buffer(
+        self: &Arc<Near>,
+        key: &[u8],
+        value: &Bytes,
+        intent: Intent,
+    ) -> WriteOutcome {
+        let mut state = self.ownership();
+        let now = Moment::now();
+        let outcome = match intent.access {
             _ if state.is_closing || value.len() > VALUE_BYTES_MAX => WriteOutcome::Through,
-            _ if it.is_through => state.owned.write_with_ttl(now, key, value),
+            _ if intent.is_through => state.owned.write_with_ttl(now, key, value),
             Access::Update => state.owned.update(now, key, value),
             Access::Put | Access::Get => state.owned.write(now, key, value),
         };
         let is_due = outcome == WriteOutcome::Through && state.owned.wake_at_for(key) <= now;
         drop(state);
+
         if is_due {
             self.send_due();
         }
@@ -190,6 +217,7 @@ impl Near {
         if self.table.is_forked() {
             return Ok(());
         }
+
         self.ownership().owned.want_all();
         self.send_due();
         self.wait_for_replies(|state| state.owned.is_flushed()).await;
@@ -198,11 +226,14 @@ impl Near {
 
     /// Handles the outcome of an ownership claim or a write-back.
     pub(super) fn on_answer(self: &Arc<Near>, key: &[u8], answer: WriteBackOutcome) {
-        let (mut state, now) = (self.ownership(), Moment::now());
+        let mut state = self.ownership();
+        let now = Moment::now();
         state.owned.on_answer(now, key, answer);
-        let (due, is_stopped) = (state.owned.wake_at_for(key), state.is_stopped);
+        let due = state.owned.wake_at_for(key);
+        let is_stopped = state.is_stopped;
         drop(state);
         self.wake_waiters();
+
         if let WriteBackOutcome::Done(1..) = answer {
             // Keep polling the key's shard, because recalls of owned keys arrive with its
             // invalidations.
@@ -213,21 +244,29 @@ impl Near {
             });
             self.follow(shard);
         }
-        match due <= now && (answer != WriteBackOutcome::Unanswered || is_stopped) {
-            true => self.send_due(),
-            false => self.set_timer(due),
+
+        // An unanswered write-back is retried by the timer, so that it cannot fail in a tight loop.
+        // A stopped client has no timers.
+        let may_send_at_once = answer != WriteBackOutcome::Unanswered || is_stopped;
+        if due <= now && may_send_at_once {
+            self.send_due();
+        } else {
+            self.set_timer(due);
         }
     }
 
     /// Handles the encoded keys of an invalidation reply. If this near cache owns any of them,
     /// starts to release them.
     pub(super) fn on_recalled(self: &Arc<Near>, keys: &[u8]) {
-        let (mut state, now, mut is_due) = (self.ownership(), Moment::now(), false);
+        let mut state = self.ownership();
+        let now = Moment::now();
+        let mut is_due = false;
         for key in read_keys(keys).unwrap_or_default() {
             state.owned.on_recalled(now, key);
             is_due |= state.owned.wake_at_for(key) <= now;
         }
         drop(state);
+
         if is_due {
             self.send_due();
         }
@@ -265,7 +304,9 @@ impl Near {
     /// Wakes the calls that wait for a reply.
     pub(super) fn wake_waiters(&self) {
         let waiters = std::mem::take(&mut self.ownership().waiters);
-        waiters.into_iter().for_each(Waker::wake);
+        for waker in waiters {
+            waker.wake();
+        }
     }
 
     /// Sends the write-backs that are due, and sets the timer for the next ones.
@@ -274,26 +315,18 @@ impl Near {
         let sends = state.owned.take_sends(Moment::now());
         let next = state.owned.wake_at().min(state.deadline);
         drop(state);
+
         for send in sends {
             self.table.counters.count(Counter::WriteBack);
             let sent = self.shared.call_for_buffer(Op::new(send.request()), WRITE_GRACE, token);
-            let (near, key) = (Arc::clone(self), send.key);
+            let near = Arc::clone(self);
+            let key = send.key;
             spawn(async move {
-                let answer = match sent.await {
-                    Ok(token) => WriteBackOutcome::Done(token),
-                    // Treat the write-back as unanswered, so that it is retried. If the client gets
-                    // a new credential before its ownership of the key expires, the retry saves the
-                    // buffered writes.
-                    Err(Error::Refused {
-                        code: Code::CredentialExpired | Code::CredentialRevoked,
-                        ..
-                    }) => WriteBackOutcome::Unanswered,
-                    Err(Error::Refused { .. } | Error::Closed { .. }) => WriteBackOutcome::Refused,
-                    Err(_) => WriteBackOutcome::Unanswered,
-                };
+                let answer = write_back_outcome(sent.await);
                 near.on_answer(&key, answer);
             });
         }
+
         self.set_timer(next);
     }
 
@@ -302,13 +335,17 @@ impl Near {
         if at == Moment::MAX {
             return;
         }
-        let (mut state, at) = (self.ownership(), at.max(Moment::now() + TIMER_MIN));
+
+        let mut state = self.ownership();
+        let at = at.max(Moment::now() + TIMER_MIN);
         if state.is_stopped || state.timer <= at {
             return;
         }
         state.timer = at;
         drop(state);
-        let (timer, near) = (sleep(&self.shared, at), Arc::downgrade(self));
+
+        let timer = sleep(&self.shared, at);
+        let near = Arc::downgrade(self);
         spawn(async move {
             drop(timer.await);
             if let Some(near) = near.upgrade() {
@@ -318,16 +355,23 @@ impl Near {
     }
 
     fn on_timer(self: &Arc<Near>, at: Moment) {
-        let (mut state, now, mut wakers) = (self.ownership(), Moment::now(), Vec::new());
+        let mut state = self.ownership();
+        let now = Moment::now();
         if state.timer == at {
             state.timer = Moment::MAX;
         }
+
         // A timer fires early only when the client stops, so stop buffering writes and release all
         // owned keys.
         if now < at {
-            (state.is_stopped, state.is_closing) = (true, true);
+            state.is_stopped = true;
+            state.is_closing = true;
             state.owned.want_all();
         }
+
+        // Only the earliest deadline is known, so wake all waiting calls. Each one that keeps
+        // waiting records its deadline again.
+        let mut wakers = Vec::new();
         if state.is_stopped || state.deadline <= now {
             state.deadline = Moment::MAX;
             wakers = std::mem::take(&mut state.waiters);
@@ -335,8 +379,11 @@ impl Near {
             wakers.extend(queued.filter_map(Option::take));
         }
         drop(state);
+
         self.send_due();
-        wakers.into_iter().for_each(Waker::wake);
+        for waker in wakers {
+            waker.wake();
+        }
     }
 
     /// Polls `attempt` until it returns `Some`. Whenever `attempt` returns `None`, it must store
@@ -352,6 +399,7 @@ impl Near {
             if result.is_some() || state.is_stopped || Moment::now() >= until {
                 return Poll::Ready(result);
             }
+
             state.deadline = state.deadline.min(until);
             drop(state);
             self.set_timer(until);
@@ -365,8 +413,11 @@ impl Near {
     async fn wait_for_replies(&self, mut is_done: impl FnMut(&Ownership) -> bool) {
         poll_fn(|context| {
             let mut state = self.ownership();
-            let done = is_done(&state).then_some(()).or_else(|| state.add_waiter(context.waker()));
-            done.map_or(Poll::Pending, Poll::Ready)
+            if is_done(&state) {
+                return Poll::Ready(());
+            }
+            state.add_waiter::<()>(context.waker());
+            Poll::Pending
         })
         .await;
     }
@@ -374,7 +425,8 @@ impl Near {
     /// Builds the error for a call after [`Near::wait`] has returned `None`: the client was closed
     /// or the deadline passed.
     fn gave_up(&self, access: Access, key: &[u8], last: &str) -> Error {
-        let (subject, waited) = (subject(access, key), self.shared.config.deadline);
+        let subject = subject(access, key);
+        let waited = self.shared.config.deadline;
         match self.ownership().is_stopped {
             true => Error::Closed { subject },
             false => Error::Deadline { subject, waited, last: last.into() },
@@ -396,10 +448,12 @@ impl WriteBuffer for Near {
         if self.table.is_forked() {
             return;
         }
+
         let mut state = self.ownership();
         state.is_closing = true;
         state.owned.want_all();
         drop(state);
+
         self.send_due();
         self.release_leases();
     }
@@ -412,6 +466,7 @@ impl WriteBuffer for Near {
         if self.table.is_forked() {
             return;
         }
+
         block_until(Moment::now() + limit, |context| {
             let mut state = self.ownership();
             if state.is_closed() {
@@ -476,9 +531,24 @@ impl Drop for WritePermit {
             state.writers.remove(&self.key);
         }
         drop(state);
+
         if let Some(waker) = next.flatten() {
             waker.wake();
         }
+    }
+}
+
+/// Interprets the reply to a write-back.
+fn write_back_outcome(reply: Result<u64, Error>) -> WriteBackOutcome {
+    match reply {
+        Ok(token) => WriteBackOutcome::Done(token),
+        // Treat the write-back as unanswered, so that it is retried. If the client gets a new
+        // credential before its ownership of the key expires, the retry saves the buffered writes.
+        Err(Error::Refused { code: Code::CredentialExpired | Code::CredentialRevoked, .. }) => {
+            WriteBackOutcome::Unanswered
+        }
+        Err(Error::Refused { .. } | Error::Closed { .. }) => WriteBackOutcome::Refused,
+        Err(_) => WriteBackOutcome::Unanswered,
     }
 }
 

@@ -52,9 +52,13 @@ enum Plan {
     Cached(Option<Entry>),
     /// Send an ordinary read, because caching currently costs more than it saves.
     Uncached,
-    /// Wait for a fetch. The last field has the request to send and its shard, or `None` if the
-    /// fetch is already in flight.
-    Fetch(FillId, Arc<Promise<Fetched>>, Option<(Op, u32)>),
+    /// Wait for a fetch.
+    Fetch {
+        id: FillId,
+        promise: Arc<Promise<Fetched>>,
+        /// The request to send and its shard, or `None` if the fetch is already in flight.
+        request: Option<(Op, u32)>,
+    },
 }
 
 /// A guard for one fetch in flight, which the core calls a fill. Dropping it ends the fill, and
@@ -69,13 +73,16 @@ impl NearCache {
     /// Reads a key from the cluster, and caches it if the cluster permits that. Unlike
     /// [`NearCache::get_async`], it always sends a request, and does not cache a missing key.
     pub fn fetch(&self, key: impl AsRef<[u8]>) -> Pending<Option<Entry>> {
-        let (near, key) = (&self.near, key.as_ref());
+        let near = &self.near;
+        let key = key.as_ref();
         near.table.counters.count(Counter::Miss);
+
         let (shard, (id, request)) = near.with_entries(|entries, layout| {
             let shard = layout.shard(key);
             (shard, entries.begin_fill(Moment::now(), shard, key))
         });
         near.follow(shard);
+
         let fill = Fill { near: Arc::clone(near), id, result: None };
         self.handle.call(Op::new(request), Duration::ZERO, None, move |_, it| fill.store(it))
     }
@@ -87,12 +94,16 @@ impl NearCache {
         if let Some(entry) = near.read_owned(key).await? {
             return Ok(Some(entry));
         }
-        let (begun, mut miss) = (Moment::now(), None);
+
+        let begun = Moment::now();
+        let mut miss = None;
         loop {
             let now = Moment::now();
             let is_late = now > begun + DEADLINE_SLACK;
             let caller = if is_late { Caller::Async } else { caller };
-            let attempt = self.try_read(near.plan(now, key, &mut miss), miss, key, caller);
+            let plan = near.plan(now, key, &mut miss);
+            let attempt = self.try_read(plan, miss, key, caller);
+
             let fetched = if is_late {
                 let timer = sleep(&near.shared, begun + near.shared.config.deadline);
                 before(timer, attempt).await.ok_or_else(|| timed_out(near, key, begun))?
@@ -116,25 +127,32 @@ impl NearCache {
         let (id, promise, request) = match plan {
             Plan::Cached(entry) => return Some(Ok(entry)),
             Plan::Uncached => {
-                return Some(self.read_uncached(key, caller).await.inspect(|entry| {
+                let read = self.read_uncached(key, caller).await;
+                if let Ok(entry) = &read {
                     let version = entry.as_ref().map_or(0, |entry| entry.version);
                     near.table.with(|entries| entries.on_uncached_read(key, version));
-                }));
+                }
+                return Some(read);
             }
-            Plan::Fetch(id, promise, request) => (id, promise, request),
+            Plan::Fetch { id, promise, request } => (id, promise, request),
         };
+
         if let Some((op, shard)) = request {
             near.table.counters.count(Counter::Miss);
             let is_lookup = op.facts().kind() == CacheLookup::KIND;
             let fill = Fill { near: Arc::clone(near), id, result: None };
             near.follow(shard);
+
             let sent = near.shared.call_for_buffer(op, Duration::ZERO, |outcome| outcome);
             match caller {
                 Caller::Blocking => fill.finish(sent.wait(), is_lookup),
                 Caller::Async => spawn(async move { fill.finish(sent.await, is_lookup) }),
             }
         }
-        promise.get().await.filter(|_| miss.is_some_and(|miss| miss.may_use(id)))
+
+        // A fetch that began before this read may have returned a stale value.
+        let fetched = promise.get().await;
+        fetched.filter(|_| miss.is_some_and(|miss| miss.may_use(id)))
     }
 
     /// Reads a key from the cluster without caching it.
@@ -156,14 +174,18 @@ impl Near {
             if let Some(entry) = self.table.lookup(key) {
                 return Plan::Cached(entry);
             }
+
             let mut open = self.fetches.open();
             let joined = entries.fill_in_flight(key).and_then(|id| open.get_key_value(&id));
             if let Some((id, promise)) = joined {
-                return Plan::Fetch(*id, Arc::clone(promise), None);
+                return Plan::Fetch { id: *id, promise: Arc::clone(promise), request: None };
             }
-            if !entries.admits_key(key, || self.table.counters.sum(Counter::Shared)) {
+
+            let is_admitted = entries.admits_key(key, || self.table.counters.sum(Counter::Shared));
+            if !is_admitted {
                 return Plan::Uncached;
             }
+
             let shard = layout.shard(key);
             let (id, fill) = entries.begin_fill(now, shard, key);
             let CacheFill { agent: near_cache_id, epoch, key } = fill;
@@ -171,9 +193,10 @@ impl Near {
                 true => Op::new(fill),
                 false => Op::new(CacheLookup { agent: near_cache_id, epoch, key }),
             };
+
             let promise = Promise::new();
             open.insert(id, Arc::clone(&promise));
-            Plan::Fetch(id, promise, Some((op, shard)))
+            Plan::Fetch { id, promise, request: Some((op, shard)) }
         })
     }
 }
@@ -200,7 +223,8 @@ impl Fill {
     fn finish(mut self, outcome: Outcome, is_lookup: bool) {
         if is_lookup && matches!(outcome, Err(Error::Refused { code: Code::UnknownKind, .. })) {
             let until = Moment::now() + FALLBACK_FOR;
-            return self.near.fetches.fallback_until.store(until.0, Ordering::Relaxed);
+            self.near.fetches.fallback_until.store(until.0, Ordering::Relaxed);
+            return;
         }
         self.result = Some(self.store(outcome));
     }
@@ -221,7 +245,8 @@ impl Drop for Fill {
 /// Returns the error for a read whose deadline timer has fired. The timer fires early if the client
 /// stops.
 fn timed_out(near: &Near, key: &[u8], begun: Moment) -> Error {
-    let (subject, waited) = (format!("get \"{}\"", key.readable()), Moment::now().since(begun));
+    let subject = format!("get \"{}\"", key.readable());
+    let waited = Moment::now().since(begun);
     if waited < near.shared.config.deadline {
         return Error::Closed { subject };
     }

@@ -54,7 +54,9 @@ impl Counters {
     pub fn count(&self, what: Counter) {
         static THREADS: AtomicUsize = AtomicUsize::new(0);
         thread_local!(static THREAD: usize = THREADS.fetch_add(1, Relaxed));
-        self.0[THREAD.with(|thread| thread % STRIPES)].0[what as usize].fetch_add(1, Relaxed);
+
+        let Stripe(counters) = &self.0[THREAD.with(|thread| thread % STRIPES)];
+        counters[what as usize].fetch_add(1, Relaxed);
     }
 
     pub fn sum(&self, what: Counter) -> u64 {

@@ -107,6 +107,7 @@ impl EntryTable {
         if self.is_forked() {
             return None;
         }
+
         let list = self.slot(key).load();
         let mut next = list.as_deref();
         while let Some(listed) = next {
@@ -123,6 +124,7 @@ impl EntryTable {
     pub fn with<R>(&self, change: impl FnOnce(&mut CachedEntries<Bytes>) -> R) -> R {
         let (entries, dropped) = &mut *self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let result = change(entries);
+
         for cached in entries.drain_changes() {
             if cached.is_dropped() { dropped.push(&cached) } else { self.on_change(cached) }
         }
@@ -150,7 +152,9 @@ impl EntryTable {
     fn on_change(&self, changed: Arc<CachedEntry<Bytes>>) {
         let slot = self.slot(changed.key());
         let before = slot.load_full();
-        let (mut list, mut next) = (None, before.as_deref());
+
+        let mut list = None;
+        let mut next = before.as_deref();
         while let Some(listed) = next {
             if !listed.cached.is_dropped() {
                 list = Some(ListNode::before(list, Arc::clone(&listed.cached)));
@@ -160,6 +164,7 @@ impl EntryTable {
         if !changed.is_dropped() {
             list = Some(ListNode::before(list, changed));
         }
+
         slot.store(list);
     }
 }

@@ -174,6 +174,7 @@ impl NearCache {
         let permit = Arc::new(self.near.acquire_permit(key).await?);
         let until = Moment::now() + self.near.shared.config.deadline;
         let intent = Intent { access: Access::Update, is_through: ttl_ms > 0 };
+
         loop {
             let owned = self.near.admit(key, intent).await?;
             let before = match owned.map(Some).or_else(|| self.near.table.lookup(key)) {
@@ -182,6 +183,7 @@ impl NearCache {
                 // once.
                 None => self.read_uncached(key, caller).await?,
             };
+
             let value = Bytes::from(next(before.as_ref().map(|entry| &entry.value[..])));
             let expect = before.map_or(Expect::Absent, |entry| Expect::Version(entry.version));
             let write = Write::new(Arc::clone(&permit), Some(value.clone()), Access::Update);
@@ -219,6 +221,7 @@ impl NearCache {
             WriteOutcome::Through => Counter::Through,
             WriteOutcome::Claims => Counter::Claim,
         });
+
         if outcome == WriteOutcome::Here {
             return Ok(());
         }
@@ -260,25 +263,26 @@ impl Write {
 
     /// Sends the write's request, and returns the number in the cluster's `Token` reply.
     async fn request(&self, near: &Near, caller: Caller) -> Result<u64, Error> {
-        let (call, (expect, version)) = (Call::NONE, self.expect.wire());
-        let (near_cache_id, key, ttl_ms) = (near.id, &self.permit.key[..], self.ttl_ms);
+        let call = Call::NONE;
+        let (expect, version) = self.expect.wire();
+        let agent = near.id;
+        let key = &self.permit.key[..];
+        let ttl_ms = self.ttl_ms;
         let ask = |op| caller.finish(near.shared.call_for_buffer(op, WRITE_GRACE, token));
+
         let Some(value) = self.value.as_deref() else {
             return ask(Op::new(CacheDelete { call, version, expect, key })).await;
         };
+
+        // Only `CacheUpdate` keeps the key's TTL. If the cluster is too old for it, go on with an
+        // ordinary write.
         if self.access == Access::Update && ttl_ms == 0 {
-            let (claims, is_older) = (self.claims.into(), &near.is_cluster_older);
-            let op = Op::new(CacheUpdate {
-                call,
-                agent: near_cache_id,
-                version,
-                expect,
-                claims,
-                key,
-                value,
-            });
+            let claims = self.claims.into();
+            let is_older = &near.is_cluster_older;
+            let op = Op::new(CacheUpdate { call, agent, version, expect, claims, key, value });
             let op = if is_older.load(Ordering::Relaxed) { op.at_present_level() } else { op };
             let answer = ask(op).await;
+
             let code = answer.as_ref().err().and_then(Error::code);
             let is_unknown = matches!(code, Some(Code::LevelTooLow | Code::UnknownKind));
             is_older.store(is_unknown, Ordering::Relaxed);
@@ -286,8 +290,9 @@ impl Write {
                 return answer;
             }
         }
+
         let op = match self.claims {
-            true => Op::new(CacheOwn { call, agent: near_cache_id, version, expect, key, value }),
+            true => Op::new(CacheOwn { call, agent, version, expect, key, value }),
             false => Op::new(CachePut { call, version, ttl_ms, expect, key, value }),
         };
         ask(op).await

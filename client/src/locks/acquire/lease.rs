@@ -64,11 +64,13 @@ pub(crate) async fn recount(guard: LockGuard, asked: Lock, lease: Duration) -> L
 /// Returns the time until which the guard's lease certainly lasts, or `None` if the grant has
 /// ended.
 async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Error> {
-    let (sent, show) = (Moment::now(), Op::new(LockShow { name: guard.name() }).at_present_level());
+    let sent = Moment::now();
+    let show = Op::new(LockShow { name: guard.name() }).at_present_level();
     let seen = guard
         .handle
         .call(show, Duration::ZERO, None, |_, outcome| Ok(LockInfo::of(outcome?.reply)));
     let seen = seen.await?;
+
     if let Some(grant) = seen.held.iter().find(|party| party.number == guard.fence()) {
         // Subtract 1 ms, because the cluster rounds the remaining time up to whole milliseconds.
         let end =
@@ -78,6 +80,7 @@ async fn lease_end(guard: &LockGuard, asked: Lock) -> Result<Option<Moment>, Err
     if seen.held.len() == seen.holders as usize {
         return Ok(None);
     }
+
     // `LockShow` lists only the first holders, and this guard is not among them. Acquire the lock
     // again instead, which restarts the lease at a known time.
     let again = Lock { permits: seen.permits, ..asked }.try_once().acquire().await?;

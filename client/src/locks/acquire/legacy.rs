@@ -76,8 +76,10 @@ impl WaitQueues {
             places.retain(|place| place.strong_count() > 0);
             !places.is_empty()
         });
+
         let is_exclusive = AtomicBool::new(mode == Mode::Exclusive);
         let place = Arc::new(Place { is_exclusive, granted: OnceLock::new() });
+
         let places = self.by_name.entry(name.to_vec()).or_default();
         let ahead = places.clone();
         places.push(Arc::downgrade(&place));
@@ -95,6 +97,7 @@ impl Plain {
         let is_short = handle.shared().config.deadline + self.wait < LEVEL_RISES_WITHIN * 4 / 3;
         let at_once = is_short || handle.has_fallen_back.load(Ordering::Relaxed);
         let op = if at_once { op.at_present_level() } else { op };
+
         handle.call_then(op, self.wait, move |handle, outcome| match outcome {
             Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) => {
                 handle.has_fallen_back.store(true, Ordering::Relaxed);
@@ -110,24 +113,29 @@ impl Plain {
     async fn acquire_for_session(self, handle: Arc<Handle>) -> Result<LockGuard, Error> {
         let Plain { name, mode, wait, lease } = self;
         let until = Moment::now() + wait;
+
         let (place, ahead) = handle.with_extension(|it: &mut WaitQueues| it.join(&name, mode));
         while ahead.iter().filter_map(Weak::upgrade).any(|it| it.blocks(mode)) {
             if Moment::now() >= until {
                 let code = if wait.is_zero() { Code::LockHeld } else { Code::LockTimeout };
                 let subject = format!("acquire lock \"{}\"", name.readable());
-                let (node, text) = (String::from("this client"), String::from(code.advice()));
+                let node = String::from("this client");
+                let text = String::from(code.advice());
                 return Err(Error::Refused { code, subject, node, text, detail: None });
             }
             handle.sleep(Moment::now() + POLL_EVERY).await?;
         }
+
         // Wait at least 1 ms, so that an exhausted wait still fails with `lock-timeout`.
-        let wait_ms = millis(until.since(Moment::now())).max(u32::from(!wait.is_zero()));
-        let (call, lease_ms) = (Call::NONE, lease.map_or(0, millis));
-        let op = Op::new(LockAcquire { call, wait_ms, lease_ms, mode, name: &name });
+        let wait_ms_min = if wait.is_zero() { 0 } else { 1 };
+        let wait_ms = millis(until.since(Moment::now())).max(wait_ms_min);
+        let lease_ms = lease.map_or(0, millis);
+        let op = Op::new(LockAcquire { call: Call::NONE, wait_ms, lease_ms, mode, name: &name });
         let granted = handle.call(op, wait, None, move |handle, outcome| {
             Ok(LockGuard::new(handle, outcome?, name, lease, mode, true))
         });
         let mut guard = granted.await?;
+
         // Add 10 % and 1 s, so that the lease has certainly ended before the next local acquire
         // proceeds. The cluster's clock may be 5 % slower, and the cluster may end a lease up to a
         // second late.

@@ -75,14 +75,22 @@ pub struct Lock {
 impl Lock {
     pub(crate) fn new(handle: Arc<Handle>, name: Vec<u8>, owner: Option<Owner>) -> Lock {
         let wait = handle.shared().config.deadline;
-        let (mode, lease, hold_min) = (Mode::Exclusive, None, Duration::ZERO);
-        let (permits, weight, ahead_max, note) = (0, 0, u32::MAX, String::new());
-        let grants = None;
-        let holder = None;
-        let outer = Vec::new();
-        #[rustfmt::skip]
-        let lock = Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, hold_min, permits, weight, note, holder, outer };
-        lock
+        Lock {
+            handle,
+            name,
+            owner,
+            grants: None,
+            mode: Mode::Exclusive,
+            wait,
+            ahead_max: u32::MAX,
+            lease: None,
+            hold_min: Duration::ZERO,
+            permits: 0,
+            weight: 0,
+            note: String::new(),
+            holder: None,
+            outer: Vec::new(),
+        }
     }
 
     pub(crate) fn handle(&self) -> &Arc<Handle> {
@@ -223,6 +231,7 @@ impl Lock {
         let Some(lease) = self.lease.filter(|_| !self.wait.is_zero()) else {
             return self.send(owner);
         };
+
         let asked = Lock { owner: Some(owner), ..self.clone() };
         let granted = self.send(owner);
         let guard = async move { Ok(lease::recount(granted.await?, asked, lease).await) };
@@ -253,10 +262,14 @@ impl Lock {
     fn send(self, Owner { transaction, begun_ms }: Owner) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, mode, wait, ahead_max, lease, .. } = self;
         let Lock { hold_min, permits, weight, .. } = self;
-        let (wait_ms, lease_ms) = (millis(wait), lease.map_or(0, millis));
-        let mut note =
-            full_note(self.holder.as_ref().unwrap_or(&handle.shared().whoami), &self.note);
+        let wait_ms = millis(wait);
+        let lease_ms = lease.map_or(0, millis);
+        let hold_min_ms = millis(hold_min);
+
+        let holder = self.holder.as_ref().unwrap_or(&handle.shared().whoami);
+        let mut note = full_note(holder, &self.note);
         nesting::declare(&mut note, &self.outer);
+
         let subject = || format!("acquire lock \"{}\"", name.readable());
         if wait_ms > WAIT_MS_MAX {
             let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
@@ -265,14 +278,13 @@ impl Lock {
         if let Some(what) = wrong_lease(lease) {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
-        let hold_min_ms = millis(hold_min);
         if hold_min_ms > HOLD_MS_MAX || (hold_min_ms > 0 && mode != Mode::Exclusive) {
             let got = crate::runtime::text::format_duration(hold_min);
             let what =
                 format!("a minimum hold time needs an exclusive lock and at most 30d; got {got}");
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
-        let is_standalone = owner.is_none();
+
         let op = Op::new(LockAcquireFor {
             call: Call::NONE,
             transaction,
@@ -287,10 +299,14 @@ impl Lock {
             name: &name,
             note: note.as_bytes(),
         });
+
+        // Only an acquire that `LockAcquire` can also express may fall back to that older request.
+        let is_standalone = owner.is_none();
         let is_plain = mode != Mode::Counted && hold_min_ms == 0 && ahead_max == u32::MAX;
         if is_plain && is_standalone && !handle.is_proxied() {
             return legacy::Plain { name, mode, wait, lease }.acquire(&handle, op);
         }
+
         handle.call(op, wait, None, move |handle, outcome| {
             Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
                 .in_transaction(grants))
@@ -308,6 +324,7 @@ impl Lock {
     /// client releases the lock to the next waiter.
     pub fn resume(self, token: impl AsRef<str>) -> Pending<LockGuard> {
         let Lock { handle, name, owner, grants, lease, .. } = self;
+
         let subject = || format!("resume lock \"{}\"", name.readable());
         let Some(Token { session: from, fence, mode }) = Token::read(token.as_ref()) else {
             let what = String::from(
@@ -318,7 +335,9 @@ impl Lock {
         if let Some(what) = wrong_lease(lease) {
             return Pending::failed(Error::Invalid { subject: subject(), what });
         }
-        let note = full_note(self.holder.as_ref().unwrap_or(&handle.shared().whoami), &self.note);
+
+        let holder = self.holder.as_ref().unwrap_or(&handle.shared().whoami);
+        let note = full_note(holder, &self.note);
         let is_standalone = owner.is_none();
         let Owner { transaction, begun_ms } = owner.unwrap_or_else(|| standalone_owner(&handle));
         let op = Op::new(LockResume {
@@ -331,6 +350,7 @@ impl Lock {
             name: &name,
             note: note.as_bytes(),
         });
+
         handle.call(op, Duration::ZERO, None, move |handle, outcome| {
             Ok(LockGuard::new(handle, outcome?, name, lease, mode, is_standalone)
                 .in_transaction(grants))
@@ -353,8 +373,9 @@ fn wrong_lease(lease: Option<Duration>) -> Option<String> {
 /// Joins the requester's identity and its note, truncated to the limit for notes.
 pub(crate) fn full_note(whoami: &str, what_for: &str) -> String {
     let mut note = format!("{whoami} {what_for}");
-    let mut whole = (0..=note.len().min(NOTE_BYTES_MAX)).rev();
-    note.truncate(whole.find(|end| note.is_char_boundary(*end)).unwrap_or(0));
+    let len_max = note.len().min(NOTE_BYTES_MAX);
+    let end = (0..=len_max).rev().find(|end| note.is_char_boundary(*end)).unwrap_or(0);
+    note.truncate(end);
     note.truncate(note.trim_end().len());
     note
 }
@@ -405,10 +426,12 @@ impl LockGuard {
         let Grant { session_lease, granted_at, undo, .. } =
             *answer.grant.expect("a grant has a session lease");
         let (release_op, _) = undo.expect("what was granted can be given back");
+
         let until = lease.map_or(Moment::MAX, |lease| granted_at + minus_drift(lease));
         let held = Held::new(name, fence, session_lease, until);
         revocations::register(&handle, &held);
         handle.guards.fetch_add(1, Ordering::Relaxed);
+
         LockGuard {
             handle,
             held,
@@ -423,7 +446,10 @@ impl LockGuard {
 
     /// Registers the guard with its transaction, if it has one.
     fn in_transaction(mut self, grants: Option<Arc<Grants>>) -> LockGuard {
-        self.grants = grants.inspect(|grants| grants.add(&self.held));
+        if let Some(grants) = &grants {
+            grants.add(&self.held);
+        }
+        self.grants = grants;
         self
     }
 
@@ -455,8 +481,7 @@ impl LockGuard {
     /// Keep the token secret, because it lets anyone act as this session. It changes after an
     /// upgrade or a downgrade.
     pub fn resume_token(&self) -> String {
-        let (session, fence, mode) = (self.session(), self.fence(), self.mode);
-        Token { session, fence, mode }.to_string()
+        Token { session: self.session(), fence: self.fence(), mode: self.mode }.to_string()
     }
 
     /// Returns whether the lock is certain to be still held, based on the last confirmed heartbeat.
@@ -554,15 +579,19 @@ impl LockGuard {
             let what = out_of_range("the wait", 0, WAIT_MS_MAX, wait);
             return Pending::failed(Error::Invalid { subject, what });
         }
-        let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
+
         if let Some(place) = &self.place {
             place.make_exclusive();
         }
-        let op = Op::new(LockConvert { call, fence, wait_ms, mode, name });
-        let (handle, bound) =
-            (Arc::clone(&self.handle), Some(self.held.session_lease.session_state.id));
+
+        let fence = self.held.fence;
+        let name = &self.held.name[..];
+        let op = Op::new(LockConvert { call: Call::NONE, fence, wait_ms, mode, name });
+        let handle = Arc::clone(&self.handle);
+        let bound = Some(self.session());
         let converting = (!self.is_standalone).then(Arc::<OnceLock<CallId>>::default);
         self.converting = converting.clone();
+
         // If the call fails, the guard is dropped, which releases the lock.
         let pending = handle.call(op, wait, bound, move |_, outcome| {
             let answer = outcome?;
@@ -571,29 +600,36 @@ impl LockGuard {
                 unreachable!("a conversion is answered with a token")
             };
             self.mode = mode;
+
             // `grant.undo` is set if the fencing token has changed, and has the request that
             // releases the new grant. In that case, replace `held` and `release_op`. Otherwise they
             // stay valid, as do the guard's watchers.
             if let Some((release_op, _)) = answer.grant.and_then(|grant| grant.undo) {
-                let Held { name, session_lease, .. } = &*self.held;
-                let held =
-                    Held::new(name.clone(), fence, Arc::clone(session_lease), self.held.until());
-                revocations::register(&self.handle, &held);
-                if let Some(grants) = &self.grants {
-                    grants.remove(&self.held);
-                    grants.add(&held);
-                }
-                std::mem::replace(&mut self.held, held).on_guard_dropped();
-                self.release_op = Some(release_op);
+                self.replace_grant(fence, release_op);
             }
             Ok(self)
         });
+
         if let Some(converting) = converting
             && let Some(call) = pending.call()
         {
             converting.get_or_init(|| call);
         }
         pending
+    }
+
+    /// Makes the guard hold the grant that a conversion created, which `release_op` releases.
+    fn replace_grant(&mut self, fence: u64, release_op: Op) {
+        let Held { name, session_lease, .. } = &*self.held;
+        let held = Held::new(name.clone(), fence, Arc::clone(session_lease), self.held.until());
+        revocations::register(&self.handle, &held);
+        if let Some(grants) = &self.grants {
+            grants.remove(&self.held);
+            grants.add(&held);
+        }
+
+        std::mem::replace(&mut self.held, held).on_guard_dropped();
+        self.release_op = Some(release_op);
     }
 
     /// Releases the lock. Success means that it was held until now. If the lock was lost earlier,
@@ -616,7 +652,7 @@ impl LockGuard {
     /// the lock is released to the next waiter. The lock must be held exclusively, and not by a
     /// [`Transaction`], which may hold it several times.
     pub fn hand_over(self, to: u64) -> Pending<Option<LockGuard>> {
-        let (call, fence, name) = (Call::NONE, self.held.fence, &self.held.name[..]);
+        let name = &self.held.name[..];
         if !self.is_standalone {
             let subject = format!("hand lock \"{}\" over", name.readable());
             let what = String::from(
@@ -624,8 +660,11 @@ impl LockGuard {
             );
             return Pending::failed(Error::Invalid { subject, what });
         }
-        let op = Op::new(LockHandOver { call, fence, to, name });
-        let (handle, bound) = (Arc::clone(&self.handle), Some(self.session()));
+
+        let op = Op::new(LockHandOver { call: Call::NONE, fence: self.held.fence, to, name });
+        let handle = Arc::clone(&self.handle);
+        let bound = Some(self.session());
+
         // If the call fails, the guard is dropped, which releases the lock.
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
@@ -654,7 +693,7 @@ impl LockGuard {
     /// shared holder gets the code `HeldShared`, and its lock is released without storing the
     /// value.
     pub fn release_with(mut self, value: impl AsRef<[u8]>) -> Pending<()> {
-        let (call, fence, value) = (Call::NONE, self.held.fence, value.as_ref());
+        let value = value.as_ref();
         if value.len() > LOCK_VALUE_BYTES_MAX {
             let subject = format!("release lock \"{}\" with a value", self.held.name.readable());
             let what = format!(
@@ -663,24 +702,31 @@ impl LockGuard {
             );
             return Pending::failed(Error::Invalid { subject, what });
         }
-        let op = Op::new(LockReleaseWith { call, fence, name: &self.held.name, value });
-        let (handle, bound) =
-            (Arc::clone(&self.handle), Some(self.held.session_lease.session_state.id));
+
+        let fence = self.held.fence;
+        let op = Op::new(LockReleaseWith { call: Call::NONE, fence, name: &self.held.name, value });
+        let handle = Arc::clone(&self.handle);
+        let bound = Some(self.session());
+
         // Disable the plain release on drop, which could overtake this call and lose the value. The
         // lock is still released, because the client retries this call even if nobody waits for its
         // result.
         let release_op = self.release_op.take();
+
         if self.mode != Mode::Exclusive {
             // Refuse the value in the client, and send only a plain release. A node would wrongly
             // accept the value if another guard of the transaction holds the lock exclusively.
             let code = if self.mode == Mode::Shared { Code::HeldShared } else { Code::HeldCounted };
-            let (subject, node) = (op.to_string(), String::from("this client"));
+            let subject = op.to_string();
+            let node = String::from("this client");
             let text = String::from(code.advice());
             let refused = Error::Refused { code, subject, node, text, detail: None };
+
             let release_op = release_op.expect("a guard is released once");
             return handle
                 .call(release_op, Duration::ZERO, bound, |_, outcome| outcome.and(Err(refused)));
         }
+
         handle.call(op, Duration::ZERO, bound, move |_, outcome| match outcome {
             Ok(_) => {
                 self.detach();
@@ -716,11 +762,13 @@ impl Drop for LockGuard {
         if let Some(grants) = &self.grants {
             grants.remove(&self.held);
         }
+
         let session = &self.held.session_lease.session_state;
-        let Some(release_op) = self.release_op.take().filter(|_| session.ended.get().is_none())
-        else {
+        let Some(release_op) = self.release_op.take() else { return };
+        if session.ended.get().is_some() {
             return;
-        };
+        }
+
         // If this guard has an upgrade or downgrade in flight, send the release after it. Otherwise
         // this could happen:
         // 1. Guards A and B share a grant. A's upgrade request is lost with its connection, and A

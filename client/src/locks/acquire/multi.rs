@@ -35,7 +35,10 @@ pub(crate) fn all(
 ) -> Operation<Vec<LockGuard>> {
     let wrong = check(&locks).err();
     Operation::new(async move {
-        wrong.map_or(Ok(()), Err)?;
+        if let Some(error) = wrong {
+            return Err(error);
+        }
+
         let names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
         let mut together = MultiLock::new(&names, Moment::now() + wait);
         while let Some((at, wait)) = together.next(Moment::now()) {
@@ -47,6 +50,7 @@ pub(crate) fn all(
                 }
             }
         }
+
         // Check that all guards are still valid. If the session ended during a later wait, the
         // earlier locks are lost.
         match together.held().iter().find_map(LockGuard::lost) {
@@ -57,16 +61,22 @@ pub(crate) fn all(
 }
 
 /// Acquires one of `locks` within `wait`. `first` selects the lock that is tried first.
-pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<LockGuard> {
+pub(crate) fn any(mut locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<LockGuard> {
     let wrong = check(&locks).err();
     Operation::new(async move {
-        wrong.map_or(Ok(()), Err)?;
-        let (mut locks, until) = (locks, Moment::now() + wait);
+        if let Some(error) = wrong {
+            return Err(error);
+        }
+
+        let until = Moment::now() + wait;
         let first = usize::try_from(first % locks.len() as u64).expect("there are few");
         locks.rotate_left(first);
+
+        // `tries` is lazy: it sends each request only when the loop reaches that lock.
         let mut timeout = locks[0].handle().sleep(Moment::now() + TRIES_TIMEOUT);
         let mut tries = locks.iter().map(|lock| lock.clone().try_once().acquire());
-        let (mut refused, mut open) = (None, Vec::new());
+        let mut refused = None;
+        let mut open = Vec::new();
         for mut tried in tries.by_ref() {
             match during(&mut tried, &mut timeout).await {
                 ControlFlow::Break(done @ (Ok(_) | Err(Error::Invalid { .. }))) => return done,
@@ -78,6 +88,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
                 }
             }
         }
+
         if wait.is_zero() {
             open.extend(tries);
         } else {
@@ -86,6 +97,7 @@ pub(crate) fn any(locks: Vec<Lock>, wait: Duration, first: u64) -> Operation<Loc
             let wait = until.since(Moment::now()).max(Duration::from_millis(1));
             open.extend(locks.into_iter().map(|lock| lock.wait(wait).acquire()));
         }
+
         match open.is_empty() {
             true => Err(refused.expect("there is a lock")),
             false => first_of(open).await,
@@ -116,12 +128,14 @@ fn check(locks: &[Lock]) -> Result<(), Error> {
         let subject = format!("acquire {} locks", locks.len());
         Err(Error::Invalid { subject, what })
     };
+
     if !(1..=LOCKS_AT_ONCE_MAX).contains(&locks.len()) {
         return invalid(format!("the number of locks must be 1 to {LOCKS_AT_ONCE_MAX}"));
     }
     if let Some(what) = locks.iter().find_map(Lock::unfit_for_set) {
         return invalid(String::from(what));
     }
+
     let mut names: Vec<&[u8]> = locks.iter().map(Lock::name).collect();
     names.sort_unstable();
     match names.windows(2).find(|pair| pair[0] == pair[1]) {

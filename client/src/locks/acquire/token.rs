@@ -16,10 +16,13 @@ impl Token {
     /// Parses the text form. Returns `None` if it is malformed.
     pub fn read(text: &str) -> Option<Token> {
         let mut parts = text.trim().split('.');
-        let [session, fence, mode] = [parts.next()?, parts.next()?, parts.next()?];
+        let session = parts.next()?;
+        let fence = parts.next()?;
+        let mode = parts.next()?;
         if parts.next().is_some() || session.len() != 32 {
             return None;
         }
+
         let session = u128::from_str_radix(session, 16).ok()?.to_be_bytes();
         let mode = Mode::from_number(mode.parse().ok()?)?;
         Some(Token { session, fence: fence.parse().ok()?, mode })

@@ -135,10 +135,12 @@ fn take_turn(handle: &Handle) -> Option<Moment> {
     handle.with_extension(|next: &mut NextSearch| {
         let turn = next.0.map_or(now, |next| next.max(now));
         let is_in_time = turn.since(now) < SEARCH_LEAD_MAX / 2;
-        is_in_time.then(|| {
-            next.0 = Some(turn + SEARCHES_APART);
-            turn
-        })
+        if !is_in_time {
+            return None;
+        }
+
+        next.0 = Some(turn + SEARCHES_APART);
+        Some(turn)
     })
 }
 
@@ -174,8 +176,8 @@ async fn until_victim(handle: &Arc<Handle>, name: &[u8]) -> Option<Cycle> {
         match find_cycle(handle, name, Waits::Certain).await {
             Ok(Some(cycle)) => {
                 times_found += 1;
-                if cycle.victim() == Some(own_number(handle)) || times_found == NESTED_SEARCHES_MAX
-                {
+                let is_victim = cycle.victim() == Some(own_number(handle));
+                if is_victim || times_found == NESTED_SEARCHES_MAX {
                     return Some(cycle);
                 }
             }

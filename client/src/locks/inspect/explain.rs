@@ -104,7 +104,8 @@ impl Locks {
     /// Explains why a lock is unavailable by following its holders, the locks that they wait for,
     /// the holders of those locks, and so on.
     pub fn explain(&self, name: impl AsRef<[u8]>) -> Operation<Explanation> {
-        let (inspector, lock) = (self.clone(), name.as_ref().to_vec());
+        let inspector = self.clone();
+        let lock = name.as_ref().to_vec();
         Operation::new(async move {
             let steps = Search::run(&inspector, &lock, Waits::All).await?;
             let broken = last_broken(&inspector, &lock).await;
@@ -272,6 +273,7 @@ impl Search {
             let seen = self.inspector.show(&lock).await?;
             self.visited.insert(lock.clone());
             self.note(Finding::Lock(lock.clone(), seen.clone()));
+
             let mut others = seen.holders as usize;
             for (at, party) in seen.held.iter().enumerate() {
                 let hops = self.hops_from(&lock, party).await?;
@@ -281,6 +283,7 @@ impl Search {
                     self.follow_hops(hops).await?;
                 }
             }
+
             if others > 0 {
                 self.note(Finding::OtherHolders(others));
             }
@@ -291,10 +294,13 @@ impl Search {
     /// Returns the waits of one holder that the search follows.
     async fn hops_from(&mut self, lock: &[u8], party: &Party) -> Result<Vec<Hop>, Error> {
         let hop = |wait| Hop { lock: lock.to_vec(), holder: party.clone(), wait };
-        let (own, others): (Vec<Hop>, Vec<Hop>) = (self.waits_for(party).await?.into_iter())
+        let waits = self.waits_for(party).await?;
+        let (own, others): (Vec<Hop>, Vec<Hop>) = waits
+            .into_iter()
             .map(hop)
             .filter(|hop| self.follows == Waits::All || hop.is_certain())
             .partition(|hop| hop.is_same_transaction() || hop.is_nested());
+
         let most = if own.is_empty() { OTHER_WAITS_MAX } else { 0 };
         Ok(own.into_iter().chain(others.into_iter().take(most)).collect())
     }
@@ -310,6 +316,7 @@ impl Search {
                 self.note(Finding::Upgrade(hop));
                 continue;
             }
+
             self.note(Finding::Wait(hop.clone()));
             self.path.push(hop);
             self.follow_wait().await?;
@@ -335,6 +342,7 @@ impl Search {
         waits.extend(listed.iter().filter(|wait| is_inside(&wait.party, holder)).cloned());
         self.waits = Some(listed);
 
+        // Keep only the first wait of each transaction for each lock.
         let mut seen = BTreeSet::new();
         waits.retain(|wait| seen.insert((wait.name.clone(), wait.party.id())));
         Ok(waits)
@@ -343,6 +351,7 @@ impl Search {
     /// Continues the search at the lock that the last holder on the path is waiting for.
     async fn follow_wait(&mut self) -> Result<(), Error> {
         let next = self.path.last().expect("somebody waits").wait.name.clone();
+
         let found = if let Some(begins) = self.path.iter().position(|hop| hop.lock == next) {
             let cycle = Cycle { hops: self.path[begins..].to_vec() };
             match still_exists(&self.inspector, &cycle).await? {
@@ -356,6 +365,7 @@ impl Search {
         } else {
             return self.follow(next).await;
         };
+
         self.note(found);
         Ok(())
     }
@@ -366,9 +376,10 @@ async fn still_exists(inspector: &Locks, cycle: &Cycle) -> Result<bool, Error> {
     for Hop { lock, holder, wait } in &cycle.hops {
         let held = inspector.show(lock).await?.held;
         let waits = waits_of(inspector, wait.party.owner).await?;
-        let waits =
+
+        let still_waits =
             waits.iter().any(|now| now.party.number == wait.party.number && now.name == wait.name);
-        if !waits || !held.iter().any(|now| now.number == holder.number) {
+        if !still_waits || !held.iter().any(|now| now.number == holder.number) {
             return Ok(false);
         }
     }
@@ -381,13 +392,14 @@ async fn waits_of(inspector: &Locks, owner: u64) -> Result<Vec<Listed>, Error> {
 
 /// Returns the most recent deadlock that involved a wait for `lock`.
 async fn last_broken(inspector: &Locks, lock: &[u8]) -> Result<Option<Deadlock>, Error> {
-    let has_it = |it: &Deadlock| match &it.circle {
+    let involves_lock = |deadlock: &Deadlock| match &deadlock.circle {
         Detail::Circle { members, .. } => members.iter().any(|member| *member.lock == *lock),
         _ => false,
     };
+
     let mut broken = Vec::new();
     for shard in inspector.deadlocks() {
-        broken.extend(shard.await?.into_iter().filter(has_it));
+        broken.extend(shard.await?.into_iter().filter(involves_lock));
     }
     Ok(broken.into_iter().min_by_key(|it| it.ended))
 }

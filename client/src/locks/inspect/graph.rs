@@ -34,19 +34,23 @@ impl Locks {
         Operation::new(async move {
             let waits = inspector.list().waits().first(waits_max.saturating_add(1)).await?;
             let is_cut = waits.len() > waits_max;
+
             let mut wait_queues: BTreeMap<Vec<u8>, Vec<Party>> = BTreeMap::new();
             for wait in waits.into_iter().take(waits_max) {
                 wait_queues.entry(wait.name).or_default().push(wait.party);
             }
+
             let mut locks = BTreeMap::new();
             while !wait_queues.is_empty() {
                 let some = std::iter::from_fn(|| wait_queues.pop_first()).take(READS_AT_ONCE);
-                let asked: Vec<_> = some.map(|lock| (inspector.show(&lock.0), lock)).collect();
-                for (seen, (name, listed)) in asked {
+                let asked: Vec<_> =
+                    some.map(|(name, listed)| (inspector.show(&name), name, listed)).collect();
+                for (seen, name, listed) in asked {
                     locks.insert(name, with_all_waiters(seen.await?, listed));
                 }
             }
             locks.retain(|_, lock| !lock.line.is_empty());
+
             let cycles = cycles(&edges(&locks));
             Ok(Graph { locks, circles: cycles, is_cut })
         })
@@ -60,8 +64,11 @@ impl Graph {
     /// does, the cycle lasts until a wait times out.
     #[must_use]
     pub fn by_client(mut self) -> Graph {
-        let parties = self.locks.values_mut().flat_map(|it| it.held.iter_mut().chain(&mut it.line));
-        parties.for_each(|party| party.transaction = 0);
+        for lock in self.locks.values_mut() {
+            for party in lock.held.iter_mut().chain(&mut lock.line) {
+                party.transaction = 0;
+            }
+        }
         Graph { circles: cycles(&edges(&self.locks)), ..self }
     }
 
@@ -93,13 +100,15 @@ impl Graph {
     pub fn layout(&self) -> BTreeMap<PartyId, (usize, usize)> {
         let mut depths: BTreeMap<PartyId, usize> =
             self.parties().keys().map(|node| (*node, 0)).collect();
+
         // Each round makes a waiter's depth exceed that of the holders it waits for. Edges in a
         // cycle are skipped, because the depths would never converge.
         for _ in 0..depths.len().min(16) {
             let before = depths.clone();
-            for (waits, holds, _) in
-                self.waits().filter(|(waits, holds, _)| !self.is_in_cycle(waits, holds))
-            {
+            for (waits, holds, _) in self.waits() {
+                if self.is_in_cycle(waits, holds) {
+                    continue;
+                }
                 let behind = before[&holds.id()] + 1;
                 let depth = depths.get_mut(&waits.id()).expect("every party has a depth");
                 *depth = behind.max(*depth);
@@ -108,6 +117,7 @@ impl Graph {
                 break;
             }
         }
+
         let last = depths.values().copied().max().unwrap_or(0);
         let rows = self.rows(&depths);
         depths.into_iter().map(|(node, depth)| (node, (last - depth, rows[&node]))).collect()
@@ -121,16 +131,22 @@ impl Graph {
             neighbours.entry(waits.id()).or_default().insert(holds.id());
             neighbours.entry(holds.id()).or_default().insert(waits.id());
         }
+
         let mut roots: Vec<PartyId> = depths.keys().copied().collect();
         roots.sort_by_key(|node| depths[node]);
-        let (mut rows, mut free_rows) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut rows = BTreeMap::new();
+        // The first free row at each depth.
+        let mut free_rows = BTreeMap::new();
         for root in roots {
-            let mut pending = vec![(root, free_rows.values().copied().max().unwrap_or(0))];
+            let below_all = free_rows.values().copied().max().unwrap_or(0);
+            let mut pending = vec![(root, below_all)];
             while let Some((node, least)) = pending.pop() {
                 let Entry::Vacant(unplaced) = rows.entry(node) else { continue };
                 let free = free_rows.entry(depths[&node]).or_insert(0);
                 let row = *unplaced.insert(least.max(*free));
                 *free = row + 1;
+
                 let next = neighbours.get(&node).into_iter().flatten();
                 pending.extend(next.rev().map(|next| (*next, row)));
             }
@@ -189,6 +205,7 @@ fn cycles(edges: &BTreeMap<PartyId, BTreeSet<PartyId>>) -> BTreeSet<PartyId> {
         let waits = |node: &PartyId| edges[node].iter().any(|next| left.contains(next));
         let still: BTreeSet<PartyId> =
             left.iter().copied().filter(|node| waits(node) && awaited.contains(node)).collect();
+
         if still.len() == left.len() {
             // Check each remaining party, because one on a path between two cycles also survives
             // the pruning.
@@ -204,13 +221,15 @@ fn is_on_cycle(
     among: &BTreeSet<PartyId>,
     start: PartyId,
 ) -> bool {
-    let (mut seen, mut stack) = (BTreeSet::new(), vec![start]);
+    let mut seen = BTreeSet::new();
+    let mut stack = vec![start];
     while let Some(node) = stack.pop() {
         for next in edges[&node].iter().copied().filter(|next| among.contains(next)) {
             if next == start {
                 return true;
             }
-            if seen.insert(next) {
+            let is_new = seen.insert(next);
+            if is_new {
                 stack.push(next);
             }
         }

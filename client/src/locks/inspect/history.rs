@@ -29,16 +29,22 @@ impl History {
     pub fn expected_wait(&self, place: u32) -> Option<Duration> {
         let grants = self.stays.iter().filter(|record| !record.end.is_of_wait());
         let spans = grants.filter_map(|record| Some((record.ended, record.ended + record.lasted?)));
+
         // Times are measured backwards from now, so ascending order puts the most recent grant
         // first.
         let mut spans: Vec<(Duration, Duration)> = spans.collect();
         spans.sort_unstable();
-        let (mut held, mut back_to) = (Duration::ZERO, Duration::ZERO);
+
+        let mut held = Duration::ZERO;
+        let mut back_to = Duration::ZERO;
         for (ended, began) in &spans {
             held += began.saturating_sub(back_to.max(*ended));
             back_to = back_to.max(*began);
         }
-        Some(held.checked_div(u32::try_from(spans.len()).ok()?)?.saturating_mul(place))
+
+        let grants = u32::try_from(spans.len()).ok()?;
+        let held_per_grant = held.checked_div(grants)?;
+        Some(held_per_grant.saturating_mul(place))
     }
 }
 
@@ -175,6 +181,7 @@ impl Locks {
             };
             Ok(read(reaches_ms, rows_of(report, &rows)))
         };
+
         match shard {
             Some(shard) => self.handle.call_shard(op, shard, Duration::ZERO, finish),
             None => self.handle.call_for(op, lock, Duration::ZERO, finish),

@@ -154,15 +154,16 @@ impl Locks {
         fence: Option<u64>,
         reason: impl AsRef<str>,
     ) -> Pending<u64> {
-        let (name, reason) = (name.as_ref(), reason.as_ref().as_bytes());
+        let name = name.as_ref();
+        let reason = reason.as_ref().as_bytes();
         if reason.is_empty() || reason.len() > NOTE_BYTES_MAX {
             let subject = format!("take away lock \"{}\"", name.readable());
             let what =
                 format!("the reason must have 1 to {NOTE_BYTES_MAX} bytes; got {}", reason.len());
             return Pending::failed(Error::Invalid { subject, what });
         }
-        let (call, fence) = (Call::NONE, fence.unwrap_or(0));
-        let op = Op::new(LockTake { call, fence, name, reason });
+
+        let op = Op::new(LockTake { call: Call::NONE, fence: fence.unwrap_or(0), name, reason });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
             OwnedReply::Token(fence) => Ok(fence),
             _ => unreachable!("a revocation is answered with a token"),
@@ -179,17 +180,20 @@ impl Locks {
         name: impl AsRef<[u8]>,
         reason: impl AsRef<str>,
     ) -> Operation<Option<u64>> {
-        let (name, reason) = (name.as_ref().to_vec(), String::from(reason.as_ref()));
+        let name = name.as_ref().to_vec();
+        let reason = String::from(reason.as_ref());
+
         // Use a listing, because `show` does not report the fencing token of a closed lock.
         let mut list = self.list().prefix(&name);
         list.pages.anchor = Some(wire::name::hash(&name));
-        let (locks, mut rest) = (self.clone(), Some(list));
+
+        let locks = self.clone();
+        let mut rest = Some(list);
         Operation::new(async move {
             while let Some(list) = rest {
                 let page = list.page().await?;
-                if let Some(lock) =
-                    page.locks.iter().find(|it| it.name == name && it.closed().is_some())
-                {
+                let is_closed = |lock: &&Listed| lock.name == name && lock.closed().is_some();
+                if let Some(lock) = page.locks.iter().find(is_closed) {
                     return match locks.revoke(&name, Some(lock.party.number), reason).await {
                         Err(Error::Refused { code: Code::NotHolder, .. }) => Ok(None),
                         taken => taken.map(Some),
@@ -262,22 +266,32 @@ impl List {
             listed: self.listed,
             prefix: &self.pages.prefix,
         };
-        let (op, handle) = (Op::new(list), Arc::clone(&self.pages.handle));
+        let op = Op::new(list);
+        let handle = Arc::clone(&self.pages.handle);
         let is_resumed = self.pages.needs_layout_check();
+
         let finish = move |_, outcome: Outcome| {
             let OwnedReply::Rows { cursor, rows } = outcome?.reply else {
                 unreachable!("a list is answered with locks")
             };
-            let waits = self.listed == message::Listed::Waits;
-            let mut is_new = |lock: &Listed| {
-                let wait = if waits { lock.party.number } else { 0 };
-                self.pages.is_new((&lock.name, wait))
-            };
             let rows = read_rows(&rows).expect(VALIDATED);
-            let locks = rows.iter().map(Listed::of).filter(|lock| is_new(lock)).collect();
+
+            // A listing of waits has a row for each waiter of a lock, so the name alone is not
+            // unique.
+            let lists_waits = self.listed == message::Listed::Waits;
+            let mut locks = Vec::new();
+            for lock in rows.iter().map(Listed::of) {
+                let wait = if lists_waits { lock.party.number } else { 0 };
+                let is_new = self.pages.is_new((&lock.name, wait));
+                if is_new {
+                    locks.push(lock);
+                }
+            }
+
             let continues = self.pages.advance(shard, cursor);
             Ok(Page { locks, rest: continues.then_some(self) })
         };
+
         match is_resumed {
             true => paging::ask_resumed(handle, op, shard, finish),
             false => handle.call_shard(op, shard, Duration::ZERO, finish),
@@ -287,12 +301,14 @@ impl List {
     /// Fetches the first `count` items, or all of them if there are fewer.
     pub fn first(self, count: usize) -> Operation<Vec<Listed>> {
         Operation::new(async move {
-            let (mut locks, mut rest) = (Vec::new(), Some(self));
+            let mut locks = Vec::new();
+            let mut rest = Some(self);
             while let Some(list) = rest.filter(|_| locks.len() < count) {
                 let page = list.page().await?;
                 locks.extend(page.locks);
                 rest = page.rest;
             }
+
             locks.truncate(count);
             Ok(locks)
         })
@@ -320,6 +336,7 @@ impl LockInfo {
             unreachable!("LockShow is answered with a LockState")
         };
         let state = LockState::decode(&state).expect("the runtime encoded it");
+
         let parties = |rows| read_parties(rows).expect(VALIDATED).iter().map(Party::of).collect();
         LockInfo {
             holders: state.holders,

@@ -27,11 +27,15 @@ impl Topic {
     ) -> Operation<Vec<Result<Sent, Error>>> {
         let messages: Vec<Outgoing> = messages.into_iter().map(Into::into).collect();
         let steps = self.steps(|topic| async move {
-            let (begun, total, mut results) = (Moment::now(), messages.len(), Vec::new());
+            let begun = Moment::now();
+            let total = messages.len();
+            let mut results = Vec::new();
             for batch in topic.batches(messages)? {
-                let (first, count) = (results.len(), batch.len());
+                let first = results.len();
+                let count = batch.len();
                 let sent = topic.send_all(batch).await;
                 results.extend(sent.unwrap_or_else(|error| vec![Err(error); count]));
+
                 let mut errors = results[first..].iter().filter_map(|it| it.as_ref().err());
                 if let Some(cause) = errors.find(|error| is_timeout(error)) {
                     let subject = format!("{SEND} \"{}\"", topic.name().readable());
@@ -46,14 +50,19 @@ impl Topic {
 
     /// Validates the messages, and divides them into the largest batches that `send_all` accepts.
     fn batches(&self, messages: Vec<Outgoing>) -> Result<Vec<Vec<Outgoing>>, Error> {
-        let (mut batches, mut bytes, mut encoded) = (Vec::<Vec<_>>::new(), 0, Vec::new());
+        let mut batches = Vec::<Vec<_>>::new();
+        // The encoded size of the last batch.
+        let mut bytes = 0;
+        let mut encoded = Vec::new();
         for (at, message) in messages.into_iter().enumerate() {
             if let Some(why) = message.validation_error() {
                 return Err(self.invalid(SEND, format!("at index {at}, {why}")));
             }
+
             encoded.clear();
             message.draft().write(&mut encoded);
             bytes += encoded.len();
+
             match batches.last_mut() {
                 Some(batch) if batch.len() < SEND_MESSAGES_MAX && bytes <= VALUE_BYTES_MAX => {
                     batch.push(message);

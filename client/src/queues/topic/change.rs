@@ -110,23 +110,25 @@ impl Topic {
                 self.invalid("modify messages in queue", "the delay must be at most 30 days")
             );
         }
-        let most = rate
-            .map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND)
-            .clamp(1, RECEIVE_MESSAGES_MAX);
+
+        let per_step = rate.map_or(u32::MAX, |rate| rate.get() / STEPS_A_SECOND);
+        let most = per_step.clamp(1, RECEIVE_MESSAGES_MAX);
         let Selection { sub_queue, states, ref group, ref tag, id } = which;
-        let (call, mut count) = (Call::NONE, 0_u64);
+
+        let mut count = 0_u64;
         for (partition, state) in (0..).zip(self.stats().await?.partitions) {
             // In a topic created below feature level 14, a partition's name may belong to an
             // unrelated queue. Skip that queue.
             if partition > 0 && state.partition != partition {
                 continue;
             }
+
             let name = &self.partition(partition);
             let (mut from, to) = id.map_or((1, state.mark), |it| (it.id, it.id));
             while which.reaches(partition) && (1..=to).contains(&from) {
                 let begun = Moment::now();
                 let change = QueueChange {
-                    call,
+                    call: Call::NONE,
                     from,
                     to,
                     most,
@@ -138,23 +140,27 @@ impl Topic {
                     tag,
                     name,
                 };
-                let page = self.ask(change).await.map_err(|error| match count {
-                    0 => error,
-                    _ => partly(
-                        self.subject("modify messages in queue"),
-                        &format!("{count} changed"),
-                        &error,
-                    ),
-                })?;
+                let page =
+                    self.ask(change).await.map_err(|error| self.failed_after(count, error))?;
+
                 let Receipt { id: next, number } = page.only()?;
-                (from, count) = (next, count + u64::from(number));
+                from = next;
+                count += u64::from(number);
+
                 if let Some(rate) = rate {
-                    self.handle
-                        .sleep(begun + Duration::from_secs(number.into()) / rate.get())
-                        .await?;
+                    let step_time = Duration::from_secs(number.into()) / rate.get();
+                    self.handle.sleep(begun + step_time).await?;
                 }
             }
         }
         Ok(count)
+    }
+
+    /// Returns the error for a bulk change that failed after it had changed `count` messages.
+    fn failed_after(&self, count: u64, error: Error) -> Error {
+        if count == 0 {
+            return error;
+        }
+        partly(self.subject("modify messages in queue"), &format!("{count} changed"), &error)
     }
 }

@@ -85,6 +85,7 @@ impl Topic {
                 pop::run(topic, how, demand).await
             });
         }
+
         let mut lanes = Lanes::new(self.clone(), ConsumerOptions { prefetch: 0, ..how });
         self.steps(|topic| async move {
             loop {
@@ -115,8 +116,8 @@ impl Consumer {
     /// the outage ends. It returns within about `wait` plus the client's deadline. The consumer
     /// remains usable after such an error.
     pub fn next_or_error(&mut self, wait: Duration) -> Operation<Option<Received>> {
-        let (lanes, demand) =
-            (Arc::clone(&self.lanes), Demand { most: 1, until: Moment::now() + wait });
+        let lanes = Arc::clone(&self.lanes);
+        let demand = Demand { most: 1, until: Moment::now() + wait };
         let batch = poll_fn(move |context| lock(&lanes).poll_or_error(context, demand));
         Operation::new(async move { Ok(batch.await?.pop()) })
     }
@@ -124,8 +125,8 @@ impl Consumer {
     /// Like `next`, but receives up to `most` messages. It returns as soon as at least one is
     /// available.
     pub fn next_batch(&mut self, most: usize, wait: Duration) -> Operation<Vec<Received>> {
-        let (lanes, demand) =
-            (Arc::clone(&self.lanes), Demand { most, until: Moment::now() + wait });
+        let lanes = Arc::clone(&self.lanes);
+        let demand = Demand { most, until: Moment::now() + wait };
         Operation::new(poll_fn(move |context| lock(&lanes).poll(context, demand)))
     }
 

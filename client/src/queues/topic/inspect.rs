@@ -74,11 +74,7 @@ impl Topics {
     ) -> Operation<Vec<Stats>> {
         let mut pages = Pages::new(Arc::clone(&self.handle));
         pages.prefix = prefix.into();
-        let of_shard = |shard| {
-            pages.shard = Some(shard);
-            pages.clone()
-        };
-        Operation::new(list(shards.into_iter().map(of_shard).collect(), partitions_max))
+        Operation::new(list(per_shard(pages, shards), partitions_max))
     }
 
     /// Reads a namespace's per-shard queue quota from one shard.
@@ -90,9 +86,11 @@ impl Topics {
     /// Sets a namespace's queue quota in all shards. [`Quota::NONE`] removes it. After a failure
     /// only some shards may have it, so repeat the call.
     pub fn set_quota(&self, namespace: impl Into<Vec<u8>>, mut quota: Quota) -> Operation<()> {
-        let (handle, namespace) = (Arc::clone(&self.handle), namespace.into());
+        let handle = Arc::clone(&self.handle);
+        let namespace = namespace.into();
         quota.policy.settled = quota.policy.partitions;
         let quota = if quota == Quota::NONE { Vec::new() } else { quota.to_bytes() };
+
         Operation::new(async move {
             let op = Op::new(QueueQuota { call: Call::NONE, namespace: &namespace, quota: &quota });
             if namespace.contains(&b'/') {
@@ -105,10 +103,21 @@ impl Topics {
     }
 }
 
+/// Returns a copy of the listing `pages` for each of `shards`, which reads only that shard.
+pub(super) fn per_shard(mut pages: Pages, shards: Vec<u32>) -> Vec<Pages> {
+    let mut listings = Vec::with_capacity(shards.len());
+    for shard in shards {
+        pages.shard = Some(shard);
+        listings.push(pages.clone());
+    }
+    listings
+}
+
 /// Reads listings of queues until they end or `partitions_max` is reached, and sums the partitions
 /// of each topic.
 async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>, Error> {
-    let (mut found, mut partitions) = (BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new(), 0);
+    let mut found = BTreeMap::<Vec<u8>, BTreeMap<u32, _>>::new();
+    let mut partitions = 0;
     for mut pages in listings {
         let mut continues = true;
         while continues && partitions < partitions_max {
@@ -116,6 +125,7 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
             let op = Op::new(QueueList { cursor, prefix: &pages.prefix });
             let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
             let page = page.await?;
+
             for row in page.rows::<QueueState<'_>>()? {
                 let topic = partition::topic(row.name, row.partition).to_vec();
                 found.entry(topic).or_default().insert(row.partition, nameless(row));
@@ -124,6 +134,7 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
             continues = pages.advance(shard, page.cursor);
         }
     }
+
     let stats = |(name, parts): (_, BTreeMap<_, _>)| Stats::of(name, parts.into_values().collect());
     Ok(found.into_iter().map(stats).collect())
 }
@@ -131,7 +142,9 @@ async fn list(listings: Vec<Pages>, partitions_max: usize) -> Result<Vec<Stats>,
 impl Stats {
     pub(super) fn of(name: Vec<u8>, partitions: Vec<QueueState<'static>>) -> Stats {
         let mut total = partitions[0];
-        partitions[1..].iter().for_each(|part| add(&mut total, part));
+        for part in &partitions[1..] {
+            add(&mut total, part);
+        }
         Stats { name, total, partitions }
     }
 }
@@ -157,7 +170,8 @@ impl Topic {
     /// also [`Topic::summary`].
     pub fn stats(&self) -> Operation<Stats> {
         self.steps(|topic| async move {
-            let partitions = topic.partition_states(topic.read().await?.policy.partitions).await?;
+            let count = topic.read().await?.policy.partitions;
+            let partitions = topic.partition_states(count).await?;
             Ok(Stats::of(topic.name.to_vec(), partitions))
         })
     }
@@ -184,8 +198,11 @@ impl Topic {
     /// those ids. The policy's `trace_one_in` determines which messages are traced.
     pub fn trace(&self, message: MessageId) -> Operation<Vec<Transition>> {
         self.steps(|topic| async move {
-            let (mut all, mut ids) =
-                (topic.transitions(message.partition, &mut 0).await?, vec![message.id]);
+            let mut all = topic.transitions(message.partition, &mut 0).await?;
+
+            // Collect the message's later ids during the scan, which reaches each one before its
+            // use.
+            let mut ids = vec![message.id];
             all.retain(|step| {
                 let is_its = ids.contains(&step.id);
                 if is_its && matches!(step.event, Event::Buried | Event::Redriven | Event::Acked) {
@@ -222,6 +239,7 @@ impl Topic {
             for (partition, first) in (0..).zip(firsts) {
                 pages.extend(topic.tallies(partition, shown, first).await?);
             }
+
             let mut shares = BTreeMap::<K, Breakdown>::new();
             for page in &pages {
                 for tally in page.rows()?.into_iter().filter(|it| *it != Tally::NONE) {
@@ -284,12 +302,15 @@ impl Tail {
         let kept = Arc::clone(&self.cursors);
         self.topic.steps(|topic| async move {
             let lock = || kept.lock().unwrap_or_else(PoisonError::into_inner);
-            let (mut cursors, mut all) = (lock().clone(), Vec::new());
+            let mut cursors = lock().clone();
             cursors.resize(topic.read().await?.policy.partitions as usize, 0);
+
+            let mut all = Vec::new();
             for (partition, cursor) in (0..).zip(&mut cursors) {
                 let steps = topic.transitions(partition, cursor).await?;
                 all.extend(steps.into_iter().map(|it| (MessageId { partition, id: it.id }, it)));
             }
+
             *lock() = cursors;
             Ok(all)
         })
@@ -300,6 +321,7 @@ pub(super) fn nameless(state: QueueState<'_>) -> QueueState<'static> {
     let QueueState { version, partition, policy, halt, has_strays, mark, totals, .. } = state;
     let QueueState { ready, in_flight, delayed, dead, kept, bytes, groups, .. } = state;
     let QueueState { waiters, oldest_ms, .. } = state;
+
     QueueState {
         version,
         partition,

@@ -105,28 +105,35 @@ impl Lanes {
         demand: Demand,
     ) -> Poll<Result<Vec<Received>, Error>> {
         self.topic.validate_receive(&self.how, demand.most)?;
+
         loop {
             let now = Moment::now();
             self.reconcile(now, context)?;
-            let was_waiting =
-                std::mem::replace(&mut self.polled_until, demand.until) == demand.until;
+
+            let was_waiting = self.polled_until == demand.until;
+            self.polled_until = demand.until;
             for at in 0..self.lanes.len() {
-                while self.advance(now, at, was_waiting, context)? {}
-            }
-            match self.next_lane(now) {
-                Some(at) if matches!(self.lanes[at], Lane::Signalled) => {
-                    self.ask(
-                        at,
-                        ReceiveKind::Take { most: demand.most, until: now + TAKE_TIMEOUT },
-                    );
-                    continue;
+                let mut has_changed = true;
+                while has_changed {
+                    has_changed = self.advance(now, at, was_waiting, context)?;
                 }
-                Some(at) => return Poll::Ready(Ok(self.hand_out(at, demand.most))),
-                None if now >= demand.until && self.confirm_empty(now, demand.until) => {
+            }
+
+            if let Some(at) = self.next_lane(now) {
+                if !matches!(self.lanes[at], Lane::Signalled) {
+                    return Poll::Ready(Ok(self.hand_out(at, demand.most)));
+                }
+                self.ask(at, ReceiveKind::Take { most: demand.most, until: now + TAKE_TIMEOUT });
+                continue;
+            }
+
+            if now >= demand.until {
+                let is_empty = self.confirm_empty(now, demand.until);
+                if is_empty {
                     return Poll::Ready(Ok(Vec::new()));
                 }
-                None => std::task::ready!(self.sleep(now, demand, context)),
             }
+            std::task::ready!(self.sleep(now, demand, context));
         }
     }
 
@@ -137,12 +144,14 @@ impl Lanes {
         demand: Demand,
     ) -> Poll<Result<Vec<Received>, Error>> {
         let batch = self.poll(context, demand);
-        match self.last_error.take_if(|it| batch.is_pending() && it.is_transient()) {
+        if batch.is_ready() {
+            return batch;
+        }
+
+        let transient = self.last_error.take_if(|it| it.is_transient());
+        match transient.or_else(|| self.overdue(demand.until)) {
             Some(error) => Poll::Ready(Err(error)),
-            None if batch.is_pending() => {
-                self.overdue(demand.until).map_or(Poll::Pending, |error| Poll::Ready(Err(error)))
-            }
-            None => batch,
+            None => Poll::Pending,
         }
     }
 
@@ -154,7 +163,8 @@ impl Lanes {
     fn overdue(&self, until: Moment) -> Option<Error> {
         self.lanes.iter().enumerate().find_map(|(partition, lane)| {
             let Lane::Receiving(ReceiveKind::Cancelled(at), _) = lane else { return None };
-            let (now, deadline) = (Moment::now(), self.topic.handle.shared().config.deadline);
+            let now = Moment::now();
+            let deadline = self.topic.handle.shared().config.deadline;
             let waited = now.since(*at);
             (now >= until && waited >= deadline).then(|| Error::Deadline {
                 subject: self.topic.subject("receive from queue"),
@@ -171,6 +181,7 @@ impl Lanes {
                 call.cancel_wait();
             }
         }
+
         Operation::new(async move {
             let mut left = Vec::new();
             for lane in lanes {
@@ -184,20 +195,19 @@ impl Lanes {
                     left.extend(deliveries.messages.drain(..));
                 }
             }
+
             let results = Received::ack_all_with(&left, AckKind::GiveBack).await?;
             // Report only unknown outcomes. Any other error means that this consumer no longer
             // holds the message.
-            results
-                .into_iter()
-                .filter_map(Result::err)
-                .find(Error::is_outcome_unknown)
-                .map_or(Ok(()), Err)
+            let mut errors = results.into_iter().filter_map(Result::err);
+            errors.find(Error::is_outcome_unknown).map_or(Ok(()), Err)
         })
     }
 
     /// Refreshes the topic's policy periodically, and maintains one lane per partition.
     fn reconcile(&mut self, now: Moment, context: &mut Context<'_>) -> Result<(), Error> {
-        let (is_first, done) = (self.lanes.is_empty(), self.reconciled);
+        let is_first = self.lanes.is_empty();
+        let done = self.reconciled;
         if self.reconciling.is_none() && now >= self.reconcile_at {
             self.reconcile_at = now + POLICY_READ_EVERY;
             self.reconciling = Some(self.topic.steps(|topic| async move {
@@ -208,16 +218,21 @@ impl Lanes {
                 }
             }));
         }
+
         let Some(reconciling) = &mut self.reconciling else { return Ok(()) };
         match Pin::new(reconciling).poll(context) {
             Poll::Pending if is_first => return Ok(()),
             Poll::Pending => {}
-            Poll::Ready(Ok(done)) => (self.reconciling, self.reconciled) = (None, done),
+            Poll::Ready(Ok(done)) => {
+                self.reconciling = None;
+                self.reconciled = done;
+            }
             Poll::Ready(Err(error)) => {
                 self.reconciling = None;
                 return self.tolerate(error);
             }
         }
+
         let partitions = self.topic.cache().known.map_or(1, |known| known.policy.partitions);
         self.lanes.resize_with(partitions as usize, || Lane::Backoff(Moment(0)));
         Ok(())
@@ -250,6 +265,7 @@ impl Lanes {
         {
             return Ok(false);
         }
+
         match &mut self.lanes[at] {
             Lane::Backoff(until) | Lane::Unreachable(until) if *until <= now => {
                 self.ask(at, ReceiveKind::Probe)
@@ -257,33 +273,48 @@ impl Lanes {
             Lane::Holding(_, deliveries) if !deliveries.is_fresh(now) => {
                 self.lanes[at] = Lane::Signalled
             }
-            Lane::Receiving(kind, call) => match (*kind, Pin::new(call).poll(context)) {
-                (_, Poll::Pending) => return Ok(false),
-                (kind, Poll::Ready(Ok(deliveries))) if !deliveries.messages.is_empty() => {
-                    self.lanes[at] = Lane::Holding(kind, deliveries)
-                }
-                // Other consumers were signalled too. An overflow consumer lets them take the
-                // message first.
-                (ReceiveKind::LongPoll { .. }, Poll::Ready(Ok(_))) if self.how.overflow => {
-                    self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE)
-                }
-                (ReceiveKind::Cancelled(_), Poll::Ready(_)) => self.ask(at, ReceiveKind::Probe),
-                (ReceiveKind::Probe | ReceiveKind::LongPoll { .. }, Poll::Ready(Ok(_))) => {
-                    self.lanes[at] = Lane::Signalled
-                }
-                (_, Poll::Ready(Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. }))) => {
-                    self.ask(at, ReceiveKind::LongPoll { empty_at: was_waiting.then_some(now) })
-                }
-                (_, Poll::Ready(Err(error))) => {
-                    let paused =
-                        if error.is_transient() { Lane::Unreachable } else { Lane::Backoff };
-                    self.lanes[at] = paused(now + BACKOFF_MAX);
-                    self.tolerate(error)?;
-                }
-            },
+            Lane::Receiving(kind, call) => {
+                let kind = *kind;
+                let Poll::Ready(reply) = Pin::new(call).poll(context) else { return Ok(false) };
+                self.on_reply(now, at, kind, reply, was_waiting)?;
+            }
             _ => return Ok(false),
         }
         Ok(true)
+    }
+
+    /// Moves a lane to its next state after the reply to its receive request.
+    fn on_reply(
+        &mut self,
+        now: Moment,
+        at: usize,
+        kind: ReceiveKind,
+        reply: Result<Deliveries, Error>,
+        was_waiting: bool,
+    ) -> Result<(), Error> {
+        match (kind, reply) {
+            (_, Ok(deliveries)) if !deliveries.messages.is_empty() => {
+                self.lanes[at] = Lane::Holding(kind, deliveries);
+            }
+            // Other consumers were signalled too. An overflow consumer lets them take the
+            // message first.
+            (ReceiveKind::LongPoll { .. }, Ok(_)) if self.how.overflow => {
+                self.lanes[at] = Lane::Backoff(now + OVERFLOW_GRACE);
+            }
+            (ReceiveKind::Cancelled(_), _) => self.ask(at, ReceiveKind::Probe),
+            (ReceiveKind::Probe | ReceiveKind::LongPoll { .. }, Ok(_)) => {
+                self.lanes[at] = Lane::Signalled;
+            }
+            (_, Ok(_) | Err(Error::Refused { code: Code::QueueEmpty, .. })) => {
+                self.ask(at, ReceiveKind::LongPoll { empty_at: was_waiting.then_some(now) });
+            }
+            (_, Err(error)) => {
+                let paused = if error.is_transient() { Lane::Unreachable } else { Lane::Backoff };
+                self.lanes[at] = paused(now + BACKOFF_MAX);
+                self.tolerate(error)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the number of messages that each lane may prefetch.
@@ -299,6 +330,7 @@ impl Lanes {
         // Dropping the lane's old state returns its messages to the queue before the new request is
         // sent.
         self.lanes[at] = Lane::Signalled;
+
         let (most, ahead) = match kind {
             ReceiveKind::Take { most, .. } => (most, false),
             _ => (self.share(), self.share() > 0),
@@ -321,13 +353,15 @@ impl Lanes {
         if taken.is_some() || self.lanes.iter().any(takes) {
             return taken;
         }
+
         let mut in_turn =
             (0..self.lanes.len()).map(|step| (self.rotation + step) % self.lanes.len());
         in_turn.find(|at| matches!(self.lanes[*at], Lane::Signalled | Lane::Holding(..)))
     }
 
     fn hand_out(&mut self, first: usize, most: usize) -> Vec<Received> {
-        let (count, mut batch) = (self.lanes.len(), Vec::new());
+        let count = self.lanes.len();
+        let mut batch = Vec::new();
         for at in (first..first + count).map(|at| at % count) {
             let (kind, deliveries) = match &mut self.lanes[at] {
                 Lane::Holding(kind, deliveries) => (*kind, &mut deliveries.messages),
@@ -336,7 +370,9 @@ impl Lanes {
                 Lane::Signalled => break,
                 Lane::Backoff(_) | Lane::Unreachable(_) | Lane::Receiving(..) => continue,
             };
-            batch.extend(deliveries.drain(..deliveries.len().min(most - batch.len())));
+            let handed = deliveries.len().min(most - batch.len());
+            batch.extend(deliveries.drain(..handed));
+
             let is_taken = matches!(kind, ReceiveKind::Take { .. });
             if is_taken || deliveries.is_empty() {
                 match self.share() {
@@ -344,11 +380,13 @@ impl Lanes {
                     _ => self.ask(at, ReceiveKind::LongPoll { empty_at: None }),
                 }
             }
+
             self.rotation = at + 1;
             if is_taken || batch.len() == most {
                 break;
             }
         }
+
         self.end_takes();
         batch
     }
@@ -377,7 +415,8 @@ impl Lanes {
                     if *at >= until || call.is_in_first_attempt() => {}
                 Lane::Receiving(kind @ ReceiveKind::LongPoll { .. }, call) => {
                     call.cancel_wait();
-                    (*kind, is_empty) = (ReceiveKind::Cancelled(now), false);
+                    *kind = ReceiveKind::Cancelled(now);
+                    is_empty = false;
                 }
                 _ => is_empty = false,
             }
@@ -396,8 +435,13 @@ impl Lanes {
         });
         let ahead = lanes.chain([demand.until, self.reconcile_at]).filter(|at| *at > now);
         let due = ahead.fold(now + POLICY_READ_EVERY, Moment::min);
-        self.alarm.take_if(|(at, _)| *at > due);
+
+        if self.alarm.as_ref().is_some_and(|(at, _)| *at > due) {
+            self.alarm = None;
+        }
         let (_, alarm) = self.alarm.get_or_insert_with(|| (due, self.topic.handle.sleep(due)));
-        Pin::new(alarm).poll(context).map(|_| self.alarm = None)
+        let _rang_or_stopped = std::task::ready!(Pin::new(alarm).poll(context));
+        self.alarm = None;
+        Poll::Ready(())
     }
 }

@@ -124,6 +124,7 @@ impl NewMessage {
     pub(super) fn all_of(page: &Page, partition: u32) -> Result<Vec<NewMessage>, Error> {
         let keep = |part: &[u8]| page.bytes.slice_ref(part);
         let header = |Header { name, value }| (keep(name), keep(value));
+
         let messages = page.rows()?.into_iter().map(|Envelope { label, body }| NewMessage {
             id: MessageId { partition, id: label.id },
             first: MessageId { partition, id: body.first },
@@ -225,17 +226,23 @@ impl Received {
             let part = (Arc::as_ptr(&topic.handle), queue);
             parts.entry(part).or_default().push(at);
         }
+
         let parts = parts.values().flat_map(|part| part.chunks(RECEIVE_MESSAGES_MAX as usize));
         let calls = parts.map(|places| {
-            let part = places.iter().map(|at| (messages[*at].id, messages[*at].delivery));
             let topic = &messages[places[0]].topic;
-            (places.to_vec(), topic.ack_in_partition(&part.collect::<Vec<_>>(), verdict, Ok))
+            let delivery = |at: &usize| (messages[*at].id, messages[*at].delivery);
+            let part: Vec<_> = places.iter().map(delivery).collect();
+            (places.to_vec(), topic.ack_in_partition(&part, verdict, Ok))
         });
-        let (calls, mut results) = (calls.collect::<Vec<_>>(), vec![Ok(()); messages.len()]);
+        let calls: Vec<_> = calls.collect();
+
+        let mut results = vec![Ok(()); messages.len()];
         Operation::new(async move {
             for (places, call) in calls {
                 let part = call.await.unwrap_or_else(|error| vec![Err(error); places.len()]);
-                places.into_iter().zip(part).for_each(|(at, result)| results[at] = result);
+                for (at, result) in places.into_iter().zip(part) {
+                    results[at] = result;
+                }
             }
             Ok(results)
         })
@@ -262,7 +269,10 @@ impl Topic {
         verdict: AckKind,
         finish: impl FnOnce(Vec<Result<(), Error>>) -> Result<T, Error> + Send + 'static,
     ) -> Pending<T> {
-        let (topic, partition, count) = (self.clone(), part[0].0.partition, part.len());
+        let topic = self.clone();
+        let (MessageId { partition, .. }, _) = part[0];
+        let count = part.len();
+
         let (how, time_ms) = match verdict {
             AckKind::Ack => (Settlement::Ack, 0),
             AckKind::Nack(delay) => (Settlement::Nack, millis(delay)),
@@ -272,19 +282,19 @@ impl Topic {
             AckKind::Reject => (Settlement::Reject, 0),
         };
         if time_ms > LEASE_MS_MAX {
-            return Pending::failed(
-                topic.invalid(
-                    ACK_OR_NACK,
-                    "the delay or visibility timeout must be at most 12 hours",
-                ),
-            );
+            let what = "the delay or visibility timeout must be at most 12 hours";
+            return Pending::failed(topic.invalid(ACK_OR_NACK, what));
         }
-        let (call, name, mut receipts) = (Call::NONE, &topic.partition(partition), Vec::new());
+
+        let name = &topic.partition(partition);
+        let mut receipts = Vec::new();
         for (message, delivery) in part {
             Receipt { id: message.id, number: *delivery }.write(&mut receipts);
         }
-        let op = Op::new(QueueSettle { call, time_ms, how, name, receipts: &receipts });
+        let op = Op::new(QueueSettle { call: Call::NONE, time_ms, how, name, receipts: &receipts });
+
         self.handle.call(op, Duration::ZERO, None, move |_, outcome| {
+            // The reply has a receipt for each delivery. Its number is 0, or the code of a refusal.
             let result = |Receipt { number, .. }| {
                 if number == 0 {
                     return Ok(());

@@ -176,7 +176,8 @@ impl Topic {
 
     /// Returns the error for a refusal that was reported in a reply's row.
     fn refused(&self, verb: &str, partition: u32, code: Code) -> Error {
-        let (node, text) = (format!("partition {partition}"), code.advice().into());
+        let node = format!("partition {partition}");
+        let text = code.advice().into();
         Error::Refused { code, subject: self.subject(verb), node, text, detail: None }
     }
 }

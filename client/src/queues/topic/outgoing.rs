@@ -35,20 +35,19 @@ impl<P: Into<Vec<u8>>> From<P> for Outgoing {
 impl Outgoing {
     /// Creates a message with default options. The payload and headers may total 1 MiB.
     pub fn new(payload: impl Into<Vec<u8>>) -> Outgoing {
-        let (delay, not_before, ttl, group, key, dedup, tag, headers) = Default::default();
         Outgoing {
             payload: payload.into(),
             priority: PRIORITY,
             weight: 1,
             unique: Unique::No,
-            delay,
-            not_before,
-            ttl,
-            group,
-            key,
-            dedup,
-            tag,
-            headers,
+            delay: Duration::ZERO,
+            not_before: None,
+            ttl: Duration::ZERO,
+            group: Vec::new(),
+            key: Vec::new(),
+            dedup: Vec::new(),
+            tag: Vec::new(),
+            headers: Vec::new(),
         }
     }
 
@@ -135,8 +134,8 @@ impl Outgoing {
         let Outgoing { payload, group, dedup, tag, headers, .. } = self;
         let Outgoing { priority, weight, unique, .. } = *self;
         let left = self.not_before.and_then(|time| time.duration_since(SystemTime::now()).ok());
-        let (delay_ms, ttl_ms) =
-            (millis(self.delay.max(left.unwrap_or_default())), millis(self.ttl));
+        let delay_ms = millis(self.delay.max(left.unwrap_or_default()));
+        let ttl_ms = millis(self.ttl);
         Draft { priority, weight, unique, delay_ms, ttl_ms, group, dedup, tag, headers, payload }
     }
 

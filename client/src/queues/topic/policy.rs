@@ -82,6 +82,7 @@ impl Topic {
         let name = &self.partition(0);
         let op = Op::new(QueueShow { cursor: 0, shown: QueueReport::Standing, name });
         let topic = self.clone();
+
         self.handle.call(op.at_present_level(), Duration::ZERO, None, move |_, outcome| {
             if let Err(Error::Refused { code: Code::LevelTooLow | Code::UnknownKind, .. }) = outcome
             {
@@ -116,12 +117,16 @@ impl Topic {
             if topic.read().await?.version == 0 {
                 topic.validate_names(1..policy.partitions).await?;
             }
+
             let set = topic.set(KnownPolicy { version: 0, policy }).await;
             if !is_outdated(&set) {
                 set.clone()?;
             }
+
+            // If the topic exists already, the call succeeds only if it has the requested policy.
             let found = topic.publish().await?;
-            if policy == (Policy { settled: policy.settled, ..found }) { Ok(()) } else { set }
+            let is_requested = policy == Policy { settled: policy.settled, ..found };
+            if is_requested { Ok(()) } else { set }
         })
     }
 
@@ -133,14 +138,15 @@ impl Topic {
         self.steps(|topic| async move {
             topic.check_not_subscription("configure topic")?;
             if topic.read().await?.version == 0 {
-                let mut policy =
-                    topic.show(0, QueueReport::Quota, 0).await?.only::<Quota>()?.policy;
+                let quota: Quota = topic.show(0, QueueReport::Quota, 0).await?.only()?;
+                let mut policy = quota.policy;
                 change(&mut policy);
                 let created = topic.create(policy).await;
                 if !is_outdated(&created) {
                     created?;
                 }
             }
+
             let declared = topic.configure(move |policy| {
                 let partitions = policy.partitions;
                 change(policy);
@@ -161,16 +167,19 @@ impl Topic {
         if self.named_subscription().is_some() {
             return self.configure_subscription(change);
         }
+
         self.steps(|topic| async move {
             for _ in 0..POLICY_CHANGES_MAX {
                 let before = topic.open().await?;
                 if before.version == 0 && topic.is_unused().await? {
                     return Err(topic.refused("configure topic", 0, Code::TopicUnknown));
                 }
+
                 let mut after = before;
                 change(&mut after.policy);
                 after.policy.settled = before.policy.settled;
                 topic.validate_names(before.policy.partitions..after.policy.partitions).await?;
+
                 let set = if after == before { Ok(()) } else { topic.set(after).await };
                 if !is_outdated(&set) {
                     set?;
@@ -207,8 +216,10 @@ impl Topic {
         if self.subscription.is_some() {
             return self.steps(Topic::unsubscribe);
         }
+
         self.steps(|topic| async move {
             topic.check_not_partition().await?;
+
             topic.delete_subscriptions().await?;
             for schedule in topic.schedules().await? {
                 topic.unschedule(schedule.label).await?;
@@ -216,17 +227,20 @@ impl Topic {
             for side in SubQueue::ALL {
                 topic.purge(Selection::of(*side)).await?;
             }
+
             let known = topic.read().await?;
             let delete = |partition| topic.order(partition, PolicyAction::Delete, known);
             let partition_states = topic.partition_states(known.policy.partitions).await?;
+
             // Skip any partition name that belongs to another topic.
-            let own = (0..)
-                .zip(&partition_states)
-                .filter(|(at, it)| it.version == 0 || it.partition == *at);
+            let is_own =
+                |(at, state): &(u32, &QueueState<'_>)| state.version == 0 || state.partition == *at;
+            let own = (0..).zip(&partition_states).filter(is_own);
             let later: Vec<u32> = own.map(|(at, _)| at).filter(|at| *at > 0).collect();
             all(later.iter().copied().map(delete)).await?;
             delete(0).await?;
             topic.cache().known = None;
+
             // Delete the partitions after 0 a second time: below feature level 14, a producer may
             // have recreated one of them meanwhile. If this second deletion fails, recreate the
             // topic, so that consumers can still reach the messages in the remaining partitions.
@@ -249,14 +263,16 @@ impl Topic {
             let what = "its name leaves no room for a partition's number. Use a shorter name, or fewer partitions";
             return Err(self.invalid("configure topic", what));
         }
+
         let pages = all(added.clone().map(|it| self.show(it, QueueReport::Standing, 0))).await?;
         for (at, page) in added.zip(&pages) {
-            let QueueState { version, partition, bytes, name, .. } = page.only()?;
-            if if version == 0 { bytes > 0 } else { partition != at } {
-                let (subject, node) = (self.subject("configure topic"), format!("partition {at}"));
+            let state: QueueState<'_> = page.only()?;
+            if is_foreign(&state, at) {
+                let subject = self.subject("configure topic");
+                let node = format!("partition {at}");
                 let text = format!(
                     "the queue \"{}\" has the name of this partition. Empty or delete that queue, or choose another name for the topic",
-                    name.readable()
+                    state.name.readable()
                 );
                 return Err(Error::Refused {
                     code: Code::PolicyUnfit,
@@ -321,20 +337,24 @@ impl Topic {
     fn lookup(&self) -> Arc<Joint<KnownPolicy>> {
         let mut cache = self.cache();
         let current = &mut cache.lookups[usize::from(self.creates)];
-        current.upgrade().filter(|it| !it.is_done()).unwrap_or_else(|| {
-            let new = Arc::new(Joint::new(self.steps(|topic| async move { topic.open().await })));
-            *current = Arc::downgrade(&new);
-            new
-        })
+        if let Some(lookup) = current.upgrade().filter(|it| !it.is_done()) {
+            return lookup;
+        }
+
+        let new = Arc::new(Joint::new(self.steps(|topic| async move { topic.open().await })));
+        *current = Arc::downgrade(&new);
+        new
     }
 
     fn cached(&self) -> Option<KnownPolicy> {
-        let (now, mut cache) = (Moment::now(), self.cache());
+        let now = Moment::now();
+        let mut cache = self.cache();
         let known = cache.known?;
+
         if let Some(reading) = &mut cache.reading {
-            if let Poll::Ready(page) =
-                Pin::new(reading).poll(&mut Context::from_waker(Waker::noop()))
-            {
+            // No call waits for the refresh, so it needs no waker.
+            let polled = Pin::new(reading).poll(&mut Context::from_waker(Waker::noop()));
+            if let Poll::Ready(page) = polled {
                 let read = page.and_then(|page| KnownPolicy::of(&page)).ok();
                 cache.known = match read {
                     // A subscription's version stays the same when its topic grows.
@@ -347,7 +367,8 @@ impl Topic {
                 cache.reading = None;
             }
         } else if now.since(cache.read_at) >= POLICY_READ_EVERY {
-            (cache.read_at, cache.reading) = (now, Some(self.show(0, QueueReport::Standing, 0)));
+            cache.reading = Some(self.show(0, QueueReport::Standing, 0));
+            cache.read_at = now;
         }
         cache.known
     }
@@ -355,7 +376,8 @@ impl Topic {
     /// Caches the policy. A missing subscription is not cached, because it would then act as an
     /// empty plain queue.
     fn remember(&self, page: &Page) -> Result<KnownPolicy, Error> {
-        let (known, mut cache) = (KnownPolicy::of(page)?, self.cache());
+        let known = KnownPolicy::of(page)?;
+        let mut cache = self.cache();
         cache.known = (!self.is_missing_subscription(known)).then_some(known);
         cache.read_at = Moment::now();
         Ok(known)
@@ -381,10 +403,12 @@ impl Topic {
         if known.version > 0 || !self.creates {
             return Ok(known);
         }
+
         let quota: Quota = self.show(0, QueueReport::Quota, 0).await?.only()?;
         if quota.creates {
             self.validate_names(1..quota.policy.partitions).await?;
         }
+
         self.order(0, PolicyAction::Open, known).await?;
         self.propagate().await
     }
@@ -395,6 +419,7 @@ impl Topic {
         let known = self.open().await?;
         let later = partitions.iter().filter(|it| (1..known.policy.partitions).contains(it));
         all(later.map(|partition| self.adopt(*partition, known))).await?;
+
         // The topic may have been deleted between the read above and the copies. The partitions
         // would then accept messages that no consumer reads. Calling `open` again recreates the
         // topic in that case.
@@ -428,10 +453,12 @@ impl Topic {
         if self.named_subscription().is_none() {
             return self.reconcile_topic(done).await;
         }
+
         let policy = self.read().await?.policy;
         if policy.settled == policy.partitions {
             return Ok(done);
         }
+
         // The topic may have no other consumer to complete its growth. This one may lack the
         // permission to do so.
         Ok(self.whole_topic().reconcile_topic(done).await.unwrap_or(done))
@@ -442,6 +469,7 @@ impl Topic {
         if version == done || version == 0 {
             return Ok(version);
         }
+
         let partition_states = self.partition_states(policy.partitions).await?;
         if partition_states.iter().any(|it| it.version != version) {
             self.propagate().await?;
@@ -474,6 +502,7 @@ impl Topic {
             if !is_denied(&adopted) {
                 return adopted;
             }
+
             let mut pause = BACKOFF_MIN;
             while pause < BACKOFF_MAX {
                 topic.handle.sleep(Moment::now() + pause).await?;
@@ -492,7 +521,8 @@ impl Topic {
     }
 
     fn order(&self, partition: u32, how: PolicyAction, known: KnownPolicy) -> Pending<()> {
-        let (name, policy) = (&self.partition(partition), &known.policy.to_bytes());
+        let name = &self.partition(partition);
+        let policy = &known.policy.to_bytes();
         self.execute(QueueConfigure {
             call: Call::NONE,
             version: known.version,
@@ -502,6 +532,12 @@ impl Topic {
             policy,
         })
     }
+}
+
+/// Returns whether `state`, which was read under the name of the partition `at`, is that of another
+/// queue: a plain queue with messages, or a partition with another number.
+pub(super) fn is_foreign(state: &QueueState<'_>, at: u32) -> bool {
+    if state.version == 0 { state.bytes > 0 } else { state.partition != at }
 }
 
 /// Returns whether another client changed the policy first.

@@ -70,6 +70,7 @@ pub(super) async fn run(
     let batch = Deliveries { messages: VecDeque::new(), fresh_until: Moment::MAX };
     let mut pop = Pop { topic, how, demand, batch, bytes: 0, last_error: None };
     let result = pop.receive().await;
+
     if pop.is_empty() {
         result?;
         return pop.last_error.map_or(Ok(Vec::new()), Err);
@@ -87,8 +88,11 @@ impl Pop {
         // Check all partitions before returning an empty batch. The first attempt skips partitions
         // that do not reply within `TAKE_TIMEOUT`. If it timed out and found no message, try again
         // without a time limit.
-        if self.is_empty() && !self.take_ready(Some(TAKE_TIMEOUT)).await? && self.is_empty() {
-            self.take_ready(None).await?;
+        if self.is_empty() {
+            let is_in_time = self.take_ready(Some(TAKE_TIMEOUT)).await?;
+            if !is_in_time && self.is_empty() {
+                self.take_ready(None).await?;
+            }
         }
         Ok(())
     }
@@ -121,16 +125,21 @@ impl Pop {
     async fn take_ready(&mut self, limit: Option<Duration>) -> Result<bool, Error> {
         let known = self.topic.known().await;
         let Some(known) = self.tolerate(known)? else { return Ok(true) };
+
         if known.policy.partitions == 1 {
             self.take_only(0, self.demand.most).await?;
             if !self.is_empty() || self.last_error.is_some() {
                 return Ok(true);
             }
+
+            // The cached policy may omit partitions that were added since.
             let known = self.topic.read().await;
-            if self.tolerate(known)?.is_none_or(|known| known.policy.partitions == 1) {
+            let known = self.tolerate(known)?;
+            if known.is_none_or(|known| known.policy.partitions == 1) {
                 return Ok(true);
             }
         }
+
         let mut timeout = limit.map_or(Timeout::Never, |it| self.timeout(Moment::now() + it));
         let backlogs = self.read_backlogs(&mut timeout).await?;
         self.take_most_urgent(backlogs).await?;
@@ -140,15 +149,20 @@ impl Pop {
     /// Reads the current policy, and the backlog of each of its partitions. A partition that does
     /// not reply counts as empty.
     async fn read_backlogs(&mut self, timeout: &mut Timeout) -> Result<Vec<Backlog>, Error> {
-        let (topic, most) = (self.topic.clone(), self.demand.most as u64);
+        let topic = self.topic.clone();
+        let most = self.demand.most as u64;
         let read = |partition| topic.show(partition, QueueReport::Priorities, most);
+
+        // Read the cached policy's partitions together with the policy, to save a round trip.
         let mut reads: Vec<_> = (0..self.cached_policy().partitions).map(read).collect();
         if let Some(policy) = timeout.race(pin!(topic.read())).await {
             self.tolerate(policy)?;
         }
+
         let Policy { partitions, ageing_ms, .. } = self.cached_policy();
         reads.truncate(partitions as usize);
         reads.extend((reads.len() as u32..partitions).map(read));
+
         let mut backlogs = vec![Backlog::default(); reads.len()];
         for (backlog, read) in backlogs.iter_mut().zip(reads) {
             if let Some(page) = timeout.race(read).await
@@ -168,6 +182,7 @@ impl Pop {
             cache.pops = cache.pops.wrapping_add(1);
             cache.pops
         };
+
         // Send the first receive on its own. It may return a message that must be delivered alone,
         // and it gives an estimate of the message size.
         while self.is_empty() {
@@ -176,13 +191,19 @@ impl Pop {
             else {
                 return Ok(());
             };
+
             let mut sole_take = Some(self.demand.most);
-            if self.demand.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1 {
+            let may_combine =
+                self.demand.most > 1 && backlogs.iter().filter(|it| !it.is_empty()).count() > 1;
+            if may_combine {
+                // This receive cannot return a suspect. A reply without messages means that one is
+                // next, and it is then taken alone.
                 let reply = self.take(partition, most, true).await;
                 let is_suspect = reply.as_ref().is_ok_and(|it| it.messages.is_empty());
                 self.add_to_batch(reply, &mut backlogs[partition as usize])?;
                 sole_take = is_suspect.then_some(1);
             }
+
             if let Some(most) = sole_take {
                 self.take_only(partition, most).await?;
                 if !self.is_empty() {
@@ -191,6 +212,7 @@ impl Pop {
                 backlogs[partition as usize] = Backlog::default();
             }
         }
+
         self.take_more(backlogs, rotation).await
     }
 
@@ -200,12 +222,13 @@ impl Pop {
     async fn take_more(&mut self, mut backlogs: Vec<Backlog>, rotation: u64) -> Result<(), Error> {
         let until = Moment::now() + TAKE_TIMEOUT.max(self.how.visibility / 4);
         loop {
-            let takes = plan(&backlogs, self.room(), rotation).into_iter();
-            let calls: Vec<_> =
-                takes.map(|it| (it, self.take(it.partition, it.most, true))).collect();
+            let takes = plan(&backlogs, self.room(), rotation);
+            let send = |take: Take| (take, self.take(take.partition, take.most, true));
+            let calls: Vec<_> = takes.into_iter().map(send).collect();
             if calls.is_empty() {
                 return Ok(());
             }
+
             let mut timeout = self.timeout(until);
             for (take, call) in calls {
                 if let Some(reply) = timeout.race(call).await {
@@ -249,6 +272,7 @@ impl Pop {
             return Ok(());
         };
         backlog.remove(deliveries.messages.len());
+
         while let Some(message) = deliveries.messages.front() {
             let headers = message.headers.iter().map(|(name, value)| name.len() + value.len());
             self.bytes += message.payload.len() + headers.sum::<usize>();
@@ -265,8 +289,11 @@ impl Pop {
         if !self.is_empty() {
             return Ok(());
         }
+
         let mut timeout = self.timeout(self.demand.until);
-        let (mut calls, mut partitions, mut reconciled) = (Vec::new(), 0, 0);
+        let mut calls = Vec::new();
+        let mut partitions = 0;
+        let mut reconciled = 0;
         while self.is_empty() && Moment::now() < self.demand.until {
             let current = self.cached_policy().partitions;
             if partitions != current {
@@ -274,12 +301,15 @@ impl Pop {
                 calls = (0..partitions).map(|it| self.watch(it, false)).collect();
                 calls.push(self.reconcile(reconciled));
             }
+
             let next = poll_fn(|context| poll_any(&mut calls, context));
             let Some(wake) = timeout.race(next).await else { break };
             self.last_error = None;
-            calls.push(match wake? {
+
+            let renewed = match wake? {
                 Wake::Partition(partition, ready) => {
-                    if self.tolerate(ready)?.is_some() {
+                    let is_ready = self.tolerate(ready)?.is_some();
+                    if is_ready {
                         self.take_only(partition, self.demand.most).await?;
                     }
                     self.watch(partition, self.last_error.is_some())
@@ -288,7 +318,8 @@ impl Pop {
                     reconciled = self.tolerate(done)?.unwrap_or(reconciled);
                     self.reconcile(reconciled)
                 }
-            });
+            };
+            calls.push(renewed);
         }
         Ok(())
     }
@@ -322,6 +353,7 @@ impl Timeout {
             if let Poll::Ready(result) = Pin::new(&mut call).poll(context) {
                 return Poll::Ready(Some(result));
             }
+
             if let Timeout::At(alarm) = self
                 && Pin::new(alarm).poll(context).is_ready()
             {
@@ -348,12 +380,14 @@ fn poll_any<F: Future + Unpin>(calls: &mut Vec<F>, context: &mut Context<'_>) ->
 /// stay in order.
 fn by_priority(batch: VecDeque<Received>) -> Vec<Received> {
     let mut least_urgent = BTreeMap::<u32, u8>::new();
-    let rank = |message: Received| {
+    let mut ranked = Vec::with_capacity(batch.len());
+    for message in batch {
+        // A message ranks no earlier than those before it in its partition, and the sort is stable.
         let rank = least_urgent.entry(message.id.partition).or_default();
         *rank = message.priority.max(*rank);
-        (*rank, message)
-    };
-    let mut ranked: Vec<_> = batch.into_iter().map(rank).collect();
+        ranked.push((*rank, message));
+    }
+
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, message)| message).collect()
 }

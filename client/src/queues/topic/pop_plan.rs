@@ -34,11 +34,12 @@ impl Backlog {
 
     /// Removes the `count` most urgent messages.
     pub fn remove(&mut self, mut count: usize) {
-        self.0.retain(|_, messages| {
+        for messages in self.0.values_mut() {
             let removed = count.min(*messages);
-            (count, *messages) = (count - removed, *messages - removed);
-            *messages > 0
-        });
+            count -= removed;
+            *messages -= removed;
+        }
+        self.0.retain(|_, messages| *messages > 0);
     }
 }
 
@@ -56,14 +57,18 @@ pub(super) fn plan(backlogs: &[Backlog], mut most: usize, rotation: u64) -> Vec<
             ranks.entry(*rank).or_default().push((partition, *messages));
         }
     }
+
     let mut takes = Vec::<Take>::new();
     for mut equals in ranks.into_values() {
         let first = rotation % equals.len() as u64;
         equals.rotate_left(first as usize);
         for (partition, messages) in equals {
             let count = messages.min(most);
+            if count == 0 {
+                return takes;
+            }
+
             match takes.iter_mut().find(|it| it.partition == partition) {
-                _ if count == 0 => return takes,
                 Some(take) => take.most += count,
                 None => takes.push(Take { partition, most: count }),
             }

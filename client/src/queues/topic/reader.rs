@@ -75,7 +75,9 @@ impl Reader {
     /// Reads up to `most` further messages from one partition. An empty result means that the
     /// reader has caught up.
     pub fn next(&mut self, most: u32) -> Operation<Vec<NewMessage>> {
-        let (source, most) = (self.source.clone(), most.clamp(1, RECEIVE_MESSAGES_MAX));
+        let source = self.source.clone();
+        let most = most.clamp(1, RECEIVE_MESSAGES_MAX);
+
         Operation::new(async move {
             let count = source.topic.read().await?.policy.partitions;
             let first = source.place().rotation;
@@ -97,14 +99,13 @@ impl Reader {
         let passed = self.source.place().passed.clone();
         Operation::new(async move {
             if reader.is_empty() || which.sub_queue != SubQueue::Kept {
-                return Err(topic.invalid(
-                    "commit offset in queue",
-                    "only a named replay can commit a position",
-                ));
+                let what = "only a named replay can commit a position";
+                return Err(topic.invalid("commit offset in queue", what));
             }
-            let (call, reader) = (Call::NONE, &reader);
+
             let mark = |(partition, id)| {
-                topic.execute(QueueMark { call, id, name: &topic.partition(partition), reader })
+                let name = &topic.partition(partition);
+                topic.execute(QueueMark { call: Call::NONE, id, name, reader: &reader })
             };
             all(passed.into_iter().map(mark)).await.map(drop)
         })
@@ -119,9 +120,13 @@ impl Source {
     /// Reads a partition's next non-empty page, if there is one.
     async fn read(&self, partition: u32, most: u32) -> Result<Vec<NewMessage>, Error> {
         let Selection { sub_queue, states, ref group, ref tag, id } = self.which;
-        let (name, reader) = (&self.topic.partition(partition), &self.name);
-        let (first, last, most) = id.map_or((1, u64::MAX, most), |it| (it.id, it.id, 1));
-        let mut from = first.max(self.place().passed.get(&partition).map_or(1, |id| id + 1));
+        let name = &self.topic.partition(partition);
+        let reader = &self.name;
+        let most = if id.is_some() { 1 } else { most };
+
+        let (first, last) = id.map_or((1, u64::MAX), |it| (it.id, it.id));
+        let first_unread = self.place().passed.get(&partition).map_or(1, |id| id + 1);
+        let mut from = first.max(first_unread);
         while self.which.reaches(partition) && (1..=last).contains(&from) {
             let within_ms =
                 self.since.map_or(0, |it| millis(it.elapsed().unwrap_or_default()).max(1));
@@ -137,6 +142,7 @@ impl Source {
                 name,
             };
             let page = self.topic.ask(peek).await?;
+
             let messages = NewMessage::all_of(&page, partition)?;
             if let Some(end) = messages.last().filter(|message| message.id.id <= last) {
                 self.place().passed.insert(partition, end.id.id);

@@ -76,11 +76,14 @@ impl Topic {
             overflow: overflow.into(),
             name: &topic.partition(partition),
         });
+
         self.handle.call(op, wait, None, move |_, outcome| {
             let answer = outcome?;
             let grant = answer.grant.as_ref().expect("a grant has a session lease");
-            let (came_at, session_lease) = (grant.received_at, Arc::clone(&grant.session_lease));
+            let came_at = grant.received_at;
+            let session_lease = Arc::clone(&grant.session_lease);
             let decoded = NewMessage::all_of(&Page::of(answer), partition)?;
+
             // Use the remaining visibility timeout that the reply reports, not the requested one.
             // If the call was retried, the timeout may have been running since an earlier attempt.
             let left = decoded.iter().map(|message| message.due).min().unwrap_or(visibility);
@@ -88,6 +91,7 @@ impl Topic {
             // a very short visibility timeout it would never get one, so use `TAKE_TIMEOUT`
             // instead, except for a prefetch.
             let left = if !ahead && visibility < TAKE_TIMEOUT { TAKE_TIMEOUT } else { left };
+
             let messages = decoded.into_iter().map(|message| Received {
                 topic: topic.clone(),
                 message,

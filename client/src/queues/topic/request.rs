@@ -37,7 +37,9 @@ impl Topic {
     ) -> Operation<Option<NewMessage>> {
         let correlation = format!("{:016x}{:016x}", self.handle.random(), self.handle.random());
         let request: Outgoing = request.into();
-        let (topic, trace_id) = (self.clone(), trace::current());
+        let topic = self.clone();
+        let trace_id = trace::current();
+
         // Run in the background, so that the request is sent after the permission lookup even if
         // the caller is not polling.
         let begun = Promise::of(async move {
@@ -46,6 +48,7 @@ impl Topic {
                 trace::traced(trace_id, || topic.exchange(request, &name, correlation, within));
             Ok::<_, Error>(Arc::new(Mutex::new(Some(exchange))))
         });
+
         Operation::new(async move {
             let slot = begun.get().await?;
             let exchange = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -65,10 +68,12 @@ impl Topic {
         if grants.allow(&[Verb::QueuePop], &shared) {
             return Ok(shared);
         }
+
         let of_topic = [self.name(), b"/".as_slice(), RESERVED, shared.as_slice()].concat();
         if wire::name::is_valid(&of_topic) && grants.allow(&[Verb::QueuePop], &of_topic) {
             return Ok(of_topic);
         }
+
         let remedy = "Grant it queue:pop on the topic's name followed by /.tercet/replies/";
         grants.private_name(&[Verb::QueuePop], &shared, remedy)
     }
@@ -84,15 +89,21 @@ impl Topic {
         let within = within.max(Duration::from_millis(1));
         let request = request.ttl(within).header(DEADLINE, within.as_millis().to_string());
         let sent = self.send(request.header(REPLY_TO, name).header(CORRELATION, correlation));
+
         let subject = self.subject("request of queue");
-        let (replies, until) = (self.plain(name), Moment::now() + within);
+        let replies = self.plain(name);
+        let until = Moment::now() + within;
         Operation::new(async move {
             sent.await?;
             let reply = replies.pop(ConsumerOptions::DEFAULT, until.since(Moment::now())).await;
             let reply = reply.map_err(|error| partly(subject, "the request was sent", &error))?;
+
             // Do not wait for the acknowledgement. If it fails, the reply is removed when its TTL
             // expires.
-            Ok(reply.inspect(|reply| drop(reply.ack())).map(|reply| reply.message))
+            if let Some(reply) = &reply {
+                drop(reply.ack());
+            }
+            Ok(reply.map(|reply| reply.message))
         })
     }
 
@@ -116,22 +127,22 @@ impl Received {
     /// Sends a reply to a request, then acknowledges the request. An unread reply expires. If the
     /// acknowledgement fails, the reply has still been sent.
     pub fn reply(&self, reply: impl Into<Outgoing>) -> Operation<()> {
-        let (request, reply) = (self.clone(), reply.into());
+        let request = self.clone();
+        let reply: Outgoing = reply.into();
+
         Operation::new(async move {
-            let to = request.header(REPLY_TO).filter(|to| is_reply_queue(to));
-            let fields = (to, request.header(CORRELATION), request.time_left());
-            let (Some(to), Some(correlation), Some(left)) = fields else {
-                return Err(request.topic.invalid(
-                    "reply in queue",
-                    "the message is not a request, or its reply-to queue is under neither replies/ nor PREFIX.tercet/replies/. Acknowledge it without a reply",
-                ));
+            let not_a_request = || {
+                let what = "the message is not a request, or its reply-to queue is under neither replies/ nor PREFIX.tercet/replies/. Acknowledge it without a reply";
+                request.topic.invalid("reply in queue", what)
             };
+            let to = request.header(REPLY_TO).filter(|to| is_reply_queue(to));
+            let to = to.ok_or_else(not_a_request)?;
+            let correlation = request.header(CORRELATION).ok_or_else(not_a_request)?;
+            let left = request.time_left().ok_or_else(not_a_request)?;
+
             if !left.is_zero() {
-                request
-                    .topic
-                    .plain(to)
-                    .send(reply.header(CORRELATION, correlation).ttl(left))
-                    .await?;
+                let reply = reply.header(CORRELATION, correlation).ttl(left);
+                request.topic.plain(to).send(reply).await?;
             }
             request.ack().await
         })

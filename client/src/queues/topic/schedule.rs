@@ -57,7 +57,8 @@ impl Schedule {
     /// Creates a schedule from five cron fields, in UTC. If ticks are missed, the schedule sends a
     /// single message in place of all of them.
     pub fn cron(expression: impl Into<String>, payload: impl Into<Vec<u8>>) -> Schedule {
-        let (when, payload) = (expression.into(), payload.into());
+        let when = expression.into();
+        let payload = payload.into();
         Schedule { when, zone: String::new(), missed: Missed::Once, priority: PRIORITY, payload }
     }
 
@@ -90,8 +91,10 @@ fn inverted_offset(zone: &str) -> Option<String> {
     if !is_offset || !offset.contains(|c| ('1'..='9').contains(&c)) {
         return None;
     }
+
     let (side, sign) = if offset.starts_with('-') { ("east", '+') } else { ("west", '-') };
-    let (hours, name) = (offset.trim_start_matches(['+', '-']), &zone[..zone.len() - offset.len()]);
+    let hours = offset.trim_start_matches(['+', '-']);
+    let name = &zone[..zone.len() - offset.len()];
     Some(format!(
         "the zone {zone} is {hours} h {side} of Greenwich, since POSIX inverts the sign. For the other side write {name}{sign}{hours}, or a name such as Europe/Berlin"
     ))
@@ -103,7 +106,9 @@ impl Topic {
     pub fn schedule(&self, label: impl Into<Vec<u8>>, schedule: Schedule) -> Operation<()> {
         let label = label.into();
         let zone = if schedule.zone == "UTC" { String::new() } else { schedule.zone };
-        let (rule, schedule) = (rule_of(&zone), Schedule { zone, ..schedule });
+        let rule = rule_of(&zone);
+        let schedule = Schedule { zone, ..schedule };
+
         self.steps(|topic| async move {
             topic.check_not_subscription("change schedule of queue")?;
             if schedule.when.is_empty() {
@@ -112,6 +117,7 @@ impl Topic {
                     "the schedule is empty. Give a cron expression or an interval",
                 ));
             }
+
             topic.known().await?;
             match (topic.set_schedule(&label, &schedule).await, rule) {
                 // Retry with this host's POSIX rule in place of the zone's name. The cluster's
@@ -150,7 +156,8 @@ impl Topic {
     /// Lists the topic's schedules.
     pub fn schedules(&self) -> Operation<Vec<Scheduled>> {
         self.steps(|topic| async move {
-            let (mut all, mut cursor) = (Vec::new(), 0);
+            let mut all = Vec::new();
+            let mut cursor = 0;
             loop {
                 let page = topic.show(0, QueueReport::Schedules, cursor).await?;
                 all.extend(page.rows()?.into_iter().map(scheduled));
@@ -164,14 +171,23 @@ impl Topic {
 
     fn set_schedule(&self, label: &[u8], schedule: &Schedule) -> Pending<()> {
         let Schedule { missed, priority, ref payload, ref when, ref zone } = *schedule;
-        let (call, name, when, zone) = (Call::NONE, self.name(), when.as_bytes(), zone.as_bytes());
-        self.execute(QueueSchedule { call, priority, missed, name, label, when, zone, payload })
+        self.execute(QueueSchedule {
+            call: Call::NONE,
+            priority,
+            missed,
+            name: self.name(),
+            label,
+            when: when.as_bytes(),
+            zone: zone.as_bytes(),
+            payload,
+        })
     }
 }
 
 fn scheduled(row: queues::Schedule<'_>) -> Scheduled {
     let queues::Schedule { next_ms, pushed, skipped, priority, missed, .. } = row;
-    let [when, zone] = [row.when, row.zone].map(|it| String::from_utf8_lossy(it).into_owned());
+    let when = String::from_utf8_lossy(row.when).into_owned();
+    let zone = String::from_utf8_lossy(row.zone).into_owned();
     let schedule = Schedule { when, zone, missed, priority, payload: row.payload.to_vec() };
     let next = (next_ms > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(next_ms));
     Scheduled { label: row.label.to_vec(), schedule, next, pushed, skipped }
@@ -183,10 +199,11 @@ fn rule_of(zone: &str) -> Option<String> {
     if zone.is_empty() || zone.starts_with('/') || zone.contains('.') {
         return None;
     }
+
     let zones = std::env::var_os("TZDIR").map_or(PathBuf::from(ZONES), PathBuf::from);
     let file = std::fs::read(zones.join(zone)).ok()?;
-    let rule =
-        file.strip_prefix(b"TZif")?.strip_suffix(b"\n")?.rsplit(|byte| *byte == b'\n').next()?;
+    let lines = file.strip_prefix(b"TZif")?.strip_suffix(b"\n")?;
+    let rule = lines.rsplit(|byte| *byte == b'\n').next()?;
     String::from_utf8(rule.to_vec()).ok().filter(|rule| !rule.is_empty())
 }
 

@@ -106,10 +106,13 @@ impl Topic {
             }
         };
         let messages: Vec<_> = (0..).zip(messages).map(identify).collect();
+
+        // A shared routing key is needed only if at least two messages must stay together.
         let mut together =
             messages.iter().map(Outgoing::draft).filter(|it| it.follows_batch_key(&prefix));
-        // A shared routing key is needed only if at least two messages must stay together.
-        let key = together.next().zip(together.next()).map(|(first, _)| first.dedup.to_vec());
+        let first = together.next();
+        let second = together.next();
+        let key = first.filter(|_| second.is_some()).map(|first| first.dedup.to_vec());
         self.send_batch(messages, key.map(|key| BatchKey { prefix, key }))
     }
 
@@ -121,9 +124,12 @@ impl Topic {
         let steps = self.steps(|topic| async move {
             topic.validate(&messages)?;
             let known = topic.known().await?;
-            let (results, width) = (vec![None; messages.len()], messages.len());
+
+            let results = vec![None; messages.len()];
+            let width = messages.len();
             let mut sending = Sending { topic, messages, results, batch, width };
             let stopped = sending.run(known).await.err();
+
             let results =
                 sending.results.into_iter().map(|it| it.or_else(|| stopped.clone().map(Err)));
             Ok(results.map(|it| it.expect("only an error leaves one unsent")).collect())
@@ -136,12 +142,9 @@ impl Topic {
         if let Some(validation_error) = messages.iter().find_map(Outgoing::validation_error) {
             return Err(self.invalid(SEND, validation_error));
         }
-        let (count, mut drafts) = (messages.len(), Vec::new());
-        let is_over = |message: &Outgoing| {
-            message.draft().write(&mut drafts);
-            drafts.len() > VALUE_BYTES_MAX
-        };
-        if count > SEND_MESSAGES_MAX || (count > 1 && messages.iter().any(is_over)) {
+
+        let count = messages.len();
+        if count > SEND_MESSAGES_MAX || (count > 1 && exceeds_bytes_max(messages)) {
             let what = format!(
                 "a send has at most {SEND_MESSAGES_MAX} messages and {VALUE_BYTES_MAX} bytes. Split it into several"
             );
@@ -157,20 +160,35 @@ impl Topic {
     }
 }
 
+/// Returns true if the encoded messages are together too large for one request.
+fn exceeds_bytes_max(messages: &[Outgoing]) -> bool {
+    let mut drafts = Vec::new();
+    for message in messages {
+        message.draft().write(&mut drafts);
+        if drafts.len() > VALUE_BYTES_MAX {
+            return true;
+        }
+    }
+    false
+}
+
 impl Sending {
     async fn run(&mut self, mut known: KnownPolicy) -> Result<(), Error> {
         let rotation = self.topic.next_rotation();
         for tried in 0..POLICY_CHANGES_MAX {
-            let (mut round, mut behind) = (Round::new(), Vec::new());
+            let mut round = Round::new();
             for at in (0..self.messages.len()).filter(|at| self.results[*at].is_none()) {
                 round.entry(self.first(at, &known, rotation)).or_default().push(at);
             }
+
+            let mut behind = Vec::new();
             while !round.is_empty() {
                 round = self.round(round, &known, &mut behind).await;
             }
             if self.results.iter().all(Option::is_some) {
                 return Ok(());
             }
+
             if tried > 1 {
                 // Back off, because after a restore the servers may still be creating a partition.
                 self.topic.handle.sleep(Moment::now() + BACKOFF_MAX).await?;
@@ -205,6 +223,7 @@ impl Sending {
         let Some(row) = places.iter().position(|at| self.batch_of(*at).is_some()) else {
             return false;
         };
+
         let is_first = |draft: Draft<'_>| self.batch.iter().any(|it| it.key == draft.dedup);
         match receipts {
             Ok(all) => {
@@ -220,7 +239,9 @@ impl Sending {
     async fn round(&mut self, round: Round, known: &KnownPolicy, behind: &mut Vec<u32>) -> Round {
         let width = self.width;
         let call = |(to, all): (&u32, &Vec<_>)| self.call(*to, &all[..all.len().min(width)], known);
-        let (calls, mut moved): (Vec<_>, _) = (round.iter().map(call).collect(), Round::new());
+        let calls: Vec<_> = round.iter().map(call).collect();
+
+        let mut moved = Round::new();
         for ((partition, mut places), call) in round.into_iter().zip(calls) {
             let count = places.len().min(width);
             let receipts = call.await.and_then(|page| page.exactly::<Receipt>(count));
@@ -240,48 +261,79 @@ impl Sending {
                 }
                 _ => {}
             }
-            let spreads = self.must_spread(&places, &receipts);
-            for (row, at) in places.into_iter().enumerate() {
-                let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].send_status()));
-                let (own_key, batch) = (self.messages[at].draft().key(), self.batch_of(at));
-                self.results[at] = match receipt {
-                    Ok((_, Some(SendStatus::Moved))) | Err(_) if spreads && batch.is_some() => {
-                        moved.entry(partition::first(own_key, &known.policy)).or_default().push(at);
-                        None
-                    }
-                    Err(_) if spreads => {
-                        moved.entry(partition).or_default().push(at);
-                        None
-                    }
-                    Ok((_, Some(SendStatus::Moved))) => {
-                        let key = batch.map_or(own_key, |it| &it.key);
-                        if let Some(next) = partition::next(key, &known.policy, partition) {
-                            moved.entry(next).or_default().push(at);
-                        }
-                        None
-                    }
-                    Ok((_, Some(SendStatus::Refused))) => {
-                        Some(Err(self.topic.refused(SEND, partition, Code::NotUnique)))
-                    }
-                    Ok((id, Some(send_status))) => {
-                        Some(Ok(Sent { id: MessageId { partition, id }, fate: send_status }))
-                    }
-                    Ok((_, None)) => Some(Err(unreadable())),
-                    Err(error) => Some(Err(error.clone())),
-                };
-            }
-            if spreads {
-                self.batch = None;
-            }
+
+            self.record(partition, places, &receipts, known, &mut moved);
         }
-        moved.values_mut().for_each(|places| places.sort_unstable());
+
+        for places in moved.values_mut() {
+            places.sort_unstable();
+        }
         moved
     }
 
+    /// Records a partition's reply for the messages at the indexes `places`. Adds those
+    /// that must be sent again in the next round to `moved`.
+    fn record(
+        &mut self,
+        partition: u32,
+        places: Vec<usize>,
+        receipts: &Result<Vec<Receipt>, Error>,
+        known: &KnownPolicy,
+        moved: &mut Round,
+    ) {
+        let spreads = self.must_spread(&places, receipts);
+        for (row, at) in places.into_iter().enumerate() {
+            let receipt = receipts.as_ref().map(|all| (all[row].id, all[row].send_status()));
+            let own_key = self.messages[at].draft().key();
+            let batch = self.batch_of(at);
+
+            self.results[at] = match receipt {
+                // The shared key is given up, so route the message by its own key.
+                Ok((_, Some(SendStatus::Moved))) | Err(_) if spreads && batch.is_some() => {
+                    moved.entry(partition::first(own_key, &known.policy)).or_default().push(at);
+                    None
+                }
+                // The message does not use the shared key, but was in a request that was
+                // refused for it.
+                Err(_) if spreads => {
+                    moved.entry(partition).or_default().push(at);
+                    None
+                }
+                Ok((_, Some(SendStatus::Moved))) => {
+                    // If the known policy has no next partition, `run` refreshes it and
+                    // starts over.
+                    let key = batch.map_or(own_key, |it| &it.key);
+                    if let Some(next) = partition::next(key, &known.policy, partition) {
+                        moved.entry(next).or_default().push(at);
+                    }
+                    None
+                }
+                Ok((_, Some(SendStatus::Refused))) => {
+                    Some(Err(self.topic.refused(SEND, partition, Code::NotUnique)))
+                }
+                Ok((id, Some(send_status))) => {
+                    Some(Ok(Sent { id: MessageId { partition, id }, fate: send_status }))
+                }
+                Ok((_, None)) => Some(Err(unreadable())),
+                Err(error) => Some(Err(error.clone())),
+            };
+        }
+
+        if spreads {
+            self.batch = None;
+        }
+    }
+
     fn call(&self, partition: u32, places: &[usize], known: &KnownPolicy) -> Pending<Page> {
-        let (name, mut drafts) = (&self.topic.partition(partition), Vec::new());
-        places.iter().for_each(|at| self.messages[*at].draft().write(&mut drafts));
-        let (call, version, drafts) = (Call::NONE, known.version, &drafts);
+        let name = &self.topic.partition(partition);
+        let mut drafts = Vec::new();
+        for at in places {
+            self.messages[*at].draft().write(&mut drafts);
+        }
+
+        let call = Call::NONE;
+        let version = known.version;
+        let drafts = &drafts;
         let Some(BatchKey { prefix, key }) = places.iter().find_map(|at| self.batch_of(*at)) else {
             return self.topic.ask(QueueSend { call, version, name, drafts });
         };
@@ -317,7 +369,8 @@ impl Routed {
     /// Reconciles the topic's policy after the partition has reported a different policy version.
     /// Routes the message again if the policy has changed.
     pub async fn repair(&mut self) -> Result<(), Error> {
-        if self.topic.repair(&[self.partition]).await? != self.known {
+        let current = self.topic.repair(&[self.partition]).await?;
+        if current != self.known {
             self.begin().await?;
         }
         Ok(())
@@ -325,8 +378,8 @@ impl Routed {
 
     /// Encodes the request.
     pub fn op(&self) -> Op {
-        let (name, drafts) =
-            (&self.topic.partition(self.partition), &self.message.draft().to_bytes());
+        let name = &self.topic.partition(self.partition);
+        let drafts = &self.message.draft().to_bytes();
         Op::new(QueueSend { call: Call::NONE, version: self.known.version, name, drafts })
     }
 }

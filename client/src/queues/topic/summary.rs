@@ -1,6 +1,6 @@
 //! A topic as a whole: its counts together with those of all its subscriptions.
 
-use super::inspect::{add, nameless};
+use super::inspect::{add, nameless, per_shard};
 use super::subscription::{ask, lacks_subscriptions};
 use super::{Page, QueueState, Stats, SubscriptionStats, Topic, Topics, Totals};
 use crate::runtime::call::Op;
@@ -38,8 +38,8 @@ impl Summary {
     /// Sums a topic's statistics and those of its subscriptions.
     pub fn of(stats: &Stats, subscriptions: &[SubscriptionStats]) -> Summary {
         let mut summary = Summary::new(stats.name.clone(), stats.total);
-        for it in subscriptions.iter().filter(|it| it.name != DEFAULT) {
-            summary.add_subscription(&it.stats.total);
+        for subscription in subscriptions.iter().filter(|it| it.name != DEFAULT) {
+            summary.add_subscription(&subscription.stats.total);
             summary.subscriptions += 1;
         }
         summary.add_own_halt(subscriptions.iter().any(|it| it.name == DEFAULT));
@@ -50,7 +50,7 @@ impl Summary {
     /// consumer. Once it is full, it stops the producers.
     pub fn is_default_unread(&self) -> bool {
         let QueueState { ready, in_flight, waiters, oldest_ms, .. } = self.own;
-        let piles_up = ready >= UNREAD_MESSAGES || ready > 0 && oldest_ms >= UNREAD_MS;
+        let piles_up = ready >= UNREAD_MESSAGES || (ready > 0 && oldest_ms >= UNREAD_MS);
         self.subscriptions > 0 && piles_up && in_flight + waiters == 0
     }
 
@@ -91,7 +91,12 @@ impl Summaries {
     }
 
     fn add_own(&mut self, page: &Page, pages: &mut Pages) -> Result<(), Error> {
-        for row in page.rows::<QueueState<'_>>()?.into_iter().filter(|it| pages.is_new(it.name)) {
+        for row in page.rows::<QueueState<'_>>()? {
+            let is_new = pages.is_new(row.name);
+            if !is_new {
+                continue;
+            }
+
             let state = nameless(row);
             let Some(summary) = self.of(partition::topic(row.name, row.partition), &state) else {
                 continue;
@@ -113,13 +118,17 @@ impl Summaries {
                 }
                 continue;
             };
-            if !pages.is_new(row.state.name) {
+            let is_new = pages.is_new(row.state.name);
+            if !is_new {
                 continue;
             }
+
             let state = nameless(row.state);
             let Some(summary) = self.of(address.topic, &state) else { continue };
             summary.add_subscription(&state);
-            summary.subscriptions += u32::from(address.partition == 0);
+            if address.partition == 0 {
+                summary.subscriptions += 1;
+            }
         }
         Ok(())
     }
@@ -129,8 +138,8 @@ impl Summaries {
         let mut continues = true;
         while continues {
             let (shard, cursor) = pages.next();
-            let page =
-                ask(&pages, shard, Op::new(QueueList { cursor, prefix: &pages.prefix })).await?;
+            let op = Op::new(QueueList { cursor, prefix: &pages.prefix });
+            let page = ask(&pages, shard, op).await?;
             self.add_own(&page, &mut pages)?;
             continues = pages.advance(shard, page.cursor);
         }
@@ -147,6 +156,7 @@ impl Summaries {
                 Err(error) if lacks_subscriptions(&error) => return Ok(()),
                 page => page?,
             };
+
             self.add_subscriptions(&page, &mut pages)?;
             continues = pages.advance(shard, page.cursor);
         }
@@ -173,11 +183,7 @@ impl Topics {
     ) -> Operation<Vec<Summary>> {
         let mut pages = Pages::new(Arc::clone(&self.handle));
         pages.prefix = prefix.into();
-        let of_shard = |shard| {
-            pages.shard = Some(shard);
-            pages.clone()
-        };
-        Operation::new(summaries(shards.into_iter().map(of_shard).collect(), names_max))
+        Operation::new(summaries(per_shard(pages, shards), names_max))
     }
 }
 
@@ -188,11 +194,14 @@ impl Topic {
         let topic = self.whole_topic();
         Operation::new(async move {
             let stats = topic.stats().await?;
+
             let mut subscriptions = Vec::new();
-            if stats.total.version > 0
-                && topic.subscription_names().await?.iter().any(|it| it != DEFAULT)
-            {
-                subscriptions = topic.subscriptions().await?;
+            let is_topic = stats.total.version > 0;
+            if is_topic {
+                let names = topic.subscription_names().await?;
+                if names.iter().any(|it| it != DEFAULT) {
+                    subscriptions = topic.subscriptions().await?;
+                }
             }
             Ok(Summary::of(&stats, &subscriptions))
         })

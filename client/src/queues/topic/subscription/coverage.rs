@@ -68,6 +68,7 @@ impl Topic {
                 Err(error) if !covers_all && error.code() == Some(Code::NotAllowed) => Vec::new(),
                 names => names?,
             };
+
             if !covers_all {
                 let own = topic.named_subscription().unwrap_or(DEFAULT);
                 let (covered, left_out) = names.into_iter().partition(|it| it == own);
@@ -87,8 +88,10 @@ impl Topic {
     /// A shard has no index of those ids, so this reads the messages with higher ids: all dead
     /// letters, or the first 1,024 live messages.
     pub fn find(&self, id: MessageId, sub_queue: SubQueue) -> Operation<Option<MessageId>> {
+        // Skip the other partitions, by starting their reads at the highest possible id.
         let ends = (0..PARTITIONS_MAX).map(|partition| MessageId { partition, id: u64::MAX });
         let mut reader = ends.fold(self.peek(Selection::of(sub_queue)), Reader::from).from(id);
+
         let mut left = if sub_queue == SubQueue::Dead { usize::MAX } else { SEARCHED_LIVE_MAX };
         Operation::new(async move {
             let mut most = 1;

@@ -12,7 +12,7 @@ pub(super) use coverage::{ask, lacks_subscriptions};
 pub use options::{Condition, SubscriptionOptions};
 pub use stats::SubscriptionStats;
 
-use super::policy::is_outdated;
+use super::policy::{is_foreign, is_outdated};
 use super::{Policy, QueueState, Selection, SubQueue, Topic, all, partly};
 use crate::limits::{BACKOFF_MAX, BACKOFF_MIN, POLICY_CHANGES_MAX};
 use crate::runtime::call::{Op, OwnedReply};
@@ -42,13 +42,16 @@ impl Topic {
         name: impl AsRef<[u8]>,
         mut options: SubscriptionOptions,
     ) -> Operation<Topic> {
-        let (topic, subscription) = (self.whole_topic(), self.subscription(name));
+        let topic = self.whole_topic();
+        let subscription = self.subscription(name);
+
         Operation::new(async move {
             subscription.validate_subscription()?;
             options.validate().map_err(|why| subscription.invalid(CHANGE, why))?;
             if options.is_temporary && subscription.handle.is_proxied() {
                 return Err(subscription.invalid(CHANGE, "a gateway's session cannot own one"));
             }
+
             let partitions = match topic.open().await {
                 Ok(known) => {
                     options.take_inherited(&known.policy);
@@ -60,6 +63,7 @@ impl Topic {
                 }
                 Err(error) => return Err(error),
             };
+
             let from_retained = options.from_retained;
             subscription.clone().set_subscription(options, Some(partitions)).await?;
             if from_retained {
@@ -113,10 +117,11 @@ impl Topic {
         &self,
         change: impl Fn(&mut Policy) + Send + 'static,
     ) -> Operation<Policy> {
-        self.steps(|it| async move {
-            it.validate_subscription()?;
-            it.clone().set_subscription(SubscriptionOptions::new().policy(change), None).await?;
-            Ok(it.read().await?.policy)
+        self.steps(|topic| async move {
+            topic.validate_subscription()?;
+            let options = SubscriptionOptions::new().policy(change);
+            topic.clone().set_subscription(options, None).await?;
+            Ok(topic.read().await?.policy)
         })
     }
 
@@ -139,14 +144,18 @@ impl Topic {
                     options.defaults()
                 }
             };
+
             // Changing only the policy keeps the owner, which the server then checks.
             let is_temporary = partitions.map_or(before.is_temporary, |_| options.is_temporary);
             let after = Subscription { is_temporary, ..options.apply(before, filter.as_deref()) };
             self.validate_change(&before, &after)?;
+
             let version = found.map_or(0, |it| it.state.version);
-            let changed = match found.is_some() && after == before && !is_temporary {
-                true if self.named_subscription().is_some() => Ok(version),
-                _ => self.change_subscription(0, SubscriptionAction::Set, version, &after).await,
+            let is_unchanged = found.is_some() && after == before && !is_temporary;
+            let changed = if is_unchanged && self.named_subscription().is_some() {
+                Ok(version)
+            } else {
+                self.change_subscription(0, SubscriptionAction::Set, version, &after).await
             };
             if !is_outdated(&changed) {
                 return self.await_change(changed?, &self).await;
@@ -176,12 +185,13 @@ impl Topic {
     async fn validate_partition_names(&self, partitions: u32) -> Result<(), Error> {
         let others = (1..partitions).filter(|_| self.named_subscription().is_some());
         let pages = all(others.map(|it| self.show(it, QueueReport::Standing, 0))).await?;
+
         for (at, page) in (1..).zip(&pages) {
-            let QueueState { version, partition, bytes, name, .. } = page.only()?;
-            if if version == 0 { bytes > 0 } else { partition != at } {
+            let state: QueueState<'_> = page.only()?;
+            if is_foreign(&state, at) {
                 let what = format!(
                     "the queue \"{}\" has the name of a partition. Delete it, or choose another name",
-                    name.readable()
+                    state.name.readable()
                 );
                 return Err(self.invalid(CHANGE, what));
             }
@@ -193,6 +203,7 @@ impl Topic {
     /// others' by the servers.
     pub(super) async fn unsubscribe(self) -> Result<(), Error> {
         self.address(0).validate().map_err(|why| self.invalid(CHANGE, why))?;
+
         let delete = |it| self.change_subscription(0, SubscriptionAction::Delete, 0, it);
         let mut deleted = delete(&Subscription::DEFAULT).await;
         // Without the permission to manage, a client can still delete its own session's
@@ -200,6 +211,7 @@ impl Topic {
         if deleted.as_ref().is_err_and(|it| it.code() == Some(Code::NotAllowed)) {
             deleted = delete(&Subscription::TEMPORARY).await.or(deleted);
         }
+
         self.await_change(deleted?, &self.whole_topic()).await?;
         if self.named_subscription().is_none() {
             self.purge(Selection::of(SubQueue::Live)).await?;
@@ -235,8 +247,8 @@ impl Topic {
     /// Waits until the subscription has copied the retained messages, but no longer than the
     /// client's deadline.
     async fn await_loaded(&self) -> Result<(), Error> {
-        let (until, mut pause) =
-            (Moment::now() + self.handle.shared().config.deadline, BACKOFF_MIN);
+        let until = Moment::now() + self.handle.shared().config.deadline;
+        let mut pause = BACKOFF_MIN;
         while self.subscription_stats().await?.is_loading && Moment::now() < until {
             self.handle.sleep(Moment::now() + pause).await?;
             pause = BACKOFF_MAX.min(pause * 2);
@@ -252,7 +264,8 @@ impl Topic {
         version: u64,
         settings: &Subscription<'_>,
     ) -> Pending<u64> {
-        let (name, subscription) = (&self.address(partition).name(), &settings.to_bytes());
+        let name = &self.address(partition).name();
+        let subscription = &settings.to_bytes();
         let op = Op::new(QueueSubscribe { call: Call::NONE, version, how, name, subscription });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| match outcome?.reply {
             OwnedReply::Token(token) => Ok(token),

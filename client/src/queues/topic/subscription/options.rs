@@ -50,14 +50,15 @@ impl std::str::FromStr for Condition {
     fn from_str(text: &str) -> Result<Condition, Self::Err> {
         let expected = "expected NAME=VALUE or NAME^=PREFIX";
         let (header, value) = text.split_once('=').ok_or(expected)?;
-        let it = match header.strip_suffix('^') {
+        let condition = match header.strip_suffix('^') {
             Some(header) => Condition::starts_with(header, value),
             None => Condition::equals(header, value),
         };
+
         // Operators of other filter languages would otherwise become a part of the name, and match
         // nothing.
-        let is_name = it.header.last().is_some_and(|last| !b"!<>~ ".contains(last));
-        if is_name { Ok(it) } else { Err(expected) }
+        let is_name = condition.header.last().is_some_and(|last| !b"!<>~ ".contains(last));
+        if is_name { Ok(condition) } else { Err(expected) }
     }
 }
 
@@ -141,23 +142,26 @@ impl SubscriptionOptions {
 
     /// The settings that a new subscription has before these options are applied.
     pub(super) fn defaults(&self) -> Subscription<'static> {
-        let it = if self.is_temporary { Subscription::TEMPORARY } else { Subscription::DEFAULT };
-        Subscription { from_retained: self.from_retained, ..it }
+        let base = if self.is_temporary { Subscription::TEMPORARY } else { Subscription::DEFAULT };
+        Subscription { from_retained: self.from_retained, ..base }
     }
 
     /// Applies the options, given their encoded filter.
     pub(super) fn apply<'a>(
         &self,
-        mut it: Subscription<'a>,
+        mut settings: Subscription<'a>,
         filter: Option<&'a [u8]>,
     ) -> Subscription<'a> {
         if let Some(inherited) = self.inherited {
-            let Policy { partitions, settled, dedup_ms, paused, .. } = it.policy;
-            it.policy = Policy { partitions, settled, dedup_ms, paused, ..inherited };
+            let Policy { partitions, settled, dedup_ms, paused, .. } = settings.policy;
+            settings.policy = Policy { partitions, settled, dedup_ms, paused, ..inherited };
         }
-        self.policy.iter().for_each(|change| change(&mut it.policy));
-        it.filter = filter.unwrap_or(it.filter);
-        it.drops_oldest = self.drops_oldest.unwrap_or(it.drops_oldest);
-        it
+        if let Some(change) = &self.policy {
+            change(&mut settings.policy);
+        }
+
+        settings.filter = filter.unwrap_or(settings.filter);
+        settings.drops_oldest = self.drops_oldest.unwrap_or(settings.drops_oldest);
+        settings
     }
 }

@@ -42,43 +42,62 @@ pub struct SubscriptionStats {
 
 /// Adds up the partitions of subscriptions. A partition that a listing repeats counts once.
 #[derive(Default)]
-struct Sums(BTreeMap<(Vec<u8>, Vec<u8>), (SubscriptionStats, Partitions)>);
+struct Sums(BTreeMap<Key, Sum>);
 
-type Partitions = BTreeMap<u32, QueueState<'static>>;
+/// The identity of a subscription. The order of the fields is the order of a listing.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Key {
+    topic: Vec<u8>,
+    name: Vec<u8>,
+}
 
-impl Sums {
-    fn add(&mut self, row: SubscriptionState<'_>, address: Address<'_>) {
-        let (key, state) =
-            ((address.topic.to_vec(), address.subscription.to_vec()), nameless(row.state));
+/// A subscription, with those of its partitions that were found so far.
+struct Sum {
+    subscription: SubscriptionStats,
+    partitions: BTreeMap<u32, QueueState<'static>>,
+}
+
+impl Sum {
+    /// Creates a sum with the settings in `row`, and without partitions.
+    fn new(key: &Key, row: &SubscriptionState<'_>) -> Sum {
         let condition = |wire::queues::Condition { is_prefix, header, value }| Condition {
             is_prefix,
             ..Condition::equals(header, value)
         };
-        let (sum, partitions) = self.0.entry(key).or_insert_with_key(|(topic, name)| {
-            let sum = SubscriptionStats {
-                name: name.clone(),
-                filter: wire::queues::Condition::each(row.subscription.filter)
-                    .flatten()
-                    .map(condition)
-                    .collect(),
-                drops_oldest: row.subscription.drops_oldest,
-                is_temporary: row.subscription.is_temporary,
-                is_loading: false,
-                dropped: 0,
-                refused: 0,
-                stats: Stats::of(topic.clone(), vec![state]),
-            };
-            (sum, BTreeMap::new())
-        });
-        if partitions.insert(state.partition, state).is_none() {
-            sum.is_loading |= row.is_loading;
-            (sum.dropped, sum.refused) = (sum.dropped + row.dropped, sum.refused + row.refused);
+        let conditions = wire::queues::Condition::each(row.subscription.filter).flatten();
+
+        let subscription = SubscriptionStats {
+            name: key.name.clone(),
+            filter: conditions.map(condition).collect(),
+            drops_oldest: row.subscription.drops_oldest,
+            is_temporary: row.subscription.is_temporary,
+            is_loading: false,
+            dropped: 0,
+            refused: 0,
+            stats: Stats::of(key.topic.clone(), vec![nameless(row.state)]),
+        };
+        Sum { subscription, partitions: BTreeMap::new() }
+    }
+}
+
+impl Sums {
+    fn add(&mut self, row: SubscriptionState<'_>, address: Address<'_>) {
+        let key = Key { topic: address.topic.to_vec(), name: address.subscription.to_vec() };
+        let sum = self.0.entry(key).or_insert_with_key(|key| Sum::new(key, &row));
+
+        let state = nameless(row.state);
+        let is_new = sum.partitions.insert(state.partition, state).is_none();
+        if is_new {
+            sum.subscription.is_loading |= row.is_loading;
+            sum.subscription.dropped += row.dropped;
+            sum.subscription.refused += row.refused;
         }
     }
 
     fn finish(self) -> Vec<SubscriptionStats> {
-        let finish = |((topic, _), (sum, partitions)): ((_, _), (_, BTreeMap<_, _>))| {
-            SubscriptionStats { stats: Stats::of(topic, partitions.into_values().collect()), ..sum }
+        let finish = |(key, sum): (Key, Sum)| {
+            let stats = Stats::of(key.topic, sum.partitions.into_values().collect());
+            SubscriptionStats { stats, ..sum.subscription }
         };
         self.0.into_iter().map(finish).collect()
     }
@@ -102,18 +121,22 @@ impl Topics {
         partitions_max: usize,
     ) -> Operation<Vec<SubscriptionStats>> {
         let mut pages = Pages::new(Arc::clone(&self.handle));
-        (pages.prefix, pages.shard) = (prefix.into(), Some(shard));
+        pages.prefix = prefix.into();
+        pages.shard = Some(shard);
         Operation::new(list(pages, partitions_max))
     }
 }
 
 async fn list(mut pages: Pages, partitions_max: usize) -> Result<Vec<SubscriptionStats>, Error> {
-    let (mut sums, mut partitions, mut continues) = (Sums::default(), 0, true);
+    let mut sums = Sums::default();
+    let mut partitions = 0;
+    let mut continues = true;
     while continues && partitions < partitions_max {
         let (shard, cursor) = pages.next();
         let op = Op::new(SubscriptionList { cursor, prefix: &pages.prefix }).at_present_level();
         let page = pages.handle.call_shard(op, shard, Duration::ZERO, |_, it| it.map(Page::of));
         let page = page.await?;
+
         for row in page.rows::<SubscriptionState<'_>>()? {
             let QueueState { name, partition, .. } = row.state;
             let topic = partition::topic(name, partition);
@@ -131,17 +154,17 @@ impl Topic {
     pub fn subscriptions(&self) -> Operation<Vec<SubscriptionStats>> {
         let listed = Topics::new(Arc::clone(&self.handle)).subscriptions(self.name());
         let default = self.subscription(DEFAULT);
+
         Operation::new(async move {
             let mut all = listed.await?;
             all.retain(|it| it.stats.name == default.name());
+
+            // The listing omits a default subscription if its topic has never had another.
             if all.is_empty() && wire::name::is_valid(&default.address(255).name()) {
-                match default.subscription_stats().await {
-                    Err(it)
-                        if matches!(
-                            it.code(),
-                            Some(Code::SubscriptionUnknown | Code::NotAllowed)
-                        ) => {}
-                    found => all.push(found?),
+                let found = default.subscription_stats().await;
+                let code = found.as_ref().err().and_then(Error::code);
+                if !matches!(code, Some(Code::SubscriptionUnknown | Code::NotAllowed)) {
+                    all.push(found?);
                 }
             }
             Ok(all)
@@ -151,12 +174,19 @@ impl Topic {
     /// Reads the settings and statistics of this handle's subscription, or of a topic's default
     /// subscription.
     pub fn subscription_stats(&self) -> Operation<SubscriptionStats> {
-        self.steps(|it| async move {
-            let (partitions, mut sums) = (it.read().await?.policy.partitions, Sums::default());
-            for page in all((0..partitions).map(|at| it.show_subscription(at))).await? {
-                page.rows()?.into_iter().for_each(|row| sums.add(row, it.address(0)));
+        self.steps(|topic| async move {
+            let partitions = topic.read().await?.policy.partitions;
+            let pages = all((0..partitions).map(|at| topic.show_subscription(at))).await?;
+
+            let mut sums = Sums::default();
+            for page in pages {
+                for row in page.rows()? {
+                    sums.add(row, topic.address(0));
+                }
             }
-            let unknown = || it.refused("show subscription of topic", 0, Code::SubscriptionUnknown);
+
+            let unknown =
+                || topic.refused("show subscription of topic", 0, Code::SubscriptionUnknown);
             sums.finish().pop().ok_or_else(unknown)
         })
     }

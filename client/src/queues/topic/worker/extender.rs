@@ -45,6 +45,9 @@ impl Extender {
         let shared = Arc::clone(&held);
         let (_keeps_thread, ended) = mpsc::channel();
         let every = (visibility / EXTENSIONS).max(Duration::from_millis(1));
+
+        // Nothing is sent on the channel. It disconnects when the last handle is dropped, which
+        // ends the thread.
         super::spawn("tercet-extend", move || {
             let mut due = Moment::now() + every;
             while ended.recv_timeout(due.since(Moment::now())) == Err(RecvTimeoutError::Timeout) {

@@ -83,7 +83,8 @@ impl Job {
     /// handler's result is then ignored. Returns `None` if the delivery has already ended.
     pub fn end_with(&self, verdict: AckKind) -> Option<Pending<()>> {
         let extension = self.extension.lock().unwrap_or_else(PoisonError::into_inner).take();
-        extension.map(|_| self.message.ack_with(verdict))
+        let _extension = extension?;
+        Some(self.message.ack_with(verdict))
     }
 }
 
@@ -154,16 +155,21 @@ impl Worker {
         handler: impl Fn(&Job) -> Result<(), E> + Send + Sync + 'static,
     ) -> Result<(), Error> {
         if self.concurrency == 0 {
-            return Err(self
-                .topic
-                .invalid("receive from queue", "the concurrency must be at least 1"));
+            let what = "the concurrency must be at least 1";
+            return Err(self.topic.invalid("receive from queue", what));
         }
+
         let stop = self.stop.clone().unwrap_or_default();
         #[cfg(feature = "signals")]
-        let _caught = self.stop.is_none().then(|| signals::Caught::setting(&stop)).transpose()?;
+        let _caught = match self.stop {
+            Some(_) => None,
+            None => Some(signals::Caught::setting(&stop)?),
+        };
+
         let mut pool = Pool::new(&self, move |job| handler(job).map_err(|it| it.to_string()))?;
         let mut consumer = self.topic.consumer(self.consumer);
         let received = self.receive(&mut consumer, &mut pool, &stop);
+
         let mut drained = consumer.drain();
         let _ = wait_timeout(&mut drained, LAST_CALLS_WAIT);
         pool.finish(&self, || received.is_err() || stop.load(SeqCst));
@@ -185,14 +191,20 @@ impl Worker {
                 pool.update(self, CHECK_EVERY);
                 continue;
             }
+
+            // The receive stays open across iterations, so that the time limits and the stop flag
+            // are checked while it waits.
             let wait = self.idle.unwrap_or(RECEIVE_WAIT);
             let call = next.get_or_insert_with(|| consumer.next_batch(free, wait));
             let Some(messages) = wait_timeout(call, CHECK_EVERY).transpose()? else { continue };
             next = None;
+
             if messages.is_empty() && self.idle.is_some() {
                 break;
             }
-            messages.into_iter().try_for_each(|message| pool.start(message))?;
+            for message in messages {
+                pool.start(message)?;
+            }
         }
         Ok(())
     }
@@ -218,13 +230,17 @@ impl Pool {
         worker: &Worker,
         handler: impl Fn(&Job) -> Result<(), String> + Send + Sync + 'static,
     ) -> Result<Pool, Error> {
-        let ((jobs, queued), (done, finished)) = (mpsc::channel::<Arc<Job>>(), mpsc::channel());
-        let (queued, report) = (Mutex::new(queued), Arc::clone(&worker.report));
+        let (jobs, queued) = mpsc::channel::<Arc<Job>>();
+        let (done, finished) = mpsc::channel();
+        let queued = Mutex::new(queued);
+        let report = Arc::clone(&worker.report);
+
         let thread = Arc::new(move || {
             let take = || queued.lock().unwrap_or_else(PoisonError::into_inner).recv();
             while let Ok(job) = take() {
                 let result = catch_unwind(AssertUnwindSafe(|| handler(&job)));
                 let result = result.unwrap_or_else(|_| Err("the handler panicked".into()));
+
                 let verdict = if result.is_ok() { AckKind::Ack } else { AckKind::Backoff };
                 let ended = job.end_with(verdict).map_or(Ok(()), Pending::wait);
                 if let Err(why) = result.and(ended.map_err(|it| it.to_string())) {
@@ -233,14 +249,23 @@ impl Pool {
                 let _ = done.send(job);
             }
         });
-        let (extender, (running, overdue, last_calls)) =
-            (Extender::start(worker.consumer.visibility)?, Default::default());
-        Ok(Pool { extender, running, overdue, last_calls, threads: 0, jobs, finished, thread })
+
+        let extender = Extender::start(worker.consumer.visibility)?;
+        Ok(Pool {
+            extender,
+            running: Vec::new(),
+            overdue: Vec::new(),
+            last_calls: Vec::new(),
+            threads: 0,
+            jobs,
+            finished,
+            thread,
+        })
     }
 
     fn free(&self, concurrency: usize) -> usize {
-        concurrency
-            .saturating_sub(self.running.len() + self.overdue.len().saturating_sub(OVERDUE_MAX))
+        let excess_overdue = self.overdue.len().saturating_sub(OVERDUE_MAX);
+        concurrency.saturating_sub(self.running.len() + excess_overdue)
     }
 
     fn start(&mut self, message: Received) -> Result<(), Error> {
@@ -249,6 +274,7 @@ impl Pool {
             spawn("tercet-worker", move || thread())?;
             self.threads += 1;
         }
+
         let extension = Mutex::new(Some(self.extender.hold(&message)));
         let job = Arc::new(Job { message, begun: Instant::now(), extension });
         self.running.push(Arc::clone(&job));
@@ -263,16 +289,27 @@ impl Pool {
             self.running.retain(|it| !Arc::ptr_eq(it, &job));
             self.overdue.retain(|it| !Arc::ptr_eq(it, &job));
         }
-        let Some(limit) = worker.time_limit else { return };
-        self.running.retain(|job| {
-            let nack = (job.begun.elapsed() > limit).then(|| job.end_with(AckKind::Backoff));
-            let Some(nack) = nack.flatten() else { return true };
+
+        if let Some(limit) = worker.time_limit {
+            self.fail_overdue(worker, limit);
+        }
+    }
+
+    /// Nacks the jobs that have run for longer than `limit`, and moves them to `overdue`.
+    fn fail_overdue(&mut self, worker: &Worker, limit: Duration) {
+        let overdue_before = self.overdue.len();
+        for job in self.running.iter().filter(|job| job.begun.elapsed() > limit) {
+            let Some(nack) = job.end_with(AckKind::Backoff) else { continue };
             (worker.report)(job, &format_args!("the job exceeded its time limit of {limit:?}"));
             self.overdue.push(Arc::clone(job));
+
+            // Forget the nacks that have been answered, so that the list does not keep growing.
             self.last_calls.retain_mut(|it| wait_timeout(it, Duration::ZERO).is_none());
             self.last_calls.push(nack);
-            false
-        });
+        }
+
+        let failed = &self.overdue[overdue_before..];
+        self.running.retain(|job| !failed.iter().any(|it| Arc::ptr_eq(it, job)));
     }
 
     /// Waits for the running jobs, but only for the grace period once `must_stop`. Gives the rest
@@ -280,12 +317,25 @@ impl Pool {
     fn finish(mut self, worker: &Worker, must_stop: impl Fn() -> bool) {
         let mut stopped: Option<Instant> = None;
         while !self.running.is_empty() && stopped.is_none_or(|at| at.elapsed() < worker.grace) {
-            stopped = stopped.or_else(|| must_stop().then(Instant::now));
+            if stopped.is_none() && must_stop() {
+                stopped = Some(Instant::now());
+            }
             self.update(worker, CHECK_EVERY);
         }
-        self.running.retain(|job| {
-            job.end_with(AckKind::GiveBack).map(|call| self.last_calls.push(call)).is_none()
-        });
+
+        // A job whose delivery has already ended stays in `running`, because its thread may still
+        // be waiting for the reply to its ack.
+        let mut at = 0;
+        while at < self.running.len() {
+            match self.running[at].end_with(AckKind::GiveBack) {
+                Some(call) => {
+                    self.last_calls.push(call);
+                    self.running.remove(at);
+                }
+                None => at += 1,
+            }
+        }
+
         let until = Instant::now() + LAST_CALLS_WAIT;
         while !self.running.is_empty() && Instant::now() < until {
             self.update(worker, CHECK_EVERY);

@@ -11,8 +11,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 const ENDING: [i32; 2] = [SIGTERM, SIGINT];
 
-/// The number of workers that catch signals, and the flag that is set while there is none.
-static WORKERS: Mutex<(usize, Option<Arc<AtomicBool>>)> = Mutex::new((0, None));
+static WORKERS: Mutex<Workers> = Mutex::new(Workers { count: 0, is_idle: None });
+
+/// The workers of this process that catch signals.
+struct Workers {
+    count: usize,
+    /// The flag that is set while `count` is 0. The first worker creates it.
+    is_idle: Option<Arc<AtomicBool>>,
+}
 
 /// Catches the signals until it is dropped.
 pub(super) struct Caught(Vec<SigId>);
@@ -20,26 +26,37 @@ pub(super) struct Caught(Vec<SigId>);
 impl Caught {
     pub(super) fn setting(stop: &Arc<AtomicBool>) -> Result<Caught, Error> {
         let failed = |error| Error::Machine { what: format!("cannot handle signals: {error}") };
-        let (count, is_idle) = &mut *WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let Workers { count, is_idle } =
+            &mut *WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
         let ids = ENDING.into_iter().map(|signal| flag::register(signal, Arc::clone(stop)));
         let ids = ids.collect::<Result<_, _>>().map_err(failed)?;
+
         if is_idle.is_none() {
             let is_idle = is_idle.insert(Arc::default());
             for signal in ENDING {
                 flag::register_conditional_default(signal, Arc::clone(is_idle)).map_err(failed)?;
             }
         }
+
         *count += 1;
-        is_idle.iter().for_each(|it| it.store(false, SeqCst));
+        if let Some(is_idle) = is_idle {
+            is_idle.store(false, SeqCst);
+        }
         Ok(Caught(ids))
     }
 }
 
 impl Drop for Caught {
     fn drop(&mut self) {
-        let (count, is_idle) = &mut *WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let Workers { count, is_idle } =
+            &mut *WORKERS.lock().unwrap_or_else(PoisonError::into_inner);
         *count -= 1;
-        is_idle.iter().for_each(|it| it.store(*count == 0, SeqCst));
-        self.0.drain(..).for_each(|id| _ = low_level::unregister(id));
+        if let Some(is_idle) = is_idle {
+            is_idle.store(*count == 0, SeqCst);
+        }
+
+        for id in self.0.drain(..) {
+            low_level::unregister(id);
+        }
     }
 }
