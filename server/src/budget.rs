@@ -40,12 +40,15 @@ impl Budget {
 
     fn has_room(&self, charges: &Charges, principal: PrincipalId) -> bool {
         let Some(own) = charges.get(&principal) else { return true };
+
         // One large reply can take a principal far past its limit. That excess does not count
         // against the others.
         let others = charges.iter().filter(|(id, _)| **id != principal);
         let taken = others.map(|(_, bytes)| (self.bytes_max / 4 * 3).min(*bytes)).sum();
         let left = self.bytes_max.saturating_sub(taken);
-        *own < if principal == PrincipalId::ANONYMOUS { left } else { left / 4 * 3 }
+
+        let limit = if principal == PrincipalId::ANONYMOUS { left } else { left / 4 * 3 };
+        *own < limit
     }
 
     fn charges(&self) -> MutexGuard<'_, Charges> {
@@ -66,10 +69,14 @@ impl<B: Deref<Target = Budget>> Share<B> {
         if new == old {
             return true;
         }
+
         let mut charges = self.budget.charges();
         let fits = new < old || self.budget.has_room(&charges, self.principal);
+
         let own = charges.remove(&self.principal).unwrap_or(0) - old + new;
-        charges.extend((own > 0).then_some((self.principal, own)));
+        if own > 0 {
+            charges.insert(self.principal, own);
+        }
         fits
     }
 

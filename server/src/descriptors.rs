@@ -78,7 +78,7 @@ impl Needs {
     /// The number of sets of gateways for each gateway thread: one for HTTP, and two for the Redis
     /// port, which also runs on a data thread.
     fn fronts(self) -> u64 {
-        1 + 2 * u64::from(self.resp > 0)
+        if self.resp > 0 { 3 } else { 1 }
     }
 
     /// The number of descriptors for one gateway, which may connect to every engine of the cluster.
@@ -122,17 +122,21 @@ pub fn principals(files: u64, needs: Needs) -> u64 {
 /// # Errors
 /// [`TooFewFiles`] if too few would be left for clients.
 pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, TooFewFiles> {
-    let (engines, threads) = (u64::from(needs.engines), u64::from(needs.threads));
+    let engines = u64::from(needs.engines);
+    let threads = u64::from(needs.threads);
     let links = LINKS_MIN.max(2 * needs.links as u64);
     let of_engine = FILES_OF_ENGINE + u64::from(needs.segments_max) + links;
+
     // Count the gateways, the internal clients that forward requests to the cluster. Each gateway
     // thread has one set per port (HTTP, Redis), and the console has one more set. A set has a
     // gateway for each principal, and one for anonymous callers.
-    let gateways = (needs.fronts() * u64::from(gateway_threads(files, needs)) + 1)
-        * (principals(files, needs) + 1);
+    let sets = needs.fronts() * u64::from(gateway_threads(files, needs)) + 1;
+    let gateways = sets * (principals(files, needs) + 1);
     let of_http = u64::from(needs.http) + u64::from(needs.resp) + gateways * needs.of_gateway();
+
     let kept = FILES_OF_NODE + of_http + threads * FILES_OF_THREAD + engines * of_engine;
     let of_thread = files.saturating_sub(kept) / threads;
+
     // Reserve a quarter for connections that have not sent their hello yet. Any of them may be a
     // peer, which must be able to connect even when clients are at their limit.
     let newcomers = (of_thread / 4).min(NEWCOMERS_MAX as u64);
@@ -140,6 +144,7 @@ pub fn connection_limits(files: u64, needs: Needs) -> Result<ConnectionLimits, T
     if clients < CLIENTS_MIN {
         return Err(TooFewFiles { may: files, needs: kept + threads * CLIENTS_MIN * 4 / 3 });
     }
+
     let count = |slots: u64| usize::try_from(slots).expect("connection limits are small");
     Ok(ConnectionLimits { clients: count(clients), newcomers: count(newcomers) })
 }

@@ -83,6 +83,7 @@ pub fn routes() -> Vec<Route> {
             scan,
         ),
     ];
+
     routes.extend(bulk::routes());
     routes.extend([batch::route(), watch::route()]);
     routes
@@ -208,6 +209,7 @@ impl Reply for Got {
             Form::Unchanged(tag) => (tag, nothing(StatusCode::NOT_MODIFIED)),
             Form::Raw(line) => (Tag(line.version), respond(StatusCode::OK, RAW, line.value)),
         };
+
         route::set(&mut answer, "ETag", tag.to_string());
         if let Some(left_ms) = left_ms {
             route::set(&mut answer, LEFT_MS, left_ms.to_string());
@@ -223,13 +225,16 @@ fn absent(key: &Name) -> Problem {
 async fn get(ctx: RequestContext, it: Get, (): ()) -> Result<Got, Problem> {
     let Get { key, freshness, with_ttl, if_match, if_none_match } = it;
     let preconditions = Preconditions::parse(if_match.as_deref(), None)?;
+
     let (line, left_ms) = match with_ttl {
         Some(true) => read_with_ttl(&ctx, &key).await?,
         _ => (read(&ctx, &key, freshness).await?.ok_or_else(|| absent(&key))?, None),
     };
     preconditions.check(Some(line.version))?;
+
     let tag = Tag(line.version).to_string();
-    let is_known = |it: &str| it.trim() == "*" || it.trim().trim_start_matches("W/") == tag;
+    let is_known =
+        |given: &str| given.trim() == "*" || given.trim().trim_start_matches("W/") == tag;
     let form = match if_none_match {
         Some(known) if known.split(',').any(is_known) => Form::Unchanged(Tag(line.version)),
         _ if !ctx.accepts(JSON) => Form::Raw(line),
@@ -260,8 +265,11 @@ async fn read_with_ttl(
 ) -> Result<(client::Entry, Option<u64>), Problem> {
     let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
-        let (entry, state) = (cache.get(&key.0), cache.show(&key.0));
-        let (entry, state) = (entry.await?.ok_or_else(|| absent(key))?, state.await?);
+        let entry = cache.get(&key.0);
+        let state = cache.show(&key.0);
+
+        let entry = entry.await?.ok_or_else(|| absent(key))?;
+        let state = state.await?;
         if state.version == entry.version {
             return Ok((entry, (state.left_ms > 0).then_some(state.left_ms)));
         }
@@ -368,11 +376,13 @@ async fn compare_and_write<T>(
             let why = "If-Match and If-None-Match: * cannot both be true. Send only one";
             return Err(Problem::of(Code::VersionMismatch, why));
         }
+
         return Err(Problem::invalid(
             "Idempotency-Key cannot be combined with these preconditions. Send one version in \
              If-Match, or remove the key",
         ));
     }
+
     let cache = ctx.gateway.client().await?.cache();
     for _ in 0..ATTEMPTS_MAX {
         let version = cache.get(&key.0).await?.map(|entry| entry.version);
@@ -396,6 +406,7 @@ fn value_of(body: RawOr<NewValue>) -> Result<Vec<u8>, Problem> {
         RawOr::Raw(value) => value,
         RawOr::Json(new) => Encoding::read(new.encoding, new.value)?,
     };
+
     if value.len() > VALUE_BYTES_MAX {
         return Err(Problem::of(
             Code::TooLarge,
@@ -409,20 +420,28 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
     let value = value_of(body)?;
     let preconditions = Preconditions::parse(it.if_match.as_deref(), it.if_none_match.as_deref())?;
     let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
+
     let prepare = |cache: &Cache, value: Vec<u8>, expect| {
-        let put = cache.put(&it.key.0, value);
-        let put = it.ttl.into_iter().fold(put, |put, ttl| put.ttl(ttl.0));
-        let put = guard.iter().fold(put, |put, it| put.under_fence(&it.lock, it.fence));
+        let mut put = cache.put(&it.key.0, value);
+        if let Some(ttl) = it.ttl {
+            put = put.ttl(ttl.0);
+        }
+        if let Some(guard) = &guard {
+            put = put.under_fence(&guard.lock, guard.fence);
+        }
         match expect {
             Expect::Anything => put,
             Expect::Absent => put.if_absent(),
             Expect::Version(version) => put.if_version(version),
         }
     };
+
     let version = match Expect::of(&preconditions) {
         Some(expect) => {
-            let written =
-                prepare(&sessions::cache_for_write(&ctx, &it.key.0).await?, value, expect).await;
+            let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+            let written = prepare(&cache, value, expect).await;
+
+            // A missing key fails `If-Match`, so the response is 412 instead of 404.
             if written.as_ref().is_err_and(|error| error.code() == Some(Code::KeyUnknown)) {
                 preconditions.check(None)?;
             }
@@ -437,6 +456,7 @@ async fn put(ctx: RequestContext, it: Put, body: RawOr<NewValue>) -> Result<Writ
             compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }
     };
+
     Ok(Written { version: Decimal(version), key: it.key })
 }
 
@@ -471,16 +491,23 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
     // Drop `If-Match: *`, because a deletion already requires an existing entry.
     preconditions.if_match.take_if(|tags| *tags == Tags::Any);
     let guard = Guard::parse(it.lock.as_deref(), it.fence)?;
+
     let prepare = |cache: &Cache| {
         let delete = cache.delete(&it.key.0);
-        guard.iter().fold(delete, |delete, it| delete.under_fence(&it.lock, it.fence))
+        match &guard {
+            Some(guard) => delete.under_fence(&guard.lock, guard.fence),
+            None => delete,
+        }
     };
+
     let deleted = match Expect::of(&preconditions) {
         Some(Expect::Anything) => {
-            prepare(&sessions::cache_for_write(&ctx, &it.key.0).await?).await?
+            let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+            prepare(&cache).await?
         }
         Some(Expect::Version(version)) => {
-            prepare(&sessions::cache_for_write(&ctx, &it.key.0).await?).if_version(version).await?
+            let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+            prepare(&cache).if_version(version).await?
         }
         Some(Expect::Absent) | None => {
             let write = async |cache: &Cache, version: Option<u64>| {
@@ -491,6 +518,7 @@ async fn delete(ctx: RequestContext, it: Delete, (): ()) -> Result<(), Problem> 
             compare_and_write(&ctx, &it.key, &preconditions, write).await?
         }
     };
+
     deleted.map(drop).ok_or_else(|| absent(&it.key))
 }
 
@@ -533,9 +561,11 @@ struct Sum {
 impl Document for Sum {}
 
 async fn increment(ctx: RequestContext, it: Increment, (): ()) -> Result<Sum, Problem> {
-    let (by, ttl) = (it.by.map_or(1, |by| by.0), it.ttl.map(|ttl| ttl.0));
-    let sum =
-        sessions::cache_for_write(&ctx, &it.key.0).await?.increment(&it.key.0, by, ttl).await?;
+    let by = it.by.map_or(1, |by| by.0);
+    let ttl = it.ttl.map(|ttl| ttl.0);
+
+    let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+    let sum = cache.increment(&it.key.0, by, ttl).await?;
     Ok(Sum { value: sum.to_string() })
 }
 
@@ -556,8 +586,8 @@ async fn append(
     body: RawOr<NewValue>,
 ) -> Result<Written, Problem> {
     let value = value_of(body)?;
-    let version =
-        sessions::cache_for_write(&ctx, &it.key.0).await?.append(&it.key.0, value).await?;
+    let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+    let version = cache.append(&it.key.0, value).await?;
     Ok(Written { key: it.key, version: Decimal(version) })
 }
 
@@ -575,10 +605,8 @@ struct Touch {
 }
 
 async fn touch(ctx: RequestContext, it: Touch, (): ()) -> Result<Written, Problem> {
-    let touched = sessions::cache_for_write(&ctx, &it.key.0)
-        .await?
-        .touch(&it.key.0, it.ttl.map(|ttl| ttl.0))
-        .await?;
+    let cache = sessions::cache_for_write(&ctx, &it.key.0).await?;
+    let touched = cache.touch(&it.key.0, it.ttl.map(|ttl| ttl.0)).await?;
     let version = Decimal(touched.ok_or_else(|| absent(&it.key))?);
     Ok(Written { key: it.key, version })
 }
@@ -613,19 +641,25 @@ struct Lines {
 impl Document for Lines {}
 
 async fn scan(ctx: RequestContext, scan: Scan, (): ()) -> Result<Lines, Problem> {
-    let list = ctx.gateway.client().await?.cache().list().prefix(scan.prefix.unwrap_or_default().0);
-    let mut rest = Some(scan.cursor.into_iter().fold(list, |list, cursor| list.from(cursor.0)));
+    let prefix = scan.prefix.unwrap_or_default().0;
+    let mut list = ctx.gateway.client().await?.cache().list().prefix(prefix);
+    if let Some(cursor) = scan.cursor {
+        list = list.from(cursor.0);
+    }
+
+    let mut rest = Some(list);
     let mut lines = Vec::new();
     while let Some(list) = rest.take_if(|_| lines.len() < PAGE_ROWS) {
         let page = list.page().await?;
         rest = page.rest;
-        lines.extend(page.lines.into_iter().map(|it| ListedLine {
-            key: Name::of(&it.key),
-            version: Decimal(it.version),
-            bytes: it.value_bytes,
-            left_ms: it.left.map(millis),
+        lines.extend(page.lines.into_iter().map(|entry| ListedLine {
+            key: Name::of(&entry.key),
+            version: Decimal(entry.version),
+            bytes: entry.value_bytes,
+            left_ms: entry.left.map(millis),
         }));
     }
+
     lines.sort_by(|a, b| a.key.cmp(&b.key));
     Ok(Lines { lines, next: rest.map(|list| Cursor(list.cursor())) })
 }

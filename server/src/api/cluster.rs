@@ -174,8 +174,11 @@ fn nodes(view: &View) -> Vec<Node> {
 
 async fn status(ctx: RequestContext, _: Plain, (): ()) -> Result<Cluster, Problem> {
     let view = view(&ctx).await?;
-    let (nodes, groups) = (nodes(&view), view.groups.iter().map(Group::from).collect());
-    let (state, epoch, level) = (view.state().name(), Decimal(view.epoch), view.level);
+    let nodes = nodes(&view);
+    let groups = view.groups.iter().map(Group::from).collect();
+    let state = view.state().name();
+    let epoch = Decimal(view.epoch);
+    let level = view.level;
     Ok(Cluster { cluster: view.cluster, state, epoch, level, nodes, groups })
 }
 
@@ -208,7 +211,9 @@ async fn transfer(
     if group.0 > shards {
         return Err(Problem::invalid(format!("group must be from 0 to {shards}")));
     }
-    let (addresses, transport) = (ctx.gateway.addresses().await?, ctx.gateway.transport());
+
+    let addresses = ctx.gateway.addresses().await?;
+    let transport = ctx.gateway.transport();
     Ok(ctx.gateway.blocking(move || transport.leader_move(&addresses, group.0, to.0)).await??)
 }
 
@@ -232,10 +237,13 @@ impl Reply for Backup {
 
 async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Problem> {
     let gateway = ctx.gateway;
-    let (addresses, transport) = (gateway.addresses().await?, gateway.transport());
+    let addresses = gateway.addresses().await?;
+    let transport = gateway.transport();
+
     let taken =
         || Problem::of(Code::Busy, "this node is already streaming a backup. Use another node");
     let permit = ctx.api.limits.backups.try_lock_arc().ok_or_else(taken)?;
+
     // The bounded channel slows the backup to the speed at which the caller reads.
     let (put, pieces) = async_channel::bounded(1);
     let failed = put.clone();
@@ -247,6 +255,7 @@ async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Proble
         };
         transport.stream_backup(&addresses, &mut out, BACKUP_TIMEOUT)
     };
+
     spawn(async move {
         let problem = match gateway.blocking(take).await {
             Ok(Ok(_)) => return,
@@ -257,6 +266,8 @@ async fn back_up(ctx: RequestContext, _: Plain, (): ()) -> Result<Backup, Proble
         // The send fails only if the caller has disconnected.
         let _gone = failed.send(Err(problem)).await;
     });
+
+    // Wait for the first piece, so that an early failure still gets an error status.
     let first =
         pieces.recv().await.map_err(|_| Problem::of(Code::Stopping, Code::Stopping.advice()))??;
     let rest = pieces.map(|piece| piece.map_err(|why: Problem| io::Error::other(why.to_string())));

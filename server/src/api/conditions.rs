@@ -43,13 +43,16 @@ impl Tags {
         if text.trim() == "*" {
             return Ok(Tags::Any);
         }
+
         let invalid = || {
             Problem::invalid(format!(
                 "{header} must be * or a list of versions in double quotes; got {text}"
             ))
         };
         let is_separator = |it| matches!(it, ',' | ' ' | '\t');
-        let (mut rest, mut versions) = (text.trim_start_matches(is_separator), Vec::new());
+
+        let mut rest = text.trim_start_matches(is_separator);
+        let mut versions = Vec::new();
         loop {
             let weak = rest.strip_prefix("W/");
             let quoted = weak.unwrap_or(rest).strip_prefix('"');
@@ -57,6 +60,7 @@ impl Tags {
             if weak.is_none() || header == IF_NONE_MATCH {
                 versions.extend(tag.parse::<Decimal>().ok().map(|it| it.0));
             }
+
             rest = after.trim_start_matches(is_separator);
             if rest.is_empty() {
                 return Ok(Tags::Versions(versions));
@@ -99,6 +103,7 @@ impl Preconditions {
             (_, Some(tags)) if tags.matches(version) => IF_NONE_MATCH,
             _ => return Ok(()),
         };
+
         let Some(version) = version else {
             let why = format!("{header} does not hold, because the key does not exist");
             return Err(Problem::new(StatusCode::PRECONDITION_FAILED, Code::KeyUnknown, why));
@@ -131,6 +136,7 @@ impl Guard {
         if lock.held.iter().any(|it| it.number == self.fence && it.mode == LockMode::Exclusive) {
             return Ok(());
         }
+
         let why = format!(
             "the lock in {LOCK} is not held exclusively with the fencing token {}. Acquire it again",
             self.fence
@@ -159,11 +165,13 @@ impl Undeclared {
                  or use an operation that lists it in /docs"
             )));
         }
+
         let text = |name: &str| {
             let values = head.headers.get_all(name).iter().filter(|_| headers.contains(&name));
             let values: Vec<_> = values.map(|it| String::from_utf8_lossy(it.as_bytes())).collect();
             (!values.is_empty()).then(|| values.join(","))
         };
+
         let fence = text(FENCE).map(|it| it.parse::<Decimal>()).transpose();
         let fence = fence.map_err(|why| Problem::malformed(format!("{FENCE}: {why}")))?;
         Ok(Some(Undeclared {
@@ -181,6 +189,7 @@ impl Undeclared {
         if let Some(guard) = self.guard {
             guard.check(gateway).await?;
         }
+
         match self.tags {
             Preconditions { if_match: Some(Tags::Versions(_)), .. } => Err(Problem::of(
                 Code::VersionMismatch,

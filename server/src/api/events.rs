@@ -74,13 +74,19 @@ pub(super) struct Follow {
 
 pub(super) async fn follow(ctx: RequestContext, follow: Follow, (): ()) -> Result<Stream, Problem> {
     ctx.gateway.serving()?;
+
+    // The first open stream starts the polling task, and later streams share it.
     let known = ctx.api.events.latest.borrow().upgrade();
-    let latest = known.unwrap_or_else(|| {
-        let latest = Rc::<LatestEvent>::default();
-        ctx.api.events.latest.replace(Rc::downgrade(&latest));
-        spawn(poll_node(Rc::clone(&ctx.gateway), Rc::downgrade(&latest)));
-        latest
-    });
+    let latest = match known {
+        Some(latest) => latest,
+        None => {
+            let latest = Rc::<LatestEvent>::default();
+            ctx.api.events.latest.replace(Rc::downgrade(&latest));
+            spawn(poll_node(Rc::clone(&ctx.gateway), Rc::downgrade(&latest)));
+            latest
+        }
+    };
+
     let events = stream::unfold((latest, Bytes::new()), async |(latest, sent)| {
         while *latest.newest.borrow() == sent {
             latest.changed.listen().await;
@@ -95,9 +101,11 @@ pub(super) async fn follow(ctx: RequestContext, follow: Follow, (): ()) -> Resul
 async fn poll_node(gateway: Rc<Gateway>, latest: Weak<LatestEvent>) {
     while let (Ok(serving), Some(latest)) = (gateway.serving(), latest.upgrade()) {
         let newest = event("cluster", &local_view(serving).await.to_string());
-        if latest.newest.replace(newest.clone()) != newest {
+        let previous = latest.newest.replace(newest.clone());
+        if previous != newest {
             latest.changed.notify(usize::MAX);
         }
+
         drop(latest);
         sleep(POLL_EVERY).await;
     }
@@ -106,15 +114,18 @@ async fn poll_node(gateway: Rc<Gateway>, latest: Weak<LatestEvent>) {
 /// Builds this node's view of the cluster, without querying other nodes.
 async fn local_view(serving: &Serving) -> Value {
     let gathered = (serving.gather)().await;
-    let nodes = gathered.nodes.nodes().map(|it| {
-        let heard = it.node == serving.facts.node || gathered.hears(it.node);
-        json!({ "node": it.node.0, "address": it.address, "heard": heard })
+
+    let nodes = gathered.nodes.nodes().map(|peer| {
+        let heard = peer.node == serving.facts.node || gathered.hears(peer.node);
+        json!({ "node": peer.node.0, "address": peer.address, "heard": heard })
     });
-    let groups = gathered.engines.iter().flat_map(|engine| &engine.groups).map(|it| {
-        let (leader, term) = (it.leader.map(|leader| leader.0), it.term.0.to_string());
-        let members: Vec<u32> = it.members.iter().map(|member| member.node.0).collect();
-        json!({ "group": it.group.0, "leader": leader, "term": term, "members": members })
+    let groups = gathered.engines.iter().flat_map(|engine| &engine.groups).map(|status| {
+        let leader = status.leader.map(|leader| leader.0);
+        let term = status.term.0.to_string();
+        let members: Vec<u32> = status.members.iter().map(|member| member.node.0).collect();
+        json!({ "group": status.group.0, "leader": leader, "term": term, "members": members })
     });
+
     json!({
         "node": serving.facts.node.0,
         "not_ready_because": gathered.unready(&serving.facts),

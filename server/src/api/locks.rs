@@ -82,6 +82,7 @@ pub fn routes() -> Vec<Route> {
             take,
         ),
     ];
+
     routes.extend(inspect::routes());
     routes.extend(of_session::routes());
     routes
@@ -159,15 +160,17 @@ impl Document for Grant {
 impl Acquire {
     fn validate(&self, ctx: &RequestContext) -> Result<(), Problem> {
         let is_outside = |span: Option<Span>, min: u64, max: u32| {
-            span.is_some_and(|it| !(min..=max.into()).contains(&millis(it.0)))
+            span.is_some_and(|span| !(min..=max.into()).contains(&millis(span.0)))
         };
+        let is_exclusive = self.permits.is_none() && self.shared != Some(true);
+
         let why = match (self.session, self.transaction) {
             (Some(_), _) if self.ttl.is_some() => {
                 "ttl cannot be combined with session, which \
                 has its own TTL. Use lease to limit the hold time"
             }
             (None, Some(_)) => "transaction requires a session. Add the session parameter",
-            (_, Some(it)) if it.number == 0 || it.begun_ms == 0 => "transaction cannot be 0",
+            (_, Some(id)) if id.number == 0 || id.begun_ms == 0 => "transaction cannot be 0",
             _ if self.keep_place.is_some() && ctx.fingerprint.is_none() => {
                 "keep_place requires an Idempotency-Key, by which the next poll finds its place"
             }
@@ -179,9 +182,7 @@ impl Acquire {
             _ if self.permits.is_some() && self.shared == Some(true) => {
                 "a semaphore has no shared mode. Remove shared or permits"
             }
-            _ if self.hold_at_least.is_some()
-                && (self.permits.is_some() || self.shared == Some(true)) =>
-            {
+            _ if self.hold_at_least.is_some() && !is_exclusive => {
                 "hold_at_least needs an exclusive lock. Remove shared and permits"
             }
             _ if is_outside(self.hold_at_least, 0, HOLD_MS_MAX) => {
@@ -218,11 +219,16 @@ impl Acquire {
     }
 
     async fn run(&self, ctx: &RequestContext, owner: SessionId) -> Result<Granted, Problem> {
-        if self.keep_place.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none() {
+        let is_legacy =
+            self.keep_place.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none();
+        if is_legacy {
             return legacy::acquire(ctx, self, owner).await;
         }
-        let (ttl_ms, keep_ms) = (self.lease_ttl().map_or(0, narrow), span_ms(self.keep_place));
+
+        let ttl_ms = self.lease_ttl().map_or(0, narrow);
+        let keep_ms = span_ms(self.keep_place);
         let order = LockOrder { owner: owner.owner()?, ttl_ms, key: ctx.fingerprint, keep_ms };
+
         let (mode, permits, weight) = match (self.permits, self.shared) {
             (Some(permits), _) => (LockMode::Counted, permits.0, self.weight.map_or(1, |it| it.0)),
             (None, Some(true)) => (LockMode::Shared, 0, 0),
@@ -243,6 +249,7 @@ impl Acquire {
             name: &self.name.0,
             note: note.as_bytes(),
         };
+
         match ctx.gateway.delegate().await?.acquire_for(&caller(ctx), order, &acquire).await {
             Ok(granted) => Ok(granted),
             Err(error) => Err(inspect::refusal(ctx, &self.name, self.session, error).await),
@@ -270,6 +277,7 @@ async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, P
     asked.validate(&ctx)?;
     let (session, holder) = asked.owner(&ctx).await?;
     let Granted { fence, held_for } = ctx.gateway.unless_stopping(asked.run(&ctx, session)).await?;
+
     let held_for = held_for.map(|time| asked.lease.map_or(time, |lease| time.min(lease.0)));
     let token = Token { session, fence, holder };
     Ok(Grant { name: asked.name, fence: Decimal(fence), token, held_for_ms: held_for.map(millis) })
@@ -279,7 +287,8 @@ async fn acquire(ctx: RequestContext, asked: Acquire, (): ()) -> Result<Grant, P
 /// cancel. The two requests differ only in the path's `/cancel` suffix, so this hashes the request
 /// without the suffix.
 fn cancelled_fingerprint(ctx: &RequestContext) -> Option<[u8; 16]> {
-    let (mut head, uri) = (ctx.head.clone(), &ctx.head.uri);
+    let mut head = ctx.head.clone();
+    let uri = &ctx.head.uri;
     let path = uri.path().strip_suffix("/cancel")?;
     let query = uri.query().map(|it| format!("?{it}")).unwrap_or_default();
     head.uri = format!("{path}{query}").parse().ok()?;
@@ -292,6 +301,7 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
         return Err(Problem::invalid("cancel requires the Idempotency-Key of the acquire. Add it"));
     };
     asked.validate(&ctx)?;
+
     let (session, holder) = asked.owner(&ctx).await?;
     let transaction = asked.transaction.map_or(0, |it| it.number);
     let delegate = ctx.gateway.delegate().await?;
@@ -301,6 +311,7 @@ async fn cancel(mut ctx: RequestContext, asked: Acquire, (): ()) -> Result<(), P
         Err(error) if asked.session.is_none() && error.code() == Some(Code::OwnerUnknown) => None,
         answer => answer?,
     };
+
     let Some(fence) = held else { return Ok(()) };
     let token = Token { session, fence, holder };
     let why = "the acquire has already succeeded. Release the lock with the token in this response";
@@ -365,12 +376,13 @@ impl Held {
         // The headers `Tercet-Lock` and `Tercet-Fence` make a request conditional on a grant being
         // held. This operation can check only the grant in `token`, so refuse headers that name a
         // different one.
-        if guard.is_some_and(|it| it.lock != name.0 || it.fence != token.fence) {
+        if guard.is_some_and(|guard| guard.lock != name.0 || guard.fence != token.fence) {
             return Err(Problem::invalid(
                 "Tercet-Lock and Tercet-Fence name another grant than the token does, which this \
                  operation cannot check. Remove them",
             ));
         }
+
         token.session.owner()?;
         Ok(Held { name: name.clone(), token })
     }
@@ -385,13 +397,16 @@ impl Held {
         mode: LockMode,
         wait: Duration,
     ) -> Result<Grant, Problem> {
-        let (Held { name, token }, wait_ms) = (self, narrow(wait));
+        let Held { name, token } = self;
+        let wait_ms = narrow(wait);
+
         // Only an upgrade changes the token, so only an upgrade needs an idempotency key for
         // retries.
         let key = ctx.fingerprint.filter(|_| mode == LockMode::Exclusive);
         let order = LockOrder { owner: token.session.0, ttl_ms: 0, key, keep_ms: 0 };
         let convert =
             LockConvert { call: Call::NONE, fence: token.fence, wait_ms, mode, name: &name.0 };
+
         let converted = async { Ok(ctx.gateway.delegate().await?.convert(order, &convert).await?) };
         let Granted { fence, .. } = ctx.gateway.unless_stopping(converted).await?;
         Ok(Grant {
@@ -408,6 +423,7 @@ async fn renew(ctx: RequestContext, it: WithToken, (): ()) -> Result<(), Problem
     let Some(delegate) = ctx.gateway.delegate_if_upgraded().await? else {
         return legacy::renew(&ctx, &held).await;
     };
+
     let owner = held.token.session.0;
     match held.token.holder {
         Holder::Lease => delegate.renew_lease(owner, &held.name.0).await?,
@@ -417,21 +433,21 @@ async fn renew(ctx: RequestContext, it: WithToken, (): ()) -> Result<(), Problem
 }
 
 async fn release(ctx: RequestContext, it: Release, (): ()) -> Result<(), Problem> {
-    let (held, value) = (it.held()?, it.value.as_ref().map(|value| &value.0[..]));
-    if value.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none() {
+    let held = it.held()?;
+    let value = it.value.as_ref().map(|value| &value.0[..]);
+
+    let is_legacy = value.is_none() && ctx.gateway.delegate_if_upgraded().await?.is_none();
+    if is_legacy {
         return legacy::release(&ctx, &held).await;
     }
+
     let scope = match held.token.holder {
         Holder::Lease => ReleaseScope::Owner,
         Holder::Keyed => ReleaseScope::Grant,
         Holder::Session => ReleaseScope::Acquire,
     };
-    Ok(ctx
-        .gateway
-        .delegate()
-        .await?
-        .release(held.token.session.0, held.grant(), scope, value)
-        .await?)
+    let delegate = ctx.gateway.delegate().await?;
+    Ok(delegate.release(held.token.session.0, held.grant(), scope, value).await?)
 }
 
 async fn upgrade(ctx: RequestContext, it: Upgrade, (): ()) -> Result<Grant, Problem> {
@@ -467,9 +483,9 @@ async fn take(ctx: RequestContext, take: Take, (): ()) -> Result<Broken, Problem
     if take.fence == Some(Decimal(0)) {
         return Err(Problem::invalid("fence cannot be 0. Omit it to revoke the oldest grant"));
     }
-    let (locks, reason) =
-        (ctx.gateway.client().await?.locks(), String::from_utf8_lossy(&take.reason.0));
-    Ok(Broken {
-        fence: Decimal(locks.revoke(&take.name.0, take.fence.map(|it| it.0), reason).await?),
-    })
+
+    let locks = ctx.gateway.client().await?.locks();
+    let reason = String::from_utf8_lossy(&take.reason.0);
+    let fence = locks.revoke(&take.name.0, take.fence.map(|it| it.0), reason).await?;
+    Ok(Broken { fence: Decimal(fence) })
 }

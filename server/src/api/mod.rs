@@ -119,9 +119,10 @@ fn routes() -> Vec<Route> {
         cluster::routes(),
     ];
     let mut routes: Vec<Route> = routes.into_iter().flatten().collect();
+
     for id in AUDITED {
-        routes.iter_mut().find(|it| it.id == id).expect("an audited route exists").is_audited =
-            true;
+        let route = routes.iter_mut().find(|it| it.id == id).expect("an audited route exists");
+        route.is_audited = true;
     }
     routes
 }
@@ -150,16 +151,18 @@ impl Apis {
         body: Incoming,
         caller: &Caller,
     ) -> Result<Answer, Problem> {
-        let (path, guard) = (head.uri.path(), self.gateway().guard());
+        let path = head.uri.path();
+        let guard = self.gateway().guard();
         let method = if head.method == Method::HEAD { &Method::GET } else { &head.method };
+
         if let Some(route) = self.routes.iter().find(|it| it.method == method && it.matches(path)) {
             guard.permit(caller, route.access, method, route.path)?;
-            let (api, target) = (
-                self.tenants.of(caller)?,
-                route.is_audited.then(|| format!("{method} {}", head.uri)),
-            );
+            let api = self.tenants.of(caller)?;
+
+            let target = route.is_audited.then(|| format!("{method} {}", head.uri));
             let mut record = AuditRecord { audit: &guard.audit, caller, target };
             let answer = route.serve(&api, caller.address, head, body).await;
+
             // Do not audit denied or malformed requests: anybody could flood the log with them, and
             // a malformed query may contain a secret. Engines log a sample of their own denials.
             if matches!(answer, Err(Problem { code: Code::NotAllowed | Code::BadMessage, .. })) {
@@ -167,21 +170,25 @@ impl Apis {
             }
             return answer;
         }
+
         // Allow `OPTIONS` without authentication, because a browser's CORS preflight request never
         // has a credential.
         let access = if method == Method::OPTIONS { Access::Public } else { Access::Authenticated };
         let is_reference = REFERENCE_PATHS.contains(&path);
         guard.permit(caller, access, method, if is_reference { path } else { "(no route)" })?;
+
         if is_reference {
             return Ok(match *method {
                 Method::GET => reference(self, path),
                 _ => other_method(&head, [&Method::GET]),
             });
         }
+
         let here = || self.routes.iter().filter(|route| route.matches(path));
         if here().next().is_some() {
             return Ok(other_method(&head, here().map(|route| &route.method)));
         }
+
         let why = format!(
             "no route matches {path}. See /docs, and write a / in the name of a lock or a queue as %2F"
         );
@@ -194,6 +201,7 @@ fn reference(apis: &Apis, path: &str) -> Answer {
     if path != "/docs" {
         return respond(StatusCode::OK, route::JSON, reference.document.clone());
     }
+
     let mut page = respond(StatusCode::OK, "text/html; charset=utf-8", reference.page.clone());
     let policy = HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
     page.headers_mut().insert(CONTENT_SECURITY_POLICY, policy);
@@ -209,6 +217,7 @@ pub fn other_method<'a>(head: &Parts, methods: impl IntoIterator<Item = &'a Meth
         "{} does not support this method. Use one of {all}. If the last / is part of a name, write it as %2F",
         head.uri.path()
     );
+
     let mut answer = match head.method {
         Method::OPTIONS => nothing(StatusCode::NO_CONTENT),
         _ => Problem::new(StatusCode::METHOD_NOT_ALLOWED, Code::UnknownKind, why).answer(),

@@ -109,6 +109,7 @@ impl NamespacePolicy {
             Some(Eviction::Lru) => (namespaces::Eviction::Lru, OnFull::Evict),
             Some(Eviction::Never) => (namespaces::Eviction::S3Fifo, OnFull::Refuse),
         };
+
         let policy = namespaces::Policy {
             bytes_max: self.budget_bytes.map_or(before.bytes_max, |it| it.0),
             ttl_ms: self.ttl.map_or(before.ttl_ms, ms),
@@ -141,11 +142,11 @@ impl Document for Namespaces {}
 
 async fn list(ctx: RequestContext, _: Plain, (): ()) -> Result<Namespaces, Problem> {
     let all = ctx.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
-    let listed = all.into_iter().map(|(it, on_full)| Namespace {
-        namespace: Prefix::of(&it.name),
-        policy: NamespacePolicy::of(it.policy, on_full),
-        bytes: it.bytes,
-        shards_apart: it.shards_apart,
+    let listed = all.into_iter().map(|(namespace, on_full)| Namespace {
+        namespace: Prefix::of(&namespace.name),
+        policy: NamespacePolicy::of(namespace.policy, on_full),
+        bytes: namespace.bytes,
+        shards_apart: namespace.shards_apart,
     });
     Ok(Namespaces { namespaces: listed.collect() })
 }
@@ -166,10 +167,13 @@ async fn policy_of(
     let names = [&namespace.0[..], b"/"].concat();
     let need = Need { verbs: CACHE_VISIBLE, scope: Scope::Listing(&names) };
     ctx.gateway.guard().require(ctx.gateway.principal(), need)?;
+
     let all = ctx.gateway.client().await?.cache().namespaces().list_with_on_full().await?;
     let found = all.into_iter().find(|(it, _)| it.name == namespace.0);
-    Ok(found
-        .map_or((namespaces::Policy::DEFAULT, OnFull::Evict), |(it, on_full)| (it.policy, on_full)))
+    Ok(match found {
+        Some((found, on_full)) => (found.policy, on_full),
+        None => (namespaces::Policy::DEFAULT, OnFull::Evict),
+    })
 }
 
 async fn show(
@@ -194,6 +198,7 @@ async fn configure(
     let namespaces = ctx.gateway.client().await?.cache().namespaces();
     let (before, was) = policy_of(&ctx, &namespace).await?;
     let (policy, on_full) = change.apply(before, was);
+
     match (was, on_full) {
         // Use `set` when `OnFull::Refuse` is not involved, because `set_with` needs feature
         // level 14.

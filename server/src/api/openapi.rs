@@ -1,7 +1,7 @@
 //! Generates the OpenAPI 3.1 document from the routes' types, and renders it as an HTML page.
 
 use super::params::{Place, placeholder};
-use super::route::Route;
+use super::route::{Member, Route};
 use crate::gateway::Problem;
 use crate::gateway::problem::status_of;
 use crate::http::MONITORING_PATHS;
@@ -99,11 +99,13 @@ pub(super) fn document(routes: &[Route]) -> Value {
     let mut taken =
         settings.clone().for_deserialize().with(|it| it.inline_subschemas = true).into_generator();
     let mut given = settings.for_serialize().into_generator();
+
     let mut paths = json!({});
     for route in routes {
         let method = route.method.as_str().to_lowercase();
         paths[route.path][method] = operation(route, routes, &mut taken, &mut given);
     }
+
     let mut schemas = given.take_definitions(true);
     schemas.insert("Problem".into(), Problem::schema());
     let failure = |(status, what): (&str, &str)| {
@@ -111,6 +113,7 @@ pub(super) fn document(routes: &[Route]) -> Value {
         let content = json!({ "application/problem+json": schema });
         (format!("Problem{status}"), json!({ "description": what, "content": content }))
     };
+
     json!({
         "openapi": "3.1.0",
         "info": { "title": "Tercet", "version": env!("CARGO_PKG_VERSION"), "description": ABOUT },
@@ -151,25 +154,18 @@ fn operation(
     given: &mut SchemaGenerator,
 ) -> Value {
     let (summary, rest) = route.about.split_once(". ").unwrap_or((route.about, ""));
+
     let mut responses = (route.replies)(given);
     let done = responses.as_object_mut().and_then(|all| all.values_mut().next());
     let done = done.expect("an operation has a reply");
     for (id, member) in &route.links {
         let to = all.iter().find(|it| it.id == *id).expect("a link leads to a route");
-        let mut params = json!({});
-        for field in to.path.split('/').filter_map(placeholder) {
-            if Place::of(field, route.path) == Place::Path {
-                params[field] = format!("$request.path.{field}").into();
-            }
-        }
-        if let Some((param, pointer)) = member {
-            params[param] = format!("$response.body#{pointer}").into();
-        }
-        done["links"][id] = json!({ "operationId": id, "parameters": params });
+        done["links"][id] = link(route, to, *member);
     }
     for (status, _) in FAILURES {
         responses[status] = json!({ "$ref": format!("#/components/responses/Problem{status}") });
     }
+
     let mut operation = json!({
         "operationId": route.id,
         "tags": [tag(route)],
@@ -185,6 +181,20 @@ fn operation(
     operation
 }
 
+/// Returns the OpenAPI link from the response of `from` to the operation `to`.
+fn link(from: &Route, to: &Route, member: Option<Member>) -> Value {
+    let mut params = json!({});
+    for field in to.path.split('/').filter_map(placeholder) {
+        if Place::of(field, from.path) == Place::Path {
+            params[field] = format!("$request.path.{field}").into();
+        }
+    }
+    if let Some((param, pointer)) = member {
+        params[param] = format!("$response.body#{pointer}").into();
+    }
+    json!({ "operationId": to.id, "parameters": params })
+}
+
 fn tag(route: &Route) -> &'static str {
     route.path.split('/').nth(2).expect("a path begins with /v1/")
 }
@@ -194,6 +204,7 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
     let parameter = |(name, field): (&String, &Value)| {
         let mut schema = field.clone();
         let description = schema.as_object_mut().and_then(|it| it.remove("description"));
+
         // An optional parameter is omitted, never null, so remove null from its type.
         if let Some(first) = schema["type"].get(0).cloned() {
             schema["type"] = first;
@@ -201,6 +212,7 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
         if let Some(Value::Array(words)) = schema.get_mut("enum") {
             words.retain(|word| !word.is_null());
         }
+
         let place = match Place::of(name, route.path) {
             Place::Path => "path",
             Place::Header => "header",
@@ -209,6 +221,8 @@ fn parameters(route: &Route, schemas: &mut SchemaGenerator) -> Vec<Value> {
         let required = is_required(&all, name) || (route.needs_key && name == "Idempotency-Key");
         json!({ "name": name, "in": place, "required": required, "description": description, "schema": schema })
     };
+
+    // Path parameters come first and headers last. In each place, the required ones come first.
     let mut parameters: Vec<Value> = fields(&all["properties"]).map(parameter).collect();
     parameters.sort_by_key(|it| (it["in"] != "path", it["in"] == "header", it["required"] != true));
     parameters
@@ -265,17 +279,17 @@ impl Page {
 
     fn of(routes: &[Route], document: &Value) -> Page {
         let operation = |route: &Route| {
-            Operation::of(
-                route,
-                &document["paths"][route.path][route.method.as_str().to_lowercase()],
-            )
+            let method = route.method.as_str().to_lowercase();
+            Operation::of(route, &document["paths"][route.path][method])
         };
-        let schemas = fields(&document["components"]["schemas"]);
+        let table = |(name, schema): (&String, &Value)| Table {
+            title: name.clone(),
+            rows: members("", schema),
+        };
+
         Page {
             operations: routes.iter().map(operation).collect(),
-            schemas: schemas
-                .map(|(name, it)| Table { title: name.clone(), rows: members("", it) })
-                .collect(),
+            schemas: fields(&document["components"]["schemas"]).map(table).collect(),
             codes: Code::ALL.iter().map(|code| (*code, status_of(*code).as_u16())).collect(),
         }
     }
@@ -283,45 +297,18 @@ impl Page {
 
 impl Operation {
     fn of(route: &Route, operation: &Value) -> Operation {
-        let params = || operation["parameters"].as_array().into_iter().flatten();
-        let param = |it: &Value| {
-            let needed = if it["required"] == true { ", required" } else { "" };
-            let row = Row::of(text(&it["name"]), &it["schema"]);
-            let kind = format!("{} in {}{needed}", row.kind, text(&it["in"]));
-            Row { kind, about: text(&it["description"]), ..row }
-        };
         let body = &operation["requestBody"]["content"][super::route::JSON]["schema"];
-        let answers = fields(&operation["responses"]).flat_map(|(status, it)| {
-            let row = move |(media, content): (&String, &Value)| Row {
-                kind: media.clone(),
-                about: text(&it["description"]),
-                ..Row::of(status.clone(), &content["schema"])
-            };
-            let bare =
-                Row { name: status.clone(), about: text(&it["description"]), ..Row::default() };
-            let is_bare = it["content"].is_null() && it["$ref"].is_null();
-            fields(&it["content"]).map(row).chain(is_bare.then_some(bare))
-        });
         let tables = [
-            ("Parameters", params().map(param).collect::<Vec<_>>()),
+            ("Parameters", parameters_of(operation).map(parameter_row).collect()),
             ("JSON body", members("", body)),
-            ("Responses", answers.collect()),
+            ("Responses", response_rows(operation)),
         ];
         let tables = tables.into_iter().filter(|(_, rows)| !rows.is_empty());
-        let (mut url, mut joint) = (route.path.to_string(), '?');
-        // Choose the parameters for the curl example: the required ones, and optional ones marked
-        // `x-in-example`. If an operation needs at least one of its optional parameters, one is
-        // marked so that the example is a valid request.
-        let is_shown = |it: &&Value| it["required"] == true || it["schema"]["x-in-example"] == true;
-        for param in params().filter(is_shown).filter(|it| it["in"] != "header") {
-            let (name, example) = (text(&param["name"]), text(&param["schema"]["examples"][0]));
-            match param["in"] == "path" {
-                true => url = url.replace(&format!("{{{name}}}"), &example),
-                false => url += &format!("{}{name}={example}", std::mem::replace(&mut joint, '&')),
-            }
-        }
+
+        let url = example_url(route, operation);
         let data = body["examples"].get(0).map(|it| format!(" --json '{it}'")).unwrap_or_default();
         let key = if route.needs_key { " -H \"Idempotency-Key: $key\"" } else { "" };
+
         Operation {
             id: route.id,
             tag: tag(route),
@@ -333,6 +320,60 @@ impl Operation {
             tables: tables.map(|(title, rows)| Table { title: title.into(), rows }).collect(),
         }
     }
+}
+
+fn parameters_of(operation: &Value) -> impl Iterator<Item = &Value> {
+    operation["parameters"].as_array().into_iter().flatten()
+}
+
+fn parameter_row(param: &Value) -> Row {
+    let needed = if param["required"] == true { ", required" } else { "" };
+    let row = Row::of(text(&param["name"]), &param["schema"]);
+    let kind = format!("{} in {}{needed}", row.kind, text(&param["in"]));
+    Row { kind, about: text(&param["description"]), ..row }
+}
+
+/// Returns a table row for each media type of each response, and one for each response without a
+/// body. The error responses that all operations share are references, and get no row.
+fn response_rows(operation: &Value) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for (status, response) in fields(&operation["responses"]) {
+        let about = || text(&response["description"]);
+        for (media, content) in fields(&response["content"]) {
+            let row = Row::of(status.clone(), &content["schema"]);
+            rows.push(Row { kind: media.clone(), about: about(), ..row });
+        }
+
+        let is_bare = response["content"].is_null() && response["$ref"].is_null();
+        if is_bare {
+            rows.push(Row { name: status.clone(), about: about(), ..Row::default() });
+        }
+    }
+    rows
+}
+
+/// Returns the path and the query of an operation's curl example.
+fn example_url(route: &Route, operation: &Value) -> String {
+    // Show the required parameters, and optional ones marked `x-in-example`. If an operation needs
+    // at least one of its optional parameters, one is marked so that the example is a valid
+    // request.
+    let is_shown =
+        |param: &&Value| param["required"] == true || param["schema"]["x-in-example"] == true;
+    let shown = parameters_of(operation).filter(is_shown).filter(|it| it["in"] != "header");
+
+    let mut url = route.path.to_string();
+    let mut joint = '?';
+    for param in shown {
+        let name = text(&param["name"]);
+        let example = text(&param["schema"]["examples"][0]);
+        if param["in"] == "path" {
+            url = url.replace(&format!("{{{name}}}"), &example);
+        } else {
+            url += &format!("{joint}{name}={example}");
+            joint = '&';
+        }
+    }
+    url
 }
 
 /// Returns a table row for each property in an object's schema, including the properties of objects
@@ -350,10 +391,12 @@ impl Row {
     fn of(name: String, schema: &Value) -> Row {
         let refers =
             [schema, &schema["items"], &schema["anyOf"][0]].map(|it| text(&it["$ref"])).concat();
+
         let words =
             |all: &Vec<Value>| all.iter().filter_map(Value::as_str).collect::<Vec<_>>().join(" | ");
         let listed = schema["enum"].as_array().or(schema["type"].as_array());
         let kind = listed.map_or_else(|| text(&schema["type"]), words);
+
         let refers = refers.rsplit('/').next().unwrap_or_default().into();
         Row { name, kind, refers, about: text(&schema["description"]) }
     }

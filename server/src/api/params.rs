@@ -41,11 +41,14 @@ const KEY_OPERATIONS: [&str; 3] = ["/increment", "/append", "/touch"];
 /// The parts of a route's path before and after `{key}`, the only placeholder that can span several
 /// segments.
 #[derive(Clone, Copy)]
-pub struct AroundKey(&'static str, &'static str);
+pub struct AroundKey {
+    before: &'static str,
+    after: &'static str,
+}
 
 impl AroundKey {
     pub fn of(path: &'static str) -> Option<AroundKey> {
-        path.split_once("{key}").map(|(before, after)| AroundKey(before, after))
+        path.split_once("{key}").map(|(before, after)| AroundKey { before, after })
     }
 
     /// Extracts the cache key from a request's path, still percent-encoded. Returns `None` if the
@@ -55,8 +58,9 @@ impl AroundKey {
     /// - The key would start with `-/`, which is reserved for routes such as `/v1/cache/-/watch`.
     /// - This route ends with the key, but the path ends in one of `KEY_OPERATIONS`.
     pub fn key(self, path: &str) -> Option<&str> {
-        let key = path.strip_prefix(self.0)?.strip_suffix(self.1)?;
-        let is_operation = self.1.is_empty() && KEY_OPERATIONS.iter().any(|it| key.ends_with(it));
+        let key = path.strip_prefix(self.before)?.strip_suffix(self.after)?;
+        let is_operation =
+            self.after.is_empty() && KEY_OPERATIONS.iter().any(|it| key.ends_with(it));
         (!is_operation && !key.starts_with("-/")).then_some(key)
     }
 }
@@ -69,45 +73,54 @@ pub struct Params<'a> {
 }
 
 /// A parameter's name and its bytes.
-struct Param(&'static str, Vec<u8>);
+struct Param {
+    name: &'static str,
+    value: Vec<u8>,
+}
 
 /// The parameters that remain to be deserialized.
 struct Found(Vec<Param>);
 
 impl Params<'_> {
     fn gather(&self, fields: &'static [&'static str]) -> Result<Vec<Param>, Error> {
-        let (uri, mut found) = (&self.head.uri, Vec::new());
+        let uri = &self.head.uri;
+        let is_in = |field: &str, place| Place::of(field, self.path) == place;
+        let mut found = Vec::new();
+
         let key = self.around_key.and_then(|around| around.key(uri.path()));
         for (part, given) in self.path.split('/').zip(uri.path().split('/')) {
             if let Some(field) = placeholder(part) {
-                found.push(Param(field, decoded(key.unwrap_or(given))?));
+                found.push(Param { name: field, value: decoded(key.unwrap_or(given))? });
             }
         }
-        let at = |place| fields.iter().filter(move |field| Place::of(field, self.path) == place);
+
         // Filter by presence in the request before calling `Place::of`. That test is cheaper, and
         // it eliminates most fields.
         let is_sent = |field: &&&str| {
             self.head.headers.keys().any(|name| name.as_str().eq_ignore_ascii_case(field))
         };
         let headers = fields.iter().filter(is_sent);
-        for field in headers.filter(|field| Place::of(field, self.path) == Place::Header) {
+        for field in headers.filter(|field| is_in(field, Place::Header)) {
             let values = self.head.headers.get_all(*field).iter().map(|it| it.as_bytes());
             let values: Vec<_> = values.collect();
-            found.extend((!values.is_empty()).then(|| Param(field, values.join(&b","[..]))));
+            if !values.is_empty() {
+                found.push(Param { name: field, value: values.join(&b","[..]) });
+            }
         }
+
         for pair in uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            let Some(field) = fields
-                .iter()
-                .find(|field| **field == name && Place::of(field, self.path) == Place::Query)
-            else {
-                let known = at(Place::Query).copied().collect::<Vec<_>>().join(", ");
+            let field = fields.iter().find(|field| **field == name && is_in(field, Place::Query));
+            let Some(field) = field else {
+                let known = fields.iter().copied().filter(|field| is_in(field, Place::Query));
+                let known = known.collect::<Vec<_>>().join(", ");
                 return Err(Error::custom(format!(
                     "unknown query parameter {name:?}. This operation accepts [{known}]"
                 )));
             };
-            found.push(Param(field, decoded(&value.replace('+', " "))?));
+            found.push(Param { name: field, value: decoded(&value.replace('+', " "))? });
         }
+
         Ok(found)
     }
 }
@@ -151,19 +164,19 @@ impl<'de> MapAccess<'de> for Found {
         &mut self,
         key: K,
     ) -> Result<Option<K::Value>, Error> {
-        self.0.last().map(|param| key.deserialize(param.0.into_deserializer())).transpose()
+        self.0.last().map(|param| key.deserialize(param.name.into_deserializer())).transpose()
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, value: V) -> Result<V::Value, Error> {
         let param = self.0.pop().expect("a value is asked for after its key");
-        let name = param.0;
+        let name = param.name;
         value.deserialize(param).map_err(|why| Error::custom(format!("{name}: {why}")))
     }
 }
 
 impl Param {
     fn text(&self) -> Result<&str, Error> {
-        str::from_utf8(&self.1).map_err(|_| Error::custom("the value is not valid UTF-8"))
+        str::from_utf8(&self.value).map_err(|_| Error::custom("the value is not valid UTF-8"))
     }
 
     fn parsed<T: FromStr>(&self, what: &str) -> Result<T, Error> {
@@ -177,7 +190,7 @@ impl<'de> Deserializer<'de> for Param {
     type Error = Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_bytes(&self.1)
+        visitor.visit_bytes(&self.value)
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
@@ -187,7 +200,7 @@ impl<'de> Deserializer<'de> for Param {
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         // Decode lossily: a header may contain any bytes, and an unrecognized value is not an
         // error.
-        visitor.visit_str(&String::from_utf8_lossy(&self.1))
+        visitor.visit_str(&String::from_utf8_lossy(&self.value))
     }
 
     fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

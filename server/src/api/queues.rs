@@ -161,6 +161,7 @@ impl FromStr for Receipt {
             return Err("invalid receipt. Pass the one that the pop returned".into());
         };
         let subscription = parts.get(3).map(|it| it.parse()).transpose()?;
+
         Ok(Receipt {
             session: session.parse()?,
             id: id.parse()?,
@@ -173,7 +174,10 @@ impl FromStr for Receipt {
 impl fmt::Display for Receipt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}.{}", self.session, self.id, self.delivery)?;
-        self.subscription.iter().try_for_each(|it| write!(f, ".{it}"))
+        if let Some(subscription) = &self.subscription {
+            write!(f, ".{subscription}")?;
+        }
+        Ok(())
     }
 }
 
@@ -249,10 +253,12 @@ impl Document for Pushed {}
 
 impl Push {
     fn outgoing(&self, payload: Vec<u8>, draft: Draft) -> Outgoing {
+        // A message's own fields override the query parameters.
         let label =
             |own: Option<Label>, all: &Option<Label>| own.or(all.clone()).unwrap_or_default().0;
         let span = |own: Option<Span>, all| own.or(all).map(|it| it.0).unwrap_or_default();
         let priority = draft.priority.or(self.priority).map_or(client::PRIORITY, |it| it.0 as u8);
+
         let message = Outgoing::new(payload)
             .priority(priority)
             .delay(span(draft.delay, self.delay))
@@ -261,6 +267,7 @@ impl Push {
             .tag(label(draft.tag, &self.tag))
             .dedup(draft.dedup.unwrap_or_default().0)
             .unique(self.unique.unwrap_or(Unique::No).into());
+
         let headers = draft.headers.into_iter().flatten();
         headers.fold(message, |message, (name, value)| message.header(name, value))
     }
@@ -268,12 +275,14 @@ impl Push {
 
 async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pushed, Problem> {
     let read = |mut draft: Draft| {
-        Ok((Encoding::read(draft.encoding, std::mem::take(&mut draft.payload))?, draft))
+        let payload = Encoding::read(draft.encoding, std::mem::take(&mut draft.payload))?;
+        Ok((payload, draft))
     };
     let drafts = match body {
         RawOr::Raw(payload) => vec![(payload, Draft::default())],
         RawOr::Json(all) => all.messages.into_iter().map(read).collect::<Result<_, Problem>>()?,
     };
+
     if !(1..=SEND_MESSAGES_MAX).contains(&drafts.len()) {
         return Err(Problem::malformed(format!("a push needs 1 to {SEND_MESSAGES_MAX} messages")));
     }
@@ -284,17 +293,21 @@ async fn push(ctx: RequestContext, push: Push, body: RawOr<Drafts>) -> Result<Pu
         );
         return Err(Problem::of(wire::Code::TooLarge, why));
     }
+
     let messages = drafts.into_iter().map(|(payload, draft)| push.outgoing(payload, draft));
     let topic = ctx.gateway.topic(&push.topic.0).await?;
     let results = match ctx.fingerprint {
         Some(key) => topic.send_all_once(key, messages).await?,
         None => topic.send_all(messages).await?,
     };
+
     let queued = results.iter().map(|result| {
         let sent = result.as_ref().ok()?;
         Some(Queued { id: MessageId(sent.id), duplicate: sent.fate != SendStatus::Queued })
     });
     let queued: Vec<_> = queued.collect();
+
+    // Prefer an error with an unknown outcome, because that message may have been queued.
     let failures = results.into_iter().filter_map(Result::err);
     match failures.max_by_key(client::Error::is_outcome_unknown).map(Problem::from) {
         None => Ok(Pushed { messages: queued.into_iter().flatten().collect() }),
@@ -356,31 +369,30 @@ struct Message {
 }
 
 impl Message {
-    fn of(it: &NewMessage, receipt: Option<Receipt>) -> Message {
-        let (payload, encoding) = Encoding::write(&it.payload);
-        let text =
-            |it: &[u8]| str::from_utf8(it).map_or_else(|_| Label::of(it).to_string(), String::from);
-        let headers = it.headers.iter().map(|(name, value)| (text(name), text(value)));
+    fn of(message: &NewMessage, receipt: Option<Receipt>) -> Message {
+        let (payload, encoding) = Encoding::write(&message.payload);
+        let text = |bytes: &[u8]| {
+            str::from_utf8(bytes).map_or_else(|_| Label::of(bytes).to_string(), String::from)
+        };
+        let headers = message.headers.iter().map(|(name, value)| (text(name), text(value)));
+        let history = message.history.iter().map(|failure| client::text::kebab_case(failure.event));
+
         Message {
-            id: MessageId(it.id),
-            first_id: MessageId(it.first),
+            id: MessageId(message.id),
+            first_id: MessageId(message.first),
             receipt,
             payload,
             encoding,
             headers: headers.collect(),
-            group: Label::of(&it.group),
-            tag: Label::of(&it.tag),
-            priority: it.priority,
-            state: it.stage.into(),
-            delivery: it.delivery,
-            failures: it.failures,
-            history: it
-                .history
-                .iter()
-                .map(|failure| client::text::kebab_case(failure.event))
-                .collect(),
-            age_ms: millis(it.age),
-            due_ms: millis(it.due),
+            group: Label::of(&message.group),
+            tag: Label::of(&message.tag),
+            priority: message.priority,
+            state: message.stage.into(),
+            delivery: message.delivery,
+            failures: message.failures,
+            history: history.collect(),
+            age_ms: millis(message.age),
+            due_ms: millis(message.due),
         }
     }
 }
@@ -407,6 +419,7 @@ impl Reply for Popped {
         replies["200"]["content"][RAW] =
             json!({ "schema": { "type": "string", "format": "binary" } });
         replies["200"]["headers"]["Tercet-Receipt"] = json!({ "description": "The receipt, if the response is a raw payload.", "schema": { "type": "string" } });
+
         replies["204"] =
             json!({ "description": "No message became available within the wait time." });
         replies["204"]["headers"][WARNING] = json!({ "description": "Says that the topic's default subscription was deleted.", "schema": { "type": "string" } });
@@ -433,7 +446,8 @@ impl Reply for Popped {
 }
 
 async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
-    let (is_raw, most) = (ctx.accepts(RAW), pop.max.map_or(1, |it| it.0 as usize));
+    let is_raw = ctx.accepts(RAW);
+    let most = pop.max.map_or(1, |it| it.0 as usize);
     if ctx.fingerprint.is_some() {
         return Err(Problem::invalid(
             "a pop does not support Idempotency-Key. Remove it: if a response is lost, its \
@@ -444,13 +458,18 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
         return Err(Problem::invalid("max above 1 requires Accept: application/json"));
     }
     ctx.gateway.has_room_for_answers()?;
+
     let topic = match pop.session {
         None => handle(&ctx, &pop.topic, &pop.subscription).await?,
         Some(session) => {
             let topic = SessionId(session.owner()?).topic(&ctx, &pop.topic.0).await?;
-            pop.subscription.iter().fold(topic, |topic, it| topic.subscription(&it.0))
+            match &pop.subscription {
+                Some(subscription) => topic.subscription(&subscription.0),
+                None => topic,
+            }
         }
     };
+
     let visibility = pop.visibility.map_or(ConsumerOptions::DEFAULT.visibility, |it| it.0);
     let received = topic.pop_batch(
         ConsumerOptions { visibility, ..ConsumerOptions::DEFAULT },
@@ -458,21 +477,25 @@ async fn pop(ctx: RequestContext, pop: Pop, (): ()) -> Result<Popped, Problem> {
         values::wait(pop.wait, pop.prefer),
     );
     let received = ctx.gateway.unless_stopping(async { Ok(received.await?) }).await?;
+
     // If no message arrived, renew the caller's session, which fails if the session has ended. A
     // shard checks the session only when it delivers a message, so an idle worker would otherwise
     // not find out.
     if let Some(session) = pop.session.filter(|_| received.is_empty()) {
         session.renew(&ctx).await?;
     }
-    let receipt = |it: &topic::Received| Receipt {
-        session: SessionId(it.session()),
-        id: MessageId(it.id),
-        delivery: it.delivery,
+
+    let receipt = |message: &topic::Received| Receipt {
+        session: SessionId(message.session()),
+        id: MessageId(message.id),
+        delivery: message.delivery,
         subscription: pop.subscription.clone(),
     };
     Ok(match received.first() {
-        None if topic.lacks_default().await.unwrap_or(false) => Popped::NoDefault,
-        None => Popped::Nothing,
+        None => {
+            let lacks_default = topic.lacks_default().await.unwrap_or(false);
+            if lacks_default { Popped::NoDefault } else { Popped::Nothing }
+        }
         Some(only) if is_raw => Popped::Raw(only.payload.clone(), receipt(only)),
         Some(_) => Popped::Json(Messages {
             messages: received.iter().map(|it| Message::of(it, Some(receipt(it)))).collect(),
@@ -522,15 +545,18 @@ impl Receipt {
         topic: &Name,
         verdict: AckKind,
     ) -> Result<(), Problem> {
-        let (MessageId(id), delivery) = (self.id, self.delivery);
+        let MessageId(id) = self.id;
+        let delivery = self.delivery;
         let queue = ctx.gateway.client().await?.queue(self.queue(topic));
+
         match verdict {
             AckKind::Ack => queue.ack(id.id, delivery).await?,
             AckKind::Nack(delay) => queue.nack(id.id, delivery, delay).await?,
             _ => {
-                let topic = self.session.topic(ctx, &topic.0).await?;
-                let topic =
-                    self.subscription.iter().fold(topic, |topic, it| topic.subscription(&it.0));
+                let mut topic = self.session.topic(ctx, &topic.0).await?;
+                if let Some(subscription) = &self.subscription {
+                    topic = topic.subscription(&subscription.0);
+                }
                 topic.ack_with(id, delivery, verdict).await?;
             }
         }
@@ -539,8 +565,10 @@ impl Receipt {
 
     /// The name of the queue that has the message.
     fn queue(&self, topic: &Name) -> Vec<u8> {
-        let (topic, partition) = (&topic.0[..], self.id.0.partition);
-        match self.subscription.as_ref().map(|it| it.0.as_bytes()).filter(|it| *it != DEFAULT) {
+        let topic = &topic.0[..];
+        let partition = self.id.0.partition;
+        let subscription = self.subscription.as_ref().map(|it| it.0.as_bytes());
+        match subscription.filter(|it| *it != DEFAULT) {
             Some(subscription) => Address { topic, subscription, partition }.name(),
             None => wire::queues::partition::name(topic, partition),
         }
@@ -552,9 +580,8 @@ async fn ack(ctx: RequestContext, it: ByReceipt, (): ()) -> Result<(), Problem> 
 }
 
 async fn nack(ctx: RequestContext, it: Nack, (): ()) -> Result<(), Problem> {
-    it.receipt
-        .complete(&ctx, &it.topic, it.delay.map_or(AckKind::Backoff, |it| AckKind::Nack(it.0)))
-        .await
+    let verdict = it.delay.map_or(AckKind::Backoff, |delay| AckKind::Nack(delay.0));
+    it.receipt.complete(&ctx, &it.topic, verdict).await
 }
 
 async fn give_back(ctx: RequestContext, it: ByReceipt, (): ()) -> Result<(), Problem> {

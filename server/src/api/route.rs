@@ -142,6 +142,7 @@ impl Route {
         let around_key = AroundKey::of(path);
         let schema = P::json_schema(&mut SchemaGenerator::default()).to_value();
         let is_undeclared = |header: &&str| schema["properties"].get(*header).is_none();
+
         let run = move |ctx: RequestContext, body| -> Answering {
             Box::pin(async move {
                 let params = P::deserialize(Params { head: &ctx.head, path, around_key });
@@ -150,6 +151,7 @@ impl Route {
                 function(ctx, params, content).await.map(R::answer)
             })
         };
+
         Route {
             method: method.parse().expect("a route has a method"),
             path,
@@ -190,9 +192,15 @@ impl Route {
         if !path.starts_with(self.prefix) {
             return false;
         }
+
         let mut given = path.split('/');
-        let fits = |part| given.next().is_some_and(|it| it == part || placeholder(part).is_some());
-        self.path.split('/').all(fits) && given.next().is_none()
+        for part in self.path.split('/') {
+            let Some(segment) = given.next() else { return false };
+            if segment != part && placeholder(part).is_none() {
+                return false;
+            }
+        }
+        given.next().is_none()
     }
 
     /// Answers a request.
@@ -208,9 +216,10 @@ impl Route {
         if !body.is_empty() {
             check_whole_and_plain(&head)?;
         }
+
         let undeclared = Undeclared::of(&head, &self.undeclared)?;
-        let (trace, fingerprint) =
-            (trace_id(&head), fingerprint(api.gateway.principal(), &head, &body));
+        let trace = trace_id(&head);
+        let fingerprint = fingerprint(api.gateway.principal(), &head, &body);
         let ctx = RequestContext {
             gateway: Rc::clone(&api.gateway),
             api: Rc::clone(api),
@@ -218,10 +227,12 @@ impl Route {
             from,
             fingerprint,
         };
+
         let mut run = (self.run)(ctx, body);
         let answer = poll_fn(|context| client::traced(trace, || run.as_mut().poll(context)))
             .await
             .map_err(|problem| api.gateway.attribute_session_loss(problem))?;
+
         match undeclared {
             None => Ok(answer),
             Some(conditions) => conditions.apply(&api.gateway, answer).await,
@@ -242,23 +253,29 @@ async fn read_body(mut body: Incoming, share: &mut Share<&Budget>) -> Result<Vec
     if body.is_end_stream() {
         return Ok(Vec::new());
     }
+
     let broken =
         |why| Problem::of(Code::BadFrame, format!("the request body could not be read: {why}"));
     let whole = async {
         let mut bytes = Vec::new();
         loop {
-            if body.size_hint().lower().saturating_add(bytes.len() as u64) > BODY_BYTES_MAX as u64 {
+            let total_bytes_min = body.size_hint().lower().saturating_add(bytes.len() as u64);
+            if total_bytes_min > BODY_BYTES_MAX as u64 {
                 let why =
                     format!("the request body exceeds {BODY_BYTES_MAX} bytes. Send a smaller one");
                 return Err(Problem::of(Code::TooLarge, why));
             }
-            if !share.resize(bytes.len()) {
+
+            let is_reserved = share.resize(bytes.len());
+            if !is_reserved {
                 return Err(Problem::of(Code::Busy, BODIES_FULL));
             }
+
             let Some(frame) = body.frame().await else { return Ok(bytes) };
             bytes.extend_from_slice(&frame.map_err(broken)?.into_data().unwrap_or_default());
         }
     };
+
     let late = async {
         sleep(BODY_WITHIN).await;
         let why = format!("the request body did not arrive within {BODY_WITHIN:?}. Send it again");
@@ -273,8 +290,11 @@ fn check_whole_and_plain(head: &Parts) -> Result<(), Problem> {
     if head.headers.contains_key(CONTENT_RANGE) {
         return Err(Problem::malformed("Content-Range is not supported. Send the whole value"));
     }
+
     let mut codings = head.headers.get_all(CONTENT_ENCODING).iter();
-    if codings.any(|it| !it.is_empty() && !it.as_bytes().eq_ignore_ascii_case(b"identity")) {
+    if codings
+        .any(|coding| !coding.is_empty() && !coding.as_bytes().eq_ignore_ascii_case(b"identity"))
+    {
         let why = "Content-Encoding is not supported. Send the body uncompressed, or omit the header to store its bytes as they are";
         return Err(Problem::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, Code::BadMessage, why));
     }
@@ -297,15 +317,19 @@ fn trace_id(head: &Parts) -> [u8; 16] {
 pub(super) fn fingerprint(principal: PrincipalId, head: &Parts, body: &[u8]) -> Option<[u8; 16]> {
     use siphasher::sip128::{Hasher128, SipHasher13};
     use std::hash::Hasher;
+
     let header = |name| head.headers.get(name).map(|value| value.as_bytes());
-    let (key, target) = (header("idempotency-key")?, head.uri.path_and_query()?.as_str());
+    let key = header("idempotency-key")?;
+    let target = head.uri.path_and_query()?.as_str();
     let conditions = ["if-match", "if-none-match", "tercet-lock", "tercet-fence"].map(header);
     let parts = [key, head.method.as_str().as_bytes(), target.as_bytes(), body];
+
     let mut hasher = SipHasher13::new();
     for part in parts.into_iter().chain(conditions.map(Option::unwrap_or_default)) {
         hasher.write(&(part.len() as u64).to_be_bytes());
         hasher.write(part);
     }
+
     // Omit the anonymous principal, so that its fingerprints equal those that older releases
     // compute.
     if principal != PrincipalId::ANONYMOUS {
@@ -347,6 +371,7 @@ fn parse_object<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err("the request body must be a JSON object".into());
     }
+
     serde_json::from_slice(body).map_err(|why| {
         // Parse again to find the path of the invalid field, so that valid requests do not pay for
         // tracking it.

@@ -138,9 +138,8 @@ impl FromStr for SessionId {
         let is_plain =
             text.len() == 32 && text.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
         let id = u128::from_str_radix(text, 16).ok().filter(|_| is_plain);
-        Ok(SessionId(
-            id.ok_or("a session id must be 32 lowercase hexadecimal digits")?.to_be_bytes(),
-        ))
+        let id = id.ok_or("a session id must be 32 lowercase hexadecimal digits")?;
+        Ok(SessionId(id.to_be_bytes()))
     }
 }
 
@@ -179,9 +178,11 @@ pub async fn cache_for_write(ctx: &RequestContext, key: &[u8]) -> Result<Cache, 
     let Some(fingerprint) = ctx.fingerprint else {
         return Ok(ctx.gateway.client().await?.cache());
     };
+
     if let Some(delegate) = ctx.gateway.delegate_if_upgraded().await? {
         return Ok(delegate.cache_once(fingerprint));
     }
+
     let session = ctx.gateway.borrowed(fingerprint, Numbering::Repeated).await?.only_for(key);
     begin(ctx, || session.open(KEY_REMEMBERED)).await?;
     Ok(session.cache())
@@ -216,7 +217,9 @@ impl Document for Session {
 }
 
 async fn open(ctx: RequestContext, open: Open, (): ()) -> Result<Session, Problem> {
-    let (ttl, session) = (ttl(open.ttl)?, SessionId::for_request(&ctx).await?);
+    let ttl = ttl(open.ttl)?;
+    let session = SessionId::for_request(&ctx).await?;
+
     // Most requests through `delegate` need feature level 15, but no level check is needed here.
     // Opening and closing a session use no call sequence numbers, so they work the same way at
     // every level.

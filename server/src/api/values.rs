@@ -114,7 +114,10 @@ impl<const MIN: usize, const MAX: usize> fmt::Display for Bytes<MIN, MAX> {
                     false => f.write_char(c)?,
                 }
             }
-            chunk.invalid().iter().try_for_each(|byte| write!(f, "%{byte:02X}"))?;
+
+            for byte in chunk.invalid() {
+                write!(f, "%{byte:02X}")?;
+            }
         }
         Ok(())
     }
@@ -129,19 +132,24 @@ impl<const MIN: usize, const MAX: usize> Serialize for Bytes<MIN, MAX> {
 impl<'de, const MIN: usize, const MAX: usize> Deserialize<'de> for Bytes<MIN, MAX> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         struct Read;
+
         impl Visitor<'_> for Read {
             type Value = Vec<u8>;
+
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("text")
             }
+
             /// Accepts bytes from a URL, which are already percent-decoded.
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
                 Ok(bytes.to_vec())
             }
+
             fn visit_str<E>(self, text: &str) -> Result<Vec<u8>, E> {
                 Ok(percent_decode_str(text).collect())
             }
         }
+
         let bytes = from.deserialize_any(Read)?;
         match bytes.len() {
             length if (MIN..=MAX).contains(&length) => Ok(Bytes(bytes)),
@@ -184,7 +192,9 @@ impl<'de, const MIN: u32, const MAX: u32> Deserialize<'de> for Within<MIN, MAX> 
         let number = f64::deserialize(from).map_err(|why| {
             de::Error::custom(format!("expected an integer from {MIN} to {MAX}: {why}"))
         })?;
-        match number.fract() == 0.0 && (f64::from(MIN)..=f64::from(MAX)).contains(&number) {
+
+        let is_in_range = (f64::from(MIN)..=f64::from(MAX)).contains(&number);
+        match number.fract() == 0.0 && is_in_range {
             true => Ok(Within(number as u32)),
             false => {
                 Err(de::Error::custom(format!("{number} is not an integer from {MIN} to {MAX}")))
@@ -293,14 +303,16 @@ pub fn wait_applied(head: &Parts) -> Option<(HeaderName, HeaderValue)> {
     let mut query = head.uri.query().unwrap_or_default().split('&');
     let asked = match query.find_map(|pair| pair.strip_prefix("wait=")) {
         Some(text) => {
-            percent_decode_str(&text.replace('+', " ")).decode_utf8_lossy().parse::<Span>().ok()?.0
+            let text = text.replace('+', " ");
+            let text = percent_decode_str(&text).decode_utf8_lossy();
+            text.parse::<Span>().ok()?.0
         }
-        None => head
-            .headers
-            .get_all("prefer")
-            .iter()
-            .find_map(|it| it.to_str().ok()?.parse::<Prefer>().ok()?.0)?,
+        None => {
+            let mut headers = head.headers.get_all("prefer").iter();
+            headers.find_map(|header| header.to_str().ok()?.parse::<Prefer>().ok()?.0)?
+        }
     };
+
     (asked > WAIT_MAX).then(|| {
         let applied = format!("wait={}", WAIT_MAX.as_secs()).try_into();
         (HeaderName::from_static("preference-applied"), applied.expect("it is plain ASCII"))

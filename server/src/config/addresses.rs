@@ -24,16 +24,21 @@ impl Addresses {
         let is_local = s.advertise.is_none() && peers.is_empty();
         let ip = default_ip(s.advertise.as_deref().or(peers.address(node)), is_local);
         let listen = s.listen.unwrap_or_else(|| SocketAddr::from((ip, PORT)));
+
         let port = if listen.port() == 0 { PORT } else { listen.port() };
         let advertise =
             s.advertise.as_ref().map(|text| wire::text::address(text, port)).transpose();
         let advertise =
             advertise.map_err(|why| invalid("advertise", format!("advertise: {why}")))?;
+
         let is_unknown = is_local && listen.ip().is_unspecified();
         let detected = is_unknown.then(|| interfaces::detect(listen.ip()));
-        warnings.extend(detected.map(|ip| format!(
-            "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
-        )));
+        if let Some(ip) = detected {
+            warnings.push(format!(
+                "listen is {listen}, and neither advertise nor peers is set, so this node advertises the detected address {ip}, and the cluster stores it. If that address is wrong or can change, set --advertise HOST:{port}"
+            ));
+        }
+
         Ok(Addresses { listen, advertise, detected })
     }
 }

@@ -13,12 +13,44 @@ use wire::text::{Address, PORT};
 
 impl Config {
     pub(super) fn check(&self) -> Result<(), ConfigError> {
+        self.check_ranges()?;
+
+        if !self.segment_bytes.is_multiple_of(4096) {
+            let why = format!(
+                "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
+                self.segment_bytes
+            );
+            return Err(invalid("segment-size", why));
+        }
+
+        if let Pin::Cpus(cpus) = &self.pin {
+            let threads = self.cores.min(self.engines) as usize;
+            if cpus.len() < threads {
+                let why = format!(
+                    "pin lists {} CPUs for {threads} threads; list one CPU per thread",
+                    cpus.len()
+                );
+                return Err(invalid("pin", why));
+            }
+        }
+
+        if !self.is_voting && self.zone.is_none() {
+            let why = "non-voting is set without a zone. Set --zone, by which clients in that region find this node";
+            return Err(invalid("non-voting", why.into()));
+        }
+
+        self.security.check_outside(&self.data_dir)?;
+        self.check_addresses()
+    }
+
+    fn check_ranges(&self) -> Result<(), ConfigError> {
         let within = |name: &'static str, value: u64, min: u64, max: u64| {
             if (min..=max).contains(&value) {
                 return Ok(());
             }
             Err(invalid(name, format!("{name} is {value}; it must be {min} to {max}")))
         };
+
         within("node", u64::from(self.node.0), 1, u64::from(u32::MAX))?;
         within("engines", u64::from(self.engines), 1, u64::from(ENGINES_MAX))?;
         within("cores", u64::from(self.cores), 1, u64::from(ENGINES_MAX))?;
@@ -32,49 +64,33 @@ impl Config {
                 ),
             ));
         }
+
         within("segment-size", self.segment_bytes, SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)?;
         within("segments-max", u64::from(self.segments_max), u64::from(SEGMENTS_MIN), 4096)?;
+
         let http = self.http_connections.unwrap_or(CONNECTIONS_MIN);
         within("http-connections", http.into(), CONNECTIONS_MIN.into(), 1_000_000)?;
         within("resp-connections", self.resp_connections.unwrap_or(1).into(), 1, 1_000_000)?;
+
         within("queue-memory", self.queue_bytes(), QUEUE_MEMORY_MIN, QUEUE_MEMORY_MAX)?;
         within("queue-disk", self.queue_disk.unwrap_or(u64::MAX), QUEUE_DISK_MIN, u64::MAX)?;
         within("cache-size", self.cache_bytes(), CACHE_BYTES_MIN, CACHE_BYTES_MAX)?;
+
         let millis = |d: Duration| u64::try_from(d.as_millis()).expect("it came from a u32");
         within("heartbeat-ms", millis(self.heartbeat), 1, 60_000)?;
         within("state-check-ms", millis(self.check_every), 1_000, u32::MAX.into())?;
-        let (min, max) = (millis(self.election_timeout_min), millis(self.election_timeout_max));
+        let min = millis(self.election_timeout_min);
+        let max = millis(self.election_timeout_max);
         within("election-timeout-min-ms", min, 2 * millis(self.heartbeat), 600_000)?;
         within("election-timeout-max-ms", max, min + 1, 1_200_000)?;
+
         let newest = u64::from(Level::NEWEST.0);
-        within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)?;
-        if !self.segment_bytes.is_multiple_of(4096) {
-            let why = format!(
-                "segment-size is {}; it must be a multiple of 4096, such as any whole number of MiB",
-                self.segment_bytes
-            );
-            return Err(invalid("segment-size", why));
-        }
-        if let Pin::Cpus(cpus) = &self.pin {
-            let threads = self.cores.min(self.engines) as usize;
-            if cpus.len() < threads {
-                let why = format!(
-                    "pin lists {} CPUs for {threads} threads; list one CPU per thread",
-                    cpus.len()
-                );
-                return Err(invalid("pin", why));
-            }
-        }
-        if !self.is_voting && self.zone.is_none() {
-            let why = "non-voting is set without a zone. Set --zone, by which clients in that region find this node";
-            return Err(invalid("non-voting", why.into()));
-        }
-        self.security.check_outside(&self.data_dir)?;
-        self.check_addresses()
+        within("level-max", u64::from(self.level_max.0), u64::from(Level::OLDEST.0), newest)
     }
 
     fn check_addresses(&self) -> Result<(), ConfigError> {
         let refuse = |key, why| Err(invalid(key, why));
+
         if self.peers.len() > INITIAL_MEMBERS_MAX {
             return refuse(
                 "peers",
@@ -93,20 +109,23 @@ impl Config {
                 ),
             );
         }
+
         if self.listen == self.http && self.listen.port() != 0 {
             return refuse(
                 "http",
                 format!("listen and http are both {}; give them different ports", self.http),
             );
         }
-        if let Some(resp) =
-            self.resp.filter(|it| it.port() != 0 && [self.listen, self.http].contains(it))
+        if let Some(resp) = self.resp
+            && resp.port() != 0
+            && [self.listen, self.http].contains(&resp)
         {
             return refuse(
                 "resp",
                 format!("{resp} is also the address of listen or http; give resp its own port"),
             );
         }
+
         // Clients are redirected to the advertised address, so it cannot be a wildcard such as
         // 0.0.0.0.
         let advertised = self.advertised(self.listen);
@@ -122,6 +141,7 @@ impl Config {
                 ),
             );
         }
+
         Ok(())
     }
 }

@@ -28,8 +28,11 @@ impl FromStr for Collector {
         let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
             return Err(wrong("is not a plain HTTP URL, the only kind supported"));
         };
-        let (host, port) = (authority.host(), authority.port_u16());
+
+        let host = authority.host();
+        let port = authority.port_u16();
         let address = format!("{host}:{}", port.unwrap_or(PORT));
+        // Credentials or an invalid port make the authority differ from both forms.
         if host.is_empty() || ![host, &address].contains(&authority.as_str()) {
             return Err(wrong("must have a host, an optional valid port and no credentials"));
         }
@@ -38,6 +41,7 @@ impl FromStr for Collector {
                 "has a query string, which would be exposed in the status and the log",
             ));
         }
+
         let path = Some(uri.path()).filter(|path| *path != "/");
         Ok(Collector { address, path: path.unwrap_or(PATH).to_owned() })
     }

@@ -18,7 +18,10 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, St
         "warning" => Some(String::from("warn")),
         word => word.parse::<LevelFilter>().is_ok().then(|| word.to_owned()),
     };
-    let (mut kept, mut unknown, mut has_level) = (Vec::new(), Vec::new(), false);
+
+    let mut kept = Vec::new();
+    let mut unknown = Vec::new();
+    let mut has_level = false;
     for directive in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
         let target = directive.split([':', '=', '[']).next().unwrap_or_default().trim();
         if let Some(level) = level(directive) {
@@ -32,12 +35,16 @@ pub(super) fn parse(text: &str, warnings: &mut Vec<String>) -> Result<String, St
             unknown.push(directive);
         }
     }
+
+    // Fall back to `info` if nothing is left, or if a dropped word may be a misspelt level.
     if !has_level && (kept.is_empty() || !unknown.is_empty()) {
         kept.insert(0, String::from("info"));
     }
+
     let filter = kept.join(",");
     let advice = "The levels are off, error, warn, info, debug and trace; the modules begin with node, server, tercetd or engine";
     EnvFilter::builder().parse(&filter).map_err(|e| format!("log is {text:?}: {e}. {advice}"))?;
+
     warnings.extend(unknown.iter().map(|directive| {
         format!(
             "log: {directive:?} names no level and no module, so the filter is {filter:?}. {advice}"

@@ -25,6 +25,7 @@ impl MemoryBudget {
         warnings: &mut Vec<String>,
     ) -> Result<MemoryBudget, ConfigError> {
         let Some(Bytes(bytes)) = asked else { return Ok(MemoryBudget(limit)) };
+
         if bytes < MEMORY_BYTES_MIN.min(limit) {
             let least = Bytes(MEMORY_BYTES_MIN);
             return Err(invalid(
@@ -32,11 +33,14 @@ impl MemoryBudget {
                 format!("memory is {bytes} bytes; it must be at least {least}"),
             ));
         }
-        warnings.extend((bytes > limit).then(|| format!(
-            "memory is {} MiB, but the host or container has only {} MiB, so the kernel may kill the node. Lower --memory",
-            bytes >> 20,
-            limit >> 20
-        )));
+
+        if bytes > limit {
+            warnings.push(format!(
+                "memory is {} MiB, but the host or container has only {} MiB, so the kernel may kill the node. Lower --memory",
+                bytes >> 20,
+                limit >> 20
+            ));
+        }
         Ok(MemoryBudget(bytes))
     }
 
@@ -97,8 +101,10 @@ impl Config {
     /// a whole number of MiB.
     pub fn cache_bytes(&self) -> u64 {
         self.cache_bytes_max.unwrap_or_else(|| {
-            let (replicas, nodes) = (REPLICATION as u64, self.peers.len().max(REPLICATION) as u64);
+            let replicas = REPLICATION as u64;
+            let nodes = self.peers.len().max(REPLICATION) as u64;
             let shards_here = (u64::from(self.shards) * replicas).div_ceil(nodes).max(1);
+
             let share = self.memory.cache() / shards_here;
             (share - share % CACHE_BYTES_MIN).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX)
         })

@@ -41,10 +41,12 @@ fn likely<'a>(variable: &str, value: &str, known: &'a [String]) -> Option<&'a st
     if is_known || OTHERS.contains(&name) || is_service_link(name, value) {
         return None;
     }
-    let scored = known.iter().map(|it| (strsim::jaro(name, it), it.as_str()));
-    let close = scored
-        .filter(|(score, it)| *score > SIMILARITY_MIN || it.split('_').any(|word| word == name));
-    close.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, it)| it)
+
+    let scored = known.iter().map(|known| (strsim::jaro(name, known), known.as_str()));
+    let close = scored.filter(|(score, known)| {
+        *score > SIMILARITY_MIN || known.split('_').any(|word| word == name)
+    });
+    close.max_by(|(one, _), (other, _)| one.total_cmp(other)).map(|(_, known)| known)
 }
 
 /// Whether Kubernetes sets this variable for a service whose name starts with `tercet`.

@@ -615,21 +615,28 @@ impl Config {
     fn resolve_on(host: &Host, s: Settings) -> Result<Config, ConfigError> {
         let security = SecurityConfig::resolve(&s)?;
         let mut warnings = Vec::from_iter(security.ignored());
+
         let memory = MemoryBudget::resolve(s.memory, host.memory_bytes, &mut warnings)?;
         let host = host.with_memory(memory.0);
         let cores = s.cores.unwrap_or_else(|| host.cores(s.engines));
+
         // Cap the default engine count at the shard count, because each engine needs at least one
         // shard.
         let engines = s.engines.unwrap_or(cores.min(s.shards.unwrap_or(cores)));
-        let (node, peers) = (NodeId(s.node.unwrap_or(1)), s.peers.clone().unwrap_or_default());
+
+        let node = NodeId(s.node.unwrap_or(1));
+        let peers = s.peers.clone().unwrap_or_default();
         let members = u32::try_from(peers.len()).unwrap_or(u32::MAX);
         let shards = || engines.saturating_mul(SHARDS_PER_ENGINE.max(members)).min(SHARDS_MAX);
+
         let ms = |set: Option<u32>, default: u32| engine::time::millis(set.unwrap_or(default));
         let log = filter::parse(s.log.as_deref().unwrap_or("info"), &mut warnings);
         let Addresses { listen, advertise, detected } =
             Addresses::resolve(&s, node, &peers, &mut warnings)?;
+
         let wal = WalSpace::of(host.disk_bytes, engines);
         let segment_bytes = s.segment_size.map_or(wal.segment_bytes(), |b| b.0);
+
         let config = Config {
             node,
             peers,
@@ -676,6 +683,7 @@ impl Config {
             trace_one_in: s.trace_one_in.unwrap_or(TRACE_ONE_IN_DEFAULT),
             warnings,
         };
+
         config.check()?;
         Ok(config)
     }

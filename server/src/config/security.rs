@@ -39,10 +39,15 @@ impl SecurityConfig {
             names: names(s.tls_names.as_deref().unwrap_or_default())?,
             certificate: s.tls_cert.clone().zip(s.tls_key.clone()),
             client_ca: s.client_ca.clone(),
-            jwt: (s.jwt_keys.clone().zip(s.jwt_issuer.clone()).zip(s.jwt_audience.clone()))
-                .map(|((keys, issuer), audience)| (keys, issuer, audience)),
+            jwt: match (&s.jwt_keys, &s.jwt_issuer, &s.jwt_audience) {
+                (Some(keys), Some(issuer), Some(audience)) => {
+                    Some((keys.clone(), issuer.clone(), audience.clone()))
+                }
+                _ => None,
+            },
             audit_log: s.audit_log.clone(),
         };
+
         let pair = [("tls-cert", s.tls_cert.is_some()), ("tls-key", s.tls_key.is_some())];
         let jwt = [
             ("jwt-keys", s.jwt_keys.is_some()),
@@ -51,6 +56,7 @@ impl SecurityConfig {
         ];
         all_or_none(&pair)?;
         all_or_none(&jwt)?;
+
         let needs_secret = [
             ("security", config.mode != SecurityMode::Open),
             ("client-ca", s.client_ca.is_some()),
@@ -68,6 +74,7 @@ impl SecurityConfig {
             );
             return Err(invalid(key, why));
         }
+
         Ok(config)
     }
 
@@ -80,7 +87,9 @@ impl SecurityConfig {
             ("client-ca", self.client_ca.is_some()),
             ("jwt-keys", self.jwt.is_some()),
         ];
-        let given: Vec<_> = settings.iter().filter(|it| it.1).map(|it| it.0).collect();
+        let given = settings.iter().filter(|(_, is_set)| *is_set);
+        let given: Vec<_> = given.map(|(key, _)| *key).collect();
+
         (self.mode == SecurityMode::Open && !given.is_empty()).then(|| {
             format!(
                 "security is open, so the node uses no TLS and ignores {}. To use TLS, set --node-secret, and --security optional or required",
@@ -134,6 +143,7 @@ impl Config {
         let config = &self.security;
         let secret = config.node_secret.clone().filter(|_| config.mode != SecurityMode::Open);
         let Some(node_secret) = secret else { return Ok(None) };
+
         let jwt = |(keys, issuer, audience)| tls::JwtSettings { keys, issuer, audience };
         let settings = tls::Settings {
             required: config.mode == SecurityMode::Required,
@@ -143,16 +153,19 @@ impl Config {
             client_ca: config.client_ca.clone(),
             jwt: config.jwt.clone().map(jwt),
         };
+
         let security = tls::Security::load(settings, self.node.0).map_err(ConfigError::Security)?;
         Ok(Some(Arc::new(security)))
     }
 
     /// Returns a warning if anonymous callers can access the node from other hosts.
     pub fn exposure(&self) -> Option<String> {
-        let (mode, ports) = (self.security.mode, [self.listen, self.http]);
+        let mode = self.security.mode;
+        let ports = [self.listen, self.http];
         let exposed =
             ports.iter().chain(&self.resp).filter(|it| !it.ip().to_canonical().is_loopback());
         let exposed = exposed.map(SocketAddr::to_string).collect::<Vec<_>>().join(" or ");
+
         let remedy = match mode {
             SecurityMode::Open => "Run `tercet init`, and start each node with --node-secret",
             SecurityMode::Optional => "Once every client has a token, set --security required",
@@ -172,6 +185,7 @@ impl Config {
         let bound = [self.listen, self.http].into_iter().chain(self.resp).map(|it| it.ip());
         let bound = bound.filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
         let local = ["localhost", "127.0.0.1", "::1"].map(String::from);
+
         let mut names = Vec::new();
         for name in host.into_iter().chain(bound).chain(local).chain(self.security.names.clone()) {
             if !names.contains(&name) {
@@ -189,14 +203,17 @@ fn names(list: &str) -> Result<Vec<String>, ConfigError> {
             !label.is_empty()
                 && label.bytes().all(|it| it.is_ascii_alphanumeric() || matches!(it, b'-' | b'_'))
         };
+
         if name.parse::<std::net::IpAddr>().is_ok() || labels.split('.').all(is_label) {
             return Ok(name.to_owned());
         }
+
         let why = format!(
             "tls-names lists {name:?}, which is neither a host name nor an IP address. Write it without a scheme or a port"
         );
         Err(invalid("tls-names", why))
     };
+
     text::items(list).map(name).collect()
 }
 

@@ -25,6 +25,7 @@ impl Arguments {
     pub fn of_process(version: &'static str) -> Arguments {
         let matches = parse(Arguments::command().version(version));
         let mut arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
+
         let given = matches.subcommand().map_or(&matches, |(_, matches)| matches);
         for id in given.ids().map(clap::Id::as_str) {
             let key = id.replace('_', "-");
@@ -91,20 +92,23 @@ impl Config {
             Some(Command::Recover(it)) => ([&it.config, &it.defaults], it.settings.clone()),
             _ => ([&arguments.config, &arguments.defaults], arguments.settings.clone()),
         };
-        let (mut sources, mut warnings) = (arguments.sources.clone(), super::misspelt::warnings());
-        let defaults = files[1].as_ref();
+        let [_, defaults] = files;
+        let mut sources = arguments.sources.clone();
+        let mut warnings = super::misspelt::warnings();
+
         for path in files.into_iter().flatten() {
             let text = std::fs::read_to_string(path)
                 .map_err(|why| ConfigError::Unreadable { path: path.clone(), why })?;
             let mut below = read_file(path, &text, &mut sources)?;
+
             let has_network = settings.peers.is_some() || settings.listen.is_some();
-            if Some(path) == defaults
-                && has_network
-                && settings.advertise.is_none()
-                && below.advertise.take_if(|it| it == IMAGE_ADVERTISE).is_some()
-            {
+            let is_image_default = Some(path) == defaults.as_ref()
+                && below.advertise.as_deref() == Some(IMAGE_ADVERTISE);
+            if is_image_default && has_network && settings.advertise.is_none() {
+                below.advertise = None;
                 sources.remove("advertise");
             }
+
             if settings.peers.as_ref().is_some_and(|peers| peers.is_empty())
                 && below.peers.as_ref().is_some_and(|peers| !peers.is_empty())
             {
@@ -113,8 +117,10 @@ impl Config {
                     path.display()
                 ));
             }
+
             settings = settings.over(below);
         }
+
         let mut config = Config::resolve(settings).map_err(|error| match error {
             ConfigError::Setting { key, why } => {
                 let source = sources.get(key).map_or("its default", String::as_str);
@@ -136,12 +142,15 @@ pub(super) fn read_file(
 ) -> Result<Settings, ConfigError> {
     let line = |at: usize| text.bytes().take(at).filter(|b| *b == b'\n').count() + 1;
     let malformed = |at, why| ConfigError::Malformed { path: path.to_owned(), line: line(at), why };
+
     let table: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|e| {
         malformed(e.span().map_or(0, |span| span.start), e.message().replace('\n', " "))
     })?;
+
     let mut settings = Settings::default();
     for (key, value) in &table {
-        let (at, key) = (key.span().start, key.get_ref());
+        let at = key.span().start;
+        let key = key.get_ref();
         settings.set(key, value).map_err(|why| malformed(at, why))?;
         let source = || format!("{}, line {}", path.display(), line(at));
         sources.entry(key.clone()).or_insert_with(source);
@@ -157,6 +166,7 @@ pub(super) fn as_flag(key: &str, value: &Value) -> Result<String, String> {
         Value::Integer(number) => Ok(number.to_string()),
         other => Err(format!("expected a string or an integer, found {}", other.type_str())),
     };
+
     let items: Result<Vec<String>, String> = match (key, value) {
         ("peers" | "pin" | "cors-origins" | "tls-names", Value::Array(items)) => {
             items.iter().map(scalar).collect()

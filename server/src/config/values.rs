@@ -42,10 +42,11 @@ impl Peers {
 impl FromStr for Peers {
     type Err = String;
     fn from_str(text: &str) -> Result<Peers, String> {
-        let mut peers = BTreeMap::new();
         // White space separates peers, so first remove it around each `=`, to keep `1 = a` as one
         // item.
         let text = text.split('=').map(str::trim).collect::<Vec<_>>().join("=");
+
+        let mut peers = BTreeMap::new();
         for row in text::items(&text) {
             let (id, address) = row
                 .split_once('=')
@@ -56,6 +57,7 @@ impl FromStr for Peers {
                 .filter(|id| *id > 0)
                 .ok_or_else(|| format!("{id:?} is not a node id; ids are numbers from 1"))?;
             let address = &text::address(address, PORT)?;
+
             // Skip a repeated `ID=ADDRESS` pair. A deployment template can then list the initial
             // members followed by the node itself, even if the node is one of them.
             if peers.get(&NodeId(id)).is_some_and(|known| known == address) {
@@ -64,7 +66,9 @@ impl FromStr for Peers {
             if peers.values().any(|known| known == address) {
                 return Err(format!("{address} is listed for two nodes"));
             }
-            if peers.insert(NodeId(id), address.to_owned()).is_some() {
+
+            let earlier = peers.insert(NodeId(id), address.to_owned());
+            if earlier.is_some() {
                 return Err(format!("node {id} is listed twice with different addresses"));
             }
         }
@@ -89,14 +93,17 @@ pub(super) fn listen<const DEFAULT_PORT: u16>(text: &str) -> Result<SocketAddr, 
     if address.host().eq_ignore_ascii_case("localhost") {
         return Ok((Ipv4Addr::LOCALHOST, port).into());
     }
+
     let found = (address.host(), port).to_socket_addrs();
     let mut found =
         Vec::from_iter(found.map_err(|why| format!("{text:?} cannot be resolved: {why}"))?);
+
     if found.iter().any(SocketAddr::is_ipv4) {
         found.retain(SocketAddr::is_ipv4);
     }
     found.sort_unstable();
     found.dedup();
+
     match found[..] {
         [only] => Ok(only),
         _ => Err(format!("{text:?} resolves to {found:?}; write one of these addresses")),
@@ -175,6 +182,7 @@ impl FromStr for Pin {
             "none" => return Ok(Pin::None),
             _ => {}
         }
+
         let mut cpus = Vec::new();
         for part in text.split(',') {
             let (first, last) = part.split_once('-').unwrap_or((part, part));

@@ -63,7 +63,9 @@ impl Distribution {
     }
 
     fn add(&mut self, other: &Distribution) {
-        self.buckets.iter_mut().zip(other.buckets).for_each(|(own, other)| *own += other);
+        for (own, other) in self.buckets.iter_mut().zip(other.buckets) {
+            *own += other;
+        }
         self.sum += other.sum;
     }
 
@@ -88,6 +90,7 @@ impl Distributions {
                 kind.or_default().add(&Distribution { buckets: latency.buckets, sum: latency.sum });
             }
         }
+
         for counters in &gathered.counters {
             all.sync_us.add(&Distribution::of(&counters.sync_us));
             all.write_bytes.add(&Distribution::of(&counters.write_bytes));
@@ -110,7 +113,9 @@ impl Distributions {
     /// The combined latency histogram of all request kinds.
     pub fn all_requests(&self) -> Distribution {
         let mut all = Distribution::default();
-        self.requests.values().for_each(|it| all.add(it));
+        for distribution in self.requests.values() {
+            all.add(distribution);
+        }
         all
     }
 }

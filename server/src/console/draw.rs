@@ -10,9 +10,12 @@ use std::time::{Duration, Instant};
 
 /// The minimum time span that a chart shows. The span grows as more samples are collected.
 const CHART_SPAN_MIN: Duration = Duration::from_secs(10);
-/// The size of a client's box in the wait-for graph, in pixels. `STEP` is the spacing of the boxes.
-const BOX: (i64, i64) = (176, 52);
-const STEP: (i64, i64) = (380, 116);
+/// The size of a client's box in the wait-for graph, in pixels.
+const BOX_WIDTH: i64 = 176;
+const BOX_HEIGHT: i64 = 52;
+/// The spacing of the boxes, in pixels.
+const COLUMN_STEP: i64 = 380;
+const ROW_STEP: i64 = 116;
 /// The margin around the boxes. `BEND` is the sideways offset of an arrow that curves around them.
 const MARGIN: i64 = 16;
 const BEND: i64 = 120;
@@ -78,18 +81,20 @@ impl Chart {
         let span = all().map(|(at, _)| end - *at).max().unwrap_or_default();
         let span = span.clamp(CHART_SPAN_MIN, HISTORY_MAX).as_secs_f64();
         let top = round_above(all().map(|(_, number)| *number).fold(1.0, f64::max));
-        let x = |at: &Instant| 100.0 - 100.0 * (end - *at).as_secs_f64() / span;
+
+        let x = |at: Instant| 100.0 - 100.0 * (end - at).as_secs_f64() / span;
+        let y = |number: f64| 100.0 - 100.0 * number / top;
+        let point = |at, number| format!("{:.1},{:.1} ", x(at), y(number));
         let line = |(name, series): &(&'static str, &[(Instant, f64)])| {
-            let point = |(at, it): &(Instant, f64)| {
-                format!("{:.1},{:.1} ", x(at), 100.0 - 100.0 * it / top)
-            };
-            let points: String = series.iter().map(point).collect();
+            let points: String = series.iter().map(|&(at, number)| point(at, number)).collect();
             let ends = series.last().into_iter().chain(series.first());
-            let area = points.clone() + &ends.map(|(at, _)| point(&(*at, 0.0))).collect::<String>();
+            let bottom_edge: String = ends.map(|&(at, _)| point(at, 0.0)).collect();
+            let area = points.clone() + &bottom_edge;
             let last = show::or_nothing(series.last().map(|(_, last)| format(*last)));
             Line { name, last, points, area }
         };
         let lines = all_series.iter().map(line).collect();
+
         let begins = if span < 120.0 {
             format!("{span:.0} s ago")
         } else {
@@ -115,10 +120,12 @@ impl Bars {
         let first = distribution.buckets.iter().position(|count| *count > 0)?;
         let last = distribution.buckets.iter().rposition(|count| *count > 0)?;
         let most = distribution.buckets.iter().max()?;
+
         let bar = |step: usize| {
             let count = distribution.buckets[step];
             let share = show::percent(count as f64, distribution.count() as f64);
-            (format(Distribution::bounds(step).0), (100 * count).div_ceil(*most), share)
+            let (lower_bound, _) = Distribution::bounds(step);
+            (format(lower_bound), (100 * count).div_ceil(*most), share)
         };
         Some(Bars((first..=last).map(bar).collect()))
     }
@@ -129,19 +136,24 @@ impl Picture {
     /// cycle share a column.
     pub fn of(graph: &Graph) -> Picture {
         let places = graph.layout();
+
+        // The arrows of a cycle can curve around its boxes, and need a wider margin.
         let margin = if graph.circles.is_empty() { MARGIN } else { MARGIN + 3 * BEND / 2 };
-        let is_first = |who| places[who].0 == 0;
-        let left = if graph.circles.iter().any(is_first) { margin } else { MARGIN };
+        let is_in_first_column = |who| matches!(places[who], (0, _));
+        let left = if graph.circles.iter().any(is_in_first_column) { margin } else { MARGIN };
         let corner = |party: &Party| {
             let (column, row) = places[&party.id()];
-            (left + column as i64 * STEP.0, MARGIN + row as i64 * STEP.1)
+            (left + column as i64 * COLUMN_STEP, MARGIN + row as i64 * ROW_STEP)
         };
+
         let client = |party: &Party| {
-            let ((x, y), owner) = (corner(party), format!("{:016x}", party.owner));
+            let (x, y) = corner(party);
+            let owner = format!("{:016x}", party.owner);
             let note = show::short(&show::name(&party.note), CHARS_MAX);
             Client { x, y, owner, note, is_caught: graph.circles.contains(&party.id()) }
         };
         let clients: Vec<Client> = graph.parties().into_values().map(client).collect();
+
         // Draw one arrow per pair of clients, even if several locks connect them.
         let mut arrows = BTreeMap::new();
         for (waits, holds, lock) in graph.waits() {
@@ -150,8 +162,9 @@ impl Picture {
                 ..Arrow::between(corner(waits), corner(holds), lock)
             });
         }
-        let width = clients.iter().map(|it| it.x).max().unwrap_or(0) + BOX.0 + margin;
-        let height = clients.iter().map(|it| it.y).max().unwrap_or(0) + BOX.1 + MARGIN;
+
+        let width = clients.iter().map(|it| it.x).max().unwrap_or(0) + BOX_WIDTH + margin;
+        let height = clients.iter().map(|it| it.y).max().unwrap_or(0) + BOX_HEIGHT + MARGIN;
         Picture { width, height, clients, arrows: arrows.into_values().collect() }
     }
 }
@@ -161,25 +174,37 @@ impl Arrow {
     /// adjacent in one column, a downward arrow runs right of their centre and an upward arrow left
     /// of it, so that the two do not overlap.
     fn between(from: (i64, i64), to: (i64, i64), lock: &[u8]) -> Arrow {
+        let (from_left, from_top) = from;
+        let (to_left, to_top) = to;
         let label = show::short(&show::name(lock), CHARS_MAX);
-        let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
+
+        // Builds a vertical line, and the position of its label beside it.
         let straight = |x: i64, y: i64, to_y: i64, beside: i64| {
             (format!("M{x} {y}V{to_y}"), x + beside, (y + to_y) / 2)
         };
+
         // Builds a Bézier curve and its midpoint from four x coordinates: the start, two control
         // points and the end.
         let curve = |[x, pull, to_pull, to_x]: [i64; 4]| {
-            let (y, to_y) = (from.1 + BOX.1 / 2, to.1 + BOX.1 / 2);
+            let y = from_top + BOX_HEIGHT / 2;
+            let to_y = to_top + BOX_HEIGHT / 2;
             let path = format!("M{x} {y}C{pull} {y} {to_pull} {to_y} {to_x} {to_y}");
             (path, (x + 3 * pull + 3 * to_pull + to_x) / 8, (y + to_y) / 2)
         };
-        let (middle, right) = (from.0 + BOX.0 / 2, from.0 + BOX.0);
-        let (path, x, y) = match (to.0 - from.0, (to.1 - from.1) / STEP.1) {
-            (1.., _) => curve([right, (right + to.0) / 2, (right + to.0) / 2, to.0]),
-            (0, 1) => straight(middle + MARGIN, from.1 + BOX.1, to.1, beside),
-            (0, -1) => straight(middle - MARGIN, from.1, to.1 + BOX.1, -beside),
+
+        let beside = (label.chars().count() as i64 + 2) * CHAR_WIDTH / 2;
+        let middle = from_left + BOX_WIDTH / 2;
+        let right = from_left + BOX_WIDTH;
+        let to_right = to_left + BOX_WIDTH;
+        let rightwards = to_left - from_left;
+        let rows_down = (to_top - from_top) / ROW_STEP;
+
+        let (path, x, y) = match (rightwards, rows_down) {
+            (1.., _) => curve([right, (right + to_left) / 2, (right + to_left) / 2, to_left]),
+            (0, 1) => straight(middle + MARGIN, from_top + BOX_HEIGHT, to_top, beside),
+            (0, -1) => straight(middle - MARGIN, from_top, to_top + BOX_HEIGHT, -beside),
             (0, _) => curve([right, right + BEND, right + BEND, right]),
-            _ => curve([from.0, from.0 - BEND, to.0 + BOX.0 + BEND, to.0 + BOX.0]),
+            _ => curve([from_left, from_left - BEND, to_right + BEND, to_right]),
         };
         Arrow { path, x, y, label, to: Page::Lock(lock.to_vec()), is_caught: false }
     }

@@ -25,8 +25,11 @@ impl<T: 'static> Feed<T> {
         linger: impl Fn() -> Duration + 'static,
         mut make: impl AsyncFnMut() -> T + 'static,
     ) -> Rc<Feed<T>> {
-        let (newest, count, made) = Default::default();
-        let feed = Rc::new(Feed { newest, count, made });
+        let feed = Rc::new(Feed {
+            newest: RefCell::new(None),
+            count: Cell::new(0),
+            made: Event::default(),
+        });
         let own = Rc::clone(&feed);
         spawn(async move {
             let mut held = Instant::now();
@@ -34,6 +37,8 @@ impl<T: 'static> Feed<T> {
                 own.newest.replace(Some(Rc::new(make().await)));
                 own.count.set(own.count.get() + 1);
                 own.made.notify(usize::MAX);
+
+                // Every reference other than this task's own is a subscriber.
                 if Rc::strong_count(&own) > 1 {
                     held = Instant::now();
                 } else if held.elapsed() >= linger() {

@@ -48,6 +48,7 @@ impl History {
                     break Arc::clone(&serving.facts);
                 }
             };
+
             let mut poller = Poller::new(Rc::clone(&gateway), facts, VecDeque::new());
             let mut depths_due = Instant::now();
             loop {
@@ -55,8 +56,11 @@ impl History {
                 own.samples.replace(overview.history.clone());
 
                 let began = Instant::now();
-                if began >= depths_due && own.record_depths(&gateway, &overview).await.is_some() {
-                    depths_due = began + began.elapsed() * WORK_ONE_IN;
+                if began >= depths_due {
+                    let recorded = own.record_depths(&gateway, &overview).await;
+                    if recorded.is_some() {
+                        depths_due = began + began.elapsed() * WORK_ONE_IN;
+                    }
                 }
                 sleep(RECORD_EVERY).await;
             }
@@ -77,9 +81,10 @@ impl History {
     ) -> VecDeque<(Instant, Depth)> {
         let key = self.key(name, subscription);
         let whole_key = self.key(name, None);
-        let depth = |it: &Depths| {
-            let was_empty = it.is_whole && !it.by_name.contains_key(&whole_key);
-            Some((it.at, it.by_name.get(&key).copied().or(was_empty.then_some([0; 2]))?))
+        let depth = |record: &Depths| {
+            let was_empty = record.is_whole && !record.by_name.contains_key(&whole_key);
+            let depth = record.by_name.get(&key).copied().or(was_empty.then_some([0; 2]))?;
+            Some((record.at, depth))
         };
         self.depths.borrow().iter().filter_map(depth).collect()
     }
@@ -93,9 +98,10 @@ impl History {
         let mut all = Vec::new();
         for topic in topics.iter().filter(|it| it.subscriptions > 0).take(TOPICS_RECORDED_MAX) {
             let handle = client.topic(&topic.name[..]).without_creating();
-            for it in handle.subscriptions().await.unwrap_or_default() {
-                let key = self.key(&topic.name, Some(&it.name));
-                all.push((key, [it.stats.total.ready, it.stats.total.in_flight]));
+            for subscription in handle.subscriptions().await.unwrap_or_default() {
+                let key = self.key(&topic.name, Some(&subscription.name));
+                let total = &subscription.stats.total;
+                all.push((key, [total.ready, total.in_flight]));
             }
         }
 
@@ -110,6 +116,7 @@ impl History {
         if shards.len() < overview.layout.count() as usize {
             return None;
         }
+
         let mut all = Vec::new();
         let mut by_name = BTreeMap::new();
         if overview.led("messages_ready") + overview.led("messages_in_flight") > 0 {

@@ -45,7 +45,10 @@ pub async fn answer(
             let why = "only the console's own page may log in or out. Open /console";
             Err(Problem::of(Code::NotAllowed, why))
         }
-        (&Method::POST, LOGIN) => read_token(body).await.map(|it| log_in(guard, caller, head, &it)),
+        (&Method::POST, LOGIN) => match read_token(body).await {
+            Ok(token) => Ok(log_in(guard, caller, head, &token)),
+            Err(problem) => Err(problem),
+        },
         (&Method::POST, _) => {
             if caller.identity().is_some() {
                 guard.audit.console(caller, "log out");
@@ -61,11 +64,13 @@ pub async fn answer(
 pub fn refuse(head: &Parts, refusal: &Refusal) -> Answer {
     let mut answer = refused(refusal);
     let accept = head.headers.get(header::ACCEPT).and_then(|it| it.to_str().ok());
+
     // Show the form only for paths directly under /console/, because its links are relative.
     let is_page = head.uri.path().matches('/').count() == 2;
     if !is_page || !accept.is_some_and(|it| it.contains("text/html")) {
         return answer;
     }
+
     let problem = (refusal.code != Code::CredentialMissing).then_some(&*refusal.detail);
     let (form, body) = page(answer.status(), problem).into_parts();
     answer.headers_mut().extend(form.headers);
@@ -82,6 +87,7 @@ fn log_in(guard: &Guard, caller: &Caller, head: &Parts, token: &str) -> Answer {
         _ => guard.authenticate(&Handshake::ANONYMOUS, Scheme::Bearer, token.as_bytes()),
     };
     let caller = Caller { address: caller.address, standing };
+
     let sign = |()| guard.sign_login(token.as_bytes(), browser::LOGIN_LIFETIME).ok_or(no_token);
     match guard.permit(&caller, Access::ClusterRead, &head.method, LOGIN).and_then(sign) {
         Ok(login) => {
@@ -98,6 +104,7 @@ async fn read_token(body: Incoming) -> Result<String, Problem> {
         sleep(FORM_WITHIN).await;
         None
     };
+
     let form = or(form, late).await.ok_or_else(|| {
         Problem::malformed(format!(
             "the login form must arrive within {FORM_WITHIN:?}, and have at most {FORM_BYTES_MAX} bytes"
@@ -112,6 +119,7 @@ fn token_of(form: &str) -> String {
     let field = form.split('&').find_map(|it| it.strip_prefix("token=")).unwrap_or_default();
     let field = field.replace('+', " ");
     let field = percent_encoding::percent_decode_str(&field).decode_utf8_lossy();
+
     // Extract the token manually: the `ConnectionString` parser would let a caller name files on
     // this node.
     let in_url = field.trim().strip_prefix("tercets://").and_then(|rest| rest.split_once('@'));

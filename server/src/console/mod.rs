@@ -149,13 +149,17 @@ pub async fn answer(
     caller: &Caller,
     head: &Parts,
 ) -> Result<Answer, Problem> {
-    let (path, query) = (relative(head.uri.path()), head.uri.query().unwrap_or_default());
+    let path = relative(head.uri.path());
+    let query = head.uri.query().unwrap_or_default();
     let viewer = match caller.identity() {
-        Some(it) if browser::login(&head.headers).is_some() => Viewer::LoggedIn(&it.name),
-        Some(it) => Viewer::Named(&it.name),
+        Some(identity) if browser::login(&head.headers).is_some() => {
+            Viewer::LoggedIn(&identity.name)
+        }
+        Some(identity) => Viewer::Named(&identity.name),
         None if consoles.gateway.guard().tls().is_some() => Viewer::Anonymous,
         None => Viewer::Anybody,
     };
+
     let mut answer = match path.split_once('/') {
         _ if path.is_empty() => Ok(to_first_page(head.uri.path())),
         Some(("assets", name)) => asset(name),
@@ -175,7 +179,8 @@ fn to_first_page(from: &str) -> Answer {
 }
 
 fn asset(name: &str) -> Result<Answer, Problem> {
-    let (_, kind, text) = ASSETS.iter().find(|it| it.0 == name).ok_or_else(|| unknown(name))?;
+    let (_, kind, text) =
+        ASSETS.iter().find(|(file, ..)| *file == name).ok_or_else(|| unknown(name))?;
     Ok(respond(StatusCode::OK, kind, *text))
 }
 
@@ -186,9 +191,13 @@ async fn whole(
     viewer: Viewer<'_>,
 ) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
-    let (overview, sheet) = (overview(console)?, sheet(console, &page)?);
+    let overview = overview(console)?;
+    let sheet = sheet(console, &page)?;
+
     let sheet = sheet.newest().await;
-    let (overview, warning) = (overview.newest().await, console.gateway.guard().warning());
+    let overview = overview.newest().await;
+
+    let warning = console.gateway.guard().warning();
     let frame = Frame { page: &page, overview: &overview, sheet: &sheet.html, warning, viewer };
     Ok(respond(StatusCode::OK, HTML, frame.to_string()))
 }
@@ -198,10 +207,13 @@ async fn whole(
 fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
     let page = Page::read(page, query).ok_or_else(|| unknown(page))?;
     let health = overview(console)?.follow().map(|overview| overview.event.clone());
+
     let mut sent = Bytes::new();
     let sheets = sheet(console, &page)?.follow().filter_map(move |sheet| {
-        (std::mem::replace(&mut sent, sheet.event.clone()) != sent).then(|| sent.clone())
+        let previous = std::mem::replace(&mut sent, sheet.event.clone());
+        (previous != sent).then(|| sent.clone())
     });
+
     events::stream(&console.gateway, health.or(sheets), None)
 }
 
@@ -209,16 +221,19 @@ fn live(console: &Console, page: &str, query: &str) -> Result<Answer, Problem> {
 fn overview(console: &Console) -> Result<Rc<Feed<Overview>>, Problem> {
     let facts = Arc::clone(&console.gateway.serving()?.facts);
     let mut overview = console.overview.borrow_mut();
-    Ok(overview.upgrade().unwrap_or_else(|| {
-        let mut poller = Poller::new(Rc::clone(&console.gateway), facts, console.history.samples());
-        let gateway = Rc::clone(&console.gateway);
-        // Stop polling at once if the principal lost its rights, or every node would keep denying
-        // and auditing the polls.
-        let linger = move || if gateway.is_retired() { Duration::ZERO } else { OVERVIEW_LINGER };
-        let feed = Feed::start(linger, async move || poller.take().await);
-        *overview = Rc::downgrade(&feed);
-        feed
-    }))
+    if let Some(feed) = overview.upgrade() {
+        return Ok(feed);
+    }
+
+    let mut poller = Poller::new(Rc::clone(&console.gateway), facts, console.history.samples());
+    let gateway = Rc::clone(&console.gateway);
+
+    // Stop polling at once if the principal lost its rights, or every node would keep denying and
+    // auditing the polls.
+    let linger = move || if gateway.is_retired() { Duration::ZERO } else { OVERVIEW_LINGER };
+    let feed = Feed::start(linger, async move || poller.take().await);
+    *overview = Rc::downgrade(&feed);
+    Ok(feed)
 }
 
 /// Returns the feed of updates to a page's content, and starts the feed if necessary.
@@ -227,28 +242,36 @@ fn sheet(console: &Console, page: &Page) -> Result<Rc<Feed<Rendered>>, Problem> 
     if let Some(feed) = pages.get(page).and_then(Weak::upgrade) {
         return Ok(feed);
     }
+
     pages.retain(|_, feed| feed.strong_count() > 0);
     if pages.len() >= PAGES_MAX {
         return Err(too_many());
     }
+
     let overviews = overview(console)?;
-    let (gateway, settings) = (Rc::clone(&console.gateway), Rc::clone(&console.settings));
+    let gateway = Rc::clone(&console.gateway);
+    let settings = Rc::clone(&console.settings);
     let mut renderer = Renderer::new(gateway, settings, &console.history, page.clone());
     let asks = page.asks_shards();
+
     let mut seen = 0;
     let mut rest = Duration::ZERO;
     let feed = Feed::start(
         || PAGE_LINGER,
         async move || {
             future::zip(sleep(rest), overviews.after(&mut seen)).await;
+
             let began = Instant::now();
             let html = renderer.render(&*overviews.newest().await).await.to_string();
+
+            // The slower a page's queries are, the longer it rests before the next rendering.
             if asks {
                 rest = (began.elapsed() * PAGE_REST_FACTOR).clamp(PAGE_EVERY, LIST_WITHIN);
             }
             Rendered { event: events::event("sheet", &html), html }
         },
     );
+
     pages.insert(page.clone(), Rc::downgrade(&feed));
     Ok(feed)
 }

@@ -122,53 +122,62 @@ impl Poller {
         if self.before.is_some() {
             sleep(OVERVIEW_EVERY).await;
         }
+
         let serving = self.gateway.serving().expect("a node that has started stays so");
         let gathered = (serving.gather)().await;
-        let (at, distributions) = (Instant::now(), Distributions::of(&gathered));
-        let topology = topology(&self.facts, &gathered);
-        let (asked, transport) = (topology.clone(), self.gateway.transport());
-        let (view, growth, nodes) = self
-            .gateway
-            .blocking(move || probe_nodes(&transport, &asked))
-            .await
-            .unwrap_or_else(|why| {
-                let unasked = client::Error::Connect { tried: format!("it was not asked: {why}") };
-                let view = View::new(&topology, &vec![Err(unasked); topology.nodes.len()]);
-                (view, Growth::default(), BTreeMap::new())
-            });
+        let at = Instant::now();
+        let distributions = Distributions::of(&gathered);
+        let (view, growth, nodes) = self.probe(topology(&self.facts, &gathered)).await;
+
         // Keep the previous histograms if an engine did not answer. A partial sum would cause a
         // spike when it answers again.
         let is_whole = gathered.engines.len() == self.facts.engines as usize;
-        let distributions = self
-            .history
-            .back()
-            .filter(|_| !is_whole)
-            .map_or(distributions, |it| it.distributions.clone());
+        let distributions = match self.history.back() {
+            Some(previous) if !is_whole => previous.distributions.clone(),
+            _ => distributions,
+        };
         let counts = nodes.iter().map(|(node, details)| (*node, details.counts)).collect();
         thin(&mut self.history, at, |sample| sample.at);
         self.history.push_back(Rc::new(Sample { at, distributions, counts }));
+
         if let Some(before) = self.before.replace(view.clone()) {
-            changes(&before, &view).into_iter().for_each(|it| self.changes.push_front((at, it)));
+            for change in changes(&before, &view) {
+                self.changes.push_front((at, change));
+            }
             self.changes.truncate(CHANGES_MAX);
         }
-        let (history, changes) = (self.history.clone(), self.changes.clone());
+
         let health = Health::of(&view, &growth, &nodes);
         let event = events::event("health", &health.to_string());
-        let (facts, layout, meta) =
-            (Arc::clone(&self.facts), gathered.layout(&self.facts), &gathered.nodes);
+        let layout = gathered.layout(&self.facts);
+        let meta = &gathered.nodes;
         let cache_total_bytes = meta.has_settings().then(|| meta.settings().cache_total_bytes);
         Overview {
-            facts,
+            facts: Arc::clone(&self.facts),
             view,
             growth,
             layout,
             cache_total_bytes,
             nodes,
-            history,
-            changes,
+            history: self.history.clone(),
+            changes: self.changes.clone(),
             health,
             event,
         }
+    }
+
+    /// Fetches the status of all nodes on a blocking thread. If that thread cannot be started,
+    /// every node is reported as unreachable.
+    async fn probe(&self, topology: Topology) -> (View, Growth, BTreeMap<u32, NodeDetails>) {
+        let asked = topology.clone();
+        let transport = self.gateway.transport();
+        let probed = self.gateway.blocking(move || probe_nodes(&transport, &asked)).await;
+
+        probed.unwrap_or_else(|why| {
+            let unasked = client::Error::Connect { tried: format!("it was not asked: {why}") };
+            let view = View::new(&topology, &vec![Err(unasked); topology.nodes.len()]);
+            (view, Growth::default(), BTreeMap::new())
+        })
     }
 }
 
@@ -216,45 +225,7 @@ impl Overview {
 
 impl Health {
     fn of(view: &View, growth: &Growth, nodes: &BTreeMap<u32, NodeDetails>) -> Health {
-        let silent = view.nodes.iter().filter(|node| node.error.is_some());
-        let silent =
-            silent.map(|it| format!("Node {} at {} is not responding.", it.id, it.address));
-        let mut troubles: Vec<String> = silent.collect();
-        for (state, what) in [
-            (State::NoMajority, "Unavailable without a majority"),
-            (State::NoLeader, "No leader at the moment"),
-            (State::Degraded, "Available, with replicas missing"),
-        ] {
-            let those = view.groups_in_state(state);
-            troubles.extend((!those.is_empty()).then(|| format!("{what}: {}.", groups(&those))));
-        }
-        for (group, nodes) in &growth.diverged {
-            let (nodes, shard) = (format_ranges(nodes), groups(&[*group]));
-            troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
-        }
-        for revert in growth.reverts(view) {
-            let intact = format_ranges(&revert.intact);
-            troubles.push(format!(
-                "Nodes {} were reverted, and lack acknowledged writes of {}. Nodes {intact} have them, and must not be replaced.",
-                format_ranges(&revert.reverted),
-                groups(&revert.groups)
-            ));
-        }
-        troubles.extend(growth.failures.iter().map(|(node, why)| format!("Node {node}: {why}.")));
-        if let lost @ [_, ..] = &growth.lost_majorities(view)[..] {
-            troubles.push(format!(
-                "All nodes respond, but too few have a replica of {}. If their logs report damage, the cluster must be recovered.",
-                groups(lost)
-            ));
-        }
-        for (node, details) in nodes {
-            troubles.extend(details.shortage.iter().map(|it| format!("Node {node}: {it}.")));
-            if details.damaged_files > 0 {
-                troubles.push(format!(
-                    "Node {node} has found damaged files since its start. Check its disk."
-                ));
-            }
-        }
+        let troubles = Health::troubles(view, growth, nodes);
         let (tone, word) = match view.state() {
             State::Settled | State::Moving if troubles.is_empty() && growth.split.is_some() => {
                 ("info", "Splitting")
@@ -266,6 +237,62 @@ impl Health {
             State::NoMajority => ("bad", "No majority"),
         };
         Health { tone, word, troubles }
+    }
+
+    /// Describes each problem of the nodes and the shards for display.
+    fn troubles(view: &View, growth: &Growth, nodes: &BTreeMap<u32, NodeDetails>) -> Vec<String> {
+        let mut troubles = Vec::new();
+        for node in view.nodes.iter().filter(|node| node.error.is_some()) {
+            troubles.push(format!("Node {} at {} is not responding.", node.id, node.address));
+        }
+
+        for (state, what) in [
+            (State::NoMajority, "Unavailable without a majority"),
+            (State::NoLeader, "No leader at the moment"),
+            (State::Degraded, "Available, with replicas missing"),
+        ] {
+            let those = view.groups_in_state(state);
+            if !those.is_empty() {
+                troubles.push(format!("{what}: {}.", groups(&those)));
+            }
+        }
+
+        for (group, nodes) in &growth.diverged {
+            let nodes = format_ranges(nodes);
+            let shard = groups(&[*group]);
+            troubles.push(format!("The state of {shard} has diverged on nodes {nodes}."));
+        }
+
+        for revert in growth.reverts(view) {
+            let intact = format_ranges(&revert.intact);
+            troubles.push(format!(
+                    "Nodes {} were reverted, and lack acknowledged writes of {}. Nodes {intact} have them, and must not be replaced.",
+                    format_ranges(&revert.reverted),
+                    groups(&revert.groups)
+                ));
+        }
+
+        troubles.extend(growth.failures.iter().map(|(node, why)| format!("Node {node}: {why}.")));
+
+        let lost = growth.lost_majorities(view);
+        if !lost.is_empty() {
+            troubles.push(format!(
+                    "All nodes respond, but too few have a replica of {}. If their logs report damage, the cluster must be recovered.",
+                    groups(&lost)
+                ));
+        }
+
+        for (node, details) in nodes {
+            if let Some(shortage) = &details.shortage {
+                troubles.push(format!("Node {node}: {shortage}."));
+            }
+            if details.damaged_files > 0 {
+                troubles.push(format!(
+                    "Node {node} has found damaged files since its start. Check its disk."
+                ));
+            }
+        }
+        troubles
     }
 }
 
@@ -291,7 +318,8 @@ fn topology(facts: &Facts, gathered: &Gathered) -> Topology {
         engines: it.engines,
         address: it.address.clone(),
     });
-    let (epoch, cluster) = (gathered.topology_epoch(facts), facts.cluster.0);
+    let epoch = gathered.topology_epoch(facts);
+    let cluster = facts.cluster.0;
     let shards = gathered.layout(facts).count();
     Topology { epoch, cluster, shards, nodes: nodes.collect(), placement: Vec::new() }
 }
@@ -304,16 +332,19 @@ fn probe_nodes(
     let probes = transport.probe_all(&topology.nodes);
     let statuses = survey::statuses(&probes);
     let growth = Growth::new(&statuses);
+
     let statuses = topology.nodes.iter().zip(statuses);
-    let details =
-        statuses.filter_map(|(node, it)| Some((node.id, NodeDetails::of(&it?, &node.address))));
+    let details = statuses
+        .filter_map(|(node, status)| Some((node.id, NodeDetails::of(&status?, &node.address))));
     (View::new(topology, &probes), growth, details.collect())
 }
 
 fn changes(before: &View, now: &View) -> Vec<String> {
     let mut changes = Vec::new();
     for node in &now.nodes {
-        let what = match (before.node(node.id).map(|it| it.error.is_none()), node.error.is_none()) {
+        let was_up = before.node(node.id).map(|it| it.error.is_none());
+        let is_up = node.error.is_none();
+        let what = match (was_up, is_up) {
             (None, _) => "joined",
             (Some(true), false) => "stopped responding",
             (Some(false), true) => "is responding again",
@@ -321,8 +352,10 @@ fn changes(before: &View, now: &View) -> Vec<String> {
         };
         changes.push(format!("Node {} {what}", node.id));
     }
+
     let gone = before.nodes.iter().filter(|node| now.node(node.id).is_none());
     changes.extend(gone.map(|node| format!("Node {} left", node.id)));
+
     let mut leaders = BTreeMap::<_, Vec<u32>>::new();
     for (_, group) in before.groups.iter().zip(&now.groups).filter(|(a, b)| a.leader != b.leader) {
         leaders.entry(group.leader).or_default().push(group.group);
@@ -340,22 +373,27 @@ impl NodeDetails {
         let sum = |list: &str, at: &str| -> u64 {
             rows(status, list).filter_map(|row| row.pointer(at)).map(number).sum()
         };
-        let (mut led, mut lags) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut led = BTreeMap::new();
+        let mut lags = BTreeMap::new();
         for group in rows(status, "groups").filter(|group| group["serves"] == true) {
             let parts = ["machine", "copies"].into_iter().filter_map(|it| group[it].as_object());
             for (name, value) in parts.flatten() {
                 *led.entry(name.clone()).or_default() += number(value);
             }
+
             for peer in rows(group, "peers") {
                 let lag = number(&group["commit"]).saturating_sub(number(&peer["match_index"]));
                 lags.insert((number(&group["group"]) as u32, number(&peer["node"]) as u32), lag);
             }
         }
-        let wal = |it: &Value| {
-            (number(&it["segments_live"]) + number(&it["segments_free"]))
-                * number(&it["segment_bytes"])
+
+        let wal = |journal: &Value| {
+            let segments = number(&journal["segments_live"]) + number(&journal["segments_free"]);
+            segments * number(&journal["segment_bytes"])
         };
         let text = |name: &str| status[name].as_str().map(String::from);
+
         NodeDetails {
             version: text("version").unwrap_or_default(),
             uptime: Duration::from_millis(number(&status["uptime_ms"])),

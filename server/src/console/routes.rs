@@ -62,6 +62,7 @@ impl Page {
             (value.len() <= NAME_BYTES_MAX).then_some(value)
         };
         let name = || given("name").filter(|name| !name.is_empty());
+
         Some(match path {
             "cluster" => Page::Cluster,
             "locks" => Page::Locks(Listing::read(given)?),
@@ -147,12 +148,9 @@ impl Page {
             Page::Subscription(topic, name) => {
                 format!("{} of {}", show::name(name), show::name(topic))
             }
-            Page::Message(it) => {
-                format!(
-                    "{} in {}",
-                    it.id,
-                    Page::of_queue(&it.queue, it.subscription.as_deref()).title()
-                )
+            Page::Message(message) => {
+                let queue = Page::of_queue(&message.queue, message.subscription.as_deref());
+                format!("{} in {}", message.id, queue.title())
             }
             Page::Graph => String::from("Wait-for graph"),
             _ => String::from(self.section()),

@@ -36,11 +36,14 @@ impl Configured {
     pub fn of(config: &Config) -> Configured {
         let given = Arguments::matches();
         let values = toml::Table::try_from(config.settings()).expect("settings are plain values");
+
         let files = FILES.iter().filter_map(|id| {
             let path = given.try_get_one::<PathBuf>(id).ok()??;
-            Some((path, std::fs::read_to_string(path).ok()?.parse::<toml::Table>().ok()?))
+            let text = std::fs::read_to_string(path).ok()?;
+            Some((path, text.parse::<toml::Table>().ok()?))
         });
         let files: Vec<_> = files.collect();
+
         let setting = |argument: &clap::Arg| {
             let key = String::from(argument.get_long()?);
             let file = files.iter().find(|(_, file)| file.contains_key(&key));
@@ -52,9 +55,12 @@ impl Configured {
                 (_, Some((path, _))) => Source::File(PathBuf::clone(path)),
                 _ => Source::Default,
             };
-            let value = values.get(&key).map(|it| it.as_str().map_or(it.to_string(), String::from));
+            let value = values
+                .get(&key)
+                .map(|value| value.as_str().map_or(value.to_string(), String::from));
             Some(Setting { key, value, source })
         };
+
         let all = <Settings as clap::Args>::augment_args(clap::Command::new("settings"));
         let settings = all.get_arguments().filter_map(setting).collect();
         Configured { config: config.clone(), settings }
@@ -63,10 +69,13 @@ impl Configured {
     /// Returns the effective value of a setting that depends on the host, the data directory or the
     /// cluster.
     pub(super) fn effective(&self, key: &str, overview: &Overview) -> Option<String> {
-        let (facts, shards) = (&overview.facts, overview.layout.count());
-        let (config, segment) = (&self.config, facts.settings.segment_size?);
+        let facts = &overview.facts;
+        let shards = overview.layout.count();
+        let config = &self.config;
+        let segment = facts.settings.segment_size?;
         let segments = facts.settings.segments_max?;
         let wal_bytes = u64::from(facts.engines * segments) * segment.0;
+
         Some(match key {
             "engines" => facts.engines.to_string(),
             "shards" => shards.to_string(),

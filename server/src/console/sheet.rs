@@ -218,8 +218,16 @@ impl Tile {
 
 impl Card {
     pub fn new(title: &'static str, content: Content) -> Card {
-        let (note, command, missing, column_links, links) = Default::default();
-        Card { title, note, command, is_half: false, missing, content, column_links, links }
+        Card {
+            title,
+            note: String::new(),
+            command: String::new(),
+            is_half: false,
+            missing: Vec::new(),
+            content,
+            column_links: Vec::new(),
+            links: Vec::new(),
+        }
     }
 
     /// Creates a card with a table that is truncated to [`ROWS_MAX`] rows, with a note if there are

@@ -27,9 +27,9 @@ pub fn name(bytes: &[u8]) -> String {
 /// Formats a whole text. Line breaks, tabs and backslashes stay as they are.
 pub fn text(bytes: &[u8]) -> String {
     let is_kept = |byte: &u8| b"\n\t\\".contains(byte);
-    let piece = |it: &[u8]| match it.split_last().filter(|(last, _)| is_kept(last)) {
+    let piece = |piece: &[u8]| match piece.split_last().filter(|(last, _)| is_kept(last)) {
         Some((last, rest)) => format!("{}{}", name(rest), char::from(*last)),
-        None => name(it),
+        None => name(piece),
     };
     bytes.split_inclusive(is_kept).map(piece).collect()
 }
@@ -63,7 +63,9 @@ pub fn encoded(name: &[u8]) -> String {
 /// Quotes a name as the last argument of a bash command.
 pub fn argument(bytes: &[u8]) -> String {
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._:@-".contains(byte);
-    let (text, dashes) = (name(bytes), if bytes.starts_with(b"-") { "-- " } else { "" });
+    let text = name(bytes);
+    let dashes = if bytes.starts_with(b"-") { "-- " } else { "" };
+
     match bytes {
         // bash would truncate the name at the zero byte, and the command would act on another name.
         _ if bytes.contains(&0) => {
@@ -93,7 +95,9 @@ pub fn count(count: impl Into<u64>) -> String {
     let digits = count.into().to_string();
     let mut text = String::new();
     for (at, digit) in digits.chars().enumerate() {
-        text.extend((at > 0 && (digits.len() - at).is_multiple_of(3)).then_some(','));
+        if at > 0 && (digits.len() - at).is_multiple_of(3) {
+            text.push(',');
+        }
         text.push(digit);
     }
     text
@@ -143,7 +147,8 @@ pub fn or_nothing(text: Option<String>) -> String {
 fn scaled(mut amount: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while amount.round() >= step && unit + 1 < units.len() {
-        (amount, unit) = (amount / step, unit + 1);
+        amount /= step;
+        unit += 1;
     }
     format!("{} {}", number(amount), units[unit])
 }

@@ -11,7 +11,7 @@ pub fn thin<T>(samples: &mut VecDeque<T>, now: Instant, time_of: impl Fn(&T) -> 
     samples.retain(|sample| {
         let at = time_of(sample);
         let is_apart = kept_at.is_none_or(|before| at - before >= RECORD_EVERY);
-        let is_kept = now - at <= DETAILED_FOR || now - at <= HISTORY_MAX && is_apart;
+        let is_kept = now - at <= DETAILED_FOR || (now - at <= HISTORY_MAX && is_apart);
         if is_kept {
             kept_at = Some(at);
         }

@@ -23,16 +23,21 @@ const DISK_ATTEMPTS_MAX: usize = 3;
 
 /// Sends measurements to all data threads. Returns once the data plane has been dropped.
 pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudget) {
-    let (memory, unknown) = (environment::memory_max().min(memory.0), Measurement::UNLIMITED);
+    let memory = environment::memory_max().min(memory.0);
+    let unknown = Measurement::UNLIMITED;
     let disk_free = || environment::disk_free_bytes(&data_dir).unwrap_or(unknown.disk_free);
     let disk_own = || segments::allocated_bytes(&data_dir, &["wal", "snapshots"]);
-    let (mut last, mut due) = (unknown, Instant::now());
+
+    let mut last = unknown;
+    let mut due = Instant::now();
     while let Some(threads) = cores.0.upgrade().map(|plane| plane.threads() as u32) {
         let resident = environment::resident_bytes();
         let has_moved = resident.abs_diff(last.resident) > last.memory_free / CHANGE_PART
             || disk_free().abs_diff(last.disk_free) > last.disk_free / CHANGE_PART;
+
         if has_moved || Instant::now() >= due {
             allocator::conserve(resident, memory);
+
             let (disk_own, disk_free) = measure_disk(disk_own, disk_free);
             last = Measurement {
                 memory,
@@ -43,9 +48,13 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
                 disk_free,
             };
             due = Instant::now() + MEASURE_EVERY;
+
             // If a mailbox is full, drop this measurement: another follows soon.
-            (0..threads).for_each(|engine| _ = cores.try_send(engine, ToCore::Measured(last)));
+            for engine in 0..threads {
+                let _ = cores.try_send(engine, ToCore::Measured(last));
+            }
         }
+
         executor::sleep(POLL_EVERY).await;
     }
 }
@@ -56,13 +65,17 @@ pub(super) async fn measure(cores: Cores, data_dir: PathBuf, memory: MemoryBudge
 /// would count as another program's, and could cause a false shortage. So the free space is read
 /// between two scans, which must agree. If the files keep changing, the larger scan counts.
 fn measure_disk(mut own: impl FnMut() -> u64, mut free: impl FnMut() -> u64) -> (u64, u64) {
-    let (mut before, mut attempts) = (own(), 1);
+    let mut before = own();
+    let mut attempts = 1;
     loop {
-        let (free, after) = (free(), own());
+        let free = free();
+        let after = own();
         if before == after || attempts == DISK_ATTEMPTS_MAX {
             return (before.max(after), free);
         }
-        (before, attempts) = (after, attempts + 1);
+
+        before = after;
+        attempts += 1;
     }
 }
 

@@ -59,8 +59,9 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tracing::{error, info, warn};
+use workers::Workers;
 use writers::SegmentJob::{Make, Remove};
-use writers::Writers;
+use writers::{Nodes, Slot, Writers};
 
 /// The pause before retrying a send to a full mailbox.
 const FULL_RETRY: Duration = Duration::from_millis(1);
@@ -177,6 +178,7 @@ async fn run_thread(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
     let answering = executor::spawn(http.serve());
     let task = executor::spawn(systemd::report_status(Arc::clone(&site)));
     let reloading = executor::spawn(reload(Arc::clone(&site.guard)));
+
     let ended = loop {
         match given.try_recv() {
             Ok(setup) => break run(setup, &site).await.err(),
@@ -184,6 +186,7 @@ async fn run_thread(http: Port, given: Receiver<Setup>) -> Option<Fatal> {
             Err(TryRecvError::Empty) => executor::sleep(POLL_EVERY).await,
         }
     };
+
     task.cancel().await;
     reloading.cancel().await;
     answering.cancel().await;
@@ -201,10 +204,13 @@ async fn reload(guard: Arc<Guard>) {
 async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     let tls = site.guard.tls().cloned();
     let mut roll = RollCalls::start(&setup.dir, &setup.manifest, &setup.peers, tls);
+
     let Setup { inbox, facts, plane, dir, manifest, segments_max, nodes, stop, .. } = setup;
     let Setup { resign_within, start_watchdog, gateway_threads, principals_max, .. } = setup;
-    let (node, cores) = (facts.node, Cores(plane));
+    let node = facts.node;
+    let cores = Cores(plane);
     let state = Rc::new(State::new(facts, cores.clone(), nodes, Arc::clone(&site.guard)));
+
     let Manifest { writer, segment_bytes, .. } = manifest;
     let writers = Writers { data_dir: dir.path().to_owned(), writer, segment_bytes, segments_max };
     let segments = writers
@@ -217,9 +223,12 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
         .map_err(|e| Fatal::PageWrite(format!("cannot start the page threads: {e}")))?;
     let snapshots = SnapshotWriters::start(dir.path(), &cores)
         .map_err(|e| Fatal::SnapshotWrite(format!("cannot start its writer threads: {e}")))?;
-    let (facts, gather) = (Arc::clone(&state.facts), gather(&state));
+
+    let facts = Arc::clone(&state.facts);
+    let gather = gather(&state);
     site.serving.get_or_init(|| Serving { facts, gather, gateway_threads, principals_max });
     publish_members(site, &state, &setup.on_members);
+
     http::spawn(await_policy(Rc::clone(&state)));
     let observer = timings::observe(&state);
     http::spawn(headroom::measure(cores.clone(), dir.path().to_owned(), site.memory));
@@ -227,42 +236,34 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     http::spawn(leaders::watch(Rc::clone(&state)));
 
     let mut bell = doorbell(&inbox)?;
+    let mut recipients = Recipients {
+        state: &state,
+        site,
+        dir: &dir,
+        segments: &segments,
+        snapshots: &snapshots,
+        pagers: &pagers,
+        manifests: &manifests,
+        roll: &mut roll,
+        on_members: &setup.on_members,
+    };
     while state.shutdown.get() != Shutdown::Done && state.fatal.borrow().is_none() {
-        if stop.is_asked() && state.shutdown.replace(Shutdown::Resigning) == Shutdown::Running {
-            http::spawn(resign(Rc::clone(&state), Arc::clone(site), stop.clone(), resign_within));
-        }
-        while let Some(message) = inbox.take() {
-            match message {
-                ToControl::MakeSegment { engine, slot } => segments.send(engine, (Make, slot)),
-                ToControl::RemoveSegment { engine, slot } => segments.send(engine, (Remove, slot)),
-                ToControl::SaveSnapshot { engine, part } => snapshots.send(engine, Job::Save(part)),
-                ToControl::DropSnapshot { engine, group, index } => {
-                    snapshots.send(engine, Job::Drop(group, index));
-                }
-                ToControl::ReadSnapshot { engine, read } => snapshots.send(engine, Job::Read(read)),
-                ToControl::File { engine, job } => snapshots.send_file_job(engine, job),
-                ToControl::Page { engine, job } => pagers.send(engine, job),
-                ToControl::Note { engine, note } => {
-                    state.count_note(&note);
-                    state.log_note(engine, note);
-                }
-                ToControl::Audit { event, .. } => site.guard.audit.record(&event),
-                ToControl::Nodes { nodes } => {
-                    if state.adopt_members(&nodes) {
-                        publish_members(site, &state, &setup.on_members);
-                        roll.on_members(state.nodes.borrow().clone());
-                        deliver(&manifests, nodes).await;
-                    }
-                }
-                ToControl::Reach { asker, question, .. } => state.prober.send(asker, question),
-                ToControl::RollCall { caller, call, .. } => {
-                    roll.on_call(caller, &call).unwrap_or_else(|it| state.halt(&dir, it))
-                }
-                ToControl::Linked(peers) => roll.on_links(peers),
-                ToControl::Report { engine } => report(&state, engine),
-                ToControl::Status { ticket, status } => state.queries.answer(ticket, *status),
+        if stop.is_asked() {
+            let before = state.shutdown.replace(Shutdown::Resigning);
+            if before == Shutdown::Running {
+                http::spawn(resign(
+                    Rc::clone(&state),
+                    Arc::clone(site),
+                    stop.clone(),
+                    resign_within,
+                ));
             }
         }
+
+        while let Some(message) = inbox.take() {
+            recipients.dispatch(message).await;
+        }
+
         state.leaders.borrow_mut().log_changes(node);
         wait_for_message(&state, &mut bell).await;
     }
@@ -270,13 +271,71 @@ async fn run(setup: Setup, site: &Arc<Site>) -> Result<(), Fatal> {
     start_watchdog();
     cores.stop();
     observer.await;
+
     snapshots.join();
     drop(manifests);
     segments.join();
     // The panic hook has already reported any panic.
     let _ = manifest_writer.join();
     pagers.join();
+
     state.fatal.take().or_else(|| cores.lost_files()).map_or(Ok(()), Err)
+}
+
+/// The parts of the control plane that act on the engines' messages.
+struct Recipients<'a> {
+    state: &'a Rc<State>,
+    site: &'a Site,
+    dir: &'a DataDir,
+    segments: &'a Workers<Slot>,
+    snapshots: &'a SnapshotWriters,
+    pagers: &'a Pagers,
+    manifests: &'a Sender<Nodes>,
+    roll: &'a mut RollCalls,
+    on_members: &'a dyn Fn(),
+}
+
+impl Recipients<'_> {
+    /// Handles a message, or passes it to the thread that does. Waits only if the queue of the
+    /// manifest's writer is full.
+    async fn dispatch(&mut self, message: ToControl) {
+        let Self { state, site, dir, segments, snapshots, pagers, manifests, on_members, .. } =
+            *self;
+
+        match message {
+            ToControl::MakeSegment { engine, slot } => segments.send(engine, (Make, slot)),
+            ToControl::RemoveSegment { engine, slot } => segments.send(engine, (Remove, slot)),
+            ToControl::SaveSnapshot { engine, part } => snapshots.send(engine, Job::Save(part)),
+            ToControl::DropSnapshot { engine, group, index } => {
+                snapshots.send(engine, Job::Drop(group, index));
+            }
+            ToControl::ReadSnapshot { engine, read } => snapshots.send(engine, Job::Read(read)),
+            ToControl::File { engine, job } => snapshots.send_file_job(engine, job),
+            ToControl::Page { engine, job } => pagers.send(engine, job),
+            ToControl::Note { engine, note } => {
+                state.count_note(&note);
+                state.log_note(engine, note);
+            }
+            ToControl::Audit { event, .. } => site.guard.audit.record(&event),
+            ToControl::Nodes { nodes } => {
+                let is_newer = state.adopt_members(&nodes);
+                if is_newer {
+                    publish_members(site, state, on_members);
+                    self.roll.on_members(state.nodes.borrow().clone());
+                    deliver(manifests, nodes).await;
+                }
+            }
+            ToControl::Reach { asker, question, .. } => state.prober.send(asker, question),
+            ToControl::RollCall { caller, call, .. } => {
+                if let Err(halt) = self.roll.on_call(caller, &call) {
+                    state.halt(dir, halt);
+                }
+            }
+            ToControl::Linked(peers) => self.roll.on_links(peers),
+            ToControl::Report { engine } => report(state, engine),
+            ToControl::Status { ticket, status } => state.queries.answer(ticket, *status),
+        }
+    }
 }
 
 /// Checks that the data directory still exists.
@@ -302,13 +361,15 @@ async fn await_policy(state: Rc<State>) {
     while state.guard.awaits_policy() {
         let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
         let known = state.nodes.borrow().policy().version;
-        let is_ready =
-            |it: &&EngineStatus| !it.access.awaits_policy && it.access.policy_version <= known;
+        let is_ready = |engine: &&EngineStatus| {
+            !engine.access.awaits_policy && engine.access.policy_version <= known
+        };
         if engines.iter().filter(is_ready).count() == state.facts.engines as usize {
             break;
         }
         executor::sleep(POLL_EVERY).await;
     }
+
     state.guard.set_policy(state.nodes.borrow().policy());
 }
 
@@ -327,9 +388,13 @@ async fn wait_for_message(state: &State, bell: &mut Async<File>) {
     // below.
     if let Some((_, reason)) = state.cores.broken() {
         state.fatal.borrow_mut().get_or_insert(reason);
-    } else if state.shutdown.get() != Shutdown::Done
-        && let Err(e) = wait_for_ring(bell).await
-    {
+        return;
+    }
+    if state.shutdown.get() == Shutdown::Done {
+        return;
+    }
+
+    if let Err(e) = wait_for_ring(bell).await {
         state.fail(0, Fatal::Ring(format!("waiting for a wake-up event: {e}")));
     }
 }
@@ -355,34 +420,40 @@ async fn resign(state: Rc<State>, site: Arc<Site>, stop: Stop, within: Duration)
     info!("stopping");
     systemd::notify_stopping();
     site.stop();
+
     let stays_until = Instant::now() + REDIRECTS_FOR;
     let handed_over = async {
         for engine in 0..state.facts.engines {
             state.send_to_engine(engine, ToCore::Resign { engine }).await;
         }
+
         loop {
             // Bypass the status cache, because a cached status may predate the request to transfer
             // leadership.
             let engines = state.queries.ask_uncached(&state.cores, state.facts.engines).await;
             let is_done =
                 |engine: &&EngineStatus| !engine.groups.iter().any(|it| it.awaits_new_leader);
-            if engines.iter().filter(is_done).count() == state.facts.engines as usize
-                && Instant::now() >= stays_until
-            {
+            let are_all_done =
+                engines.iter().filter(is_done).count() == state.facts.engines as usize;
+            if are_all_done && Instant::now() >= stays_until {
                 return;
             }
             executor::sleep(POLL_EVERY).await;
         }
     };
-    if executor::timeout(REDIRECTS_FOR + within, handed_over).await.is_none() {
+
+    let finished = executor::timeout(REDIRECTS_FOR + within, handed_over).await;
+    if finished.is_none() {
         warn!(
             "leadership transfer did not finish for every shard within {within:?}; stopping anyway"
         );
     }
+
     let answers_until = Instant::now() + ANSWERS_FOR;
     while site.is_answering() && Instant::now() < answers_until {
         executor::sleep(POLL_EVERY).await;
     }
+
     state.shutdown.set(Shutdown::Done);
     stop.bell.ring();
 }
@@ -525,16 +596,20 @@ impl State {
         if newer.epoch() <= nodes.epoch() {
             return false;
         }
+
         let row = |node: &Node| match node.standing {
             Standing::In => format!("{}@{}", node.node, node.address),
             Standing::Drained => format!("{}@{} (drained)", node.node, node.address),
         };
         let rows: Vec<String> = newer.nodes().map(row).collect();
+
+        // A change of only the policy or the Redis layout is not logged as one of the nodes.
         let is_other_change = newer.policy().version != nodes.policy().version
             || newer.resp_layout() != nodes.resp_layout();
         if !is_other_change || !newer.nodes().eq(nodes.nodes()) {
             info!(epoch = newer.epoch(), "the cluster's nodes are {}", rows.join(", "));
         }
+
         if !self.guard.awaits_policy() {
             self.guard.set_policy(newer.policy());
         }
@@ -570,21 +645,27 @@ impl State {
         let mut engines = self.queries.ask(&self.cores, self.facts.engines).await;
         // Skip shards that a split is still creating: they have no leader yet, which is not an
         // outage.
-        engines.iter_mut().for_each(|engine| engine.groups.retain(|group| !group.is_forming));
-        let fatal = self.fatal.borrow().clone();
+        for engine in &mut engines {
+            engine.groups.retain(|group| !group.is_forming);
+        }
+
         let behind =
             |engine: &EngineStatus| engine.groups.iter().filter(|it| !it.has_caught_up).count();
         let lacking = engines.iter().map(|engine| engine.lacking.max(behind(engine))).sum();
         if lacking == 0 && engines.len() == self.facts.engines as usize {
             self.had_all_replicas.set(true);
         }
+
         let counters = self.cores.counters();
         let at_cores: u64 = counters.iter().map(|it| it.spans_dropped.get()).sum();
         let segments_made = self.segments_made.load(Ordering::Relaxed);
-        let (spans_exported, spans_dropped) =
-            (self.spans.exported(), self.spans.dropped() + at_cores);
+        let spans_exported = self.spans.exported();
+        let spans_dropped = self.spans.dropped() + at_cores;
         let damaged_files = self.manifests_damaged.load(Ordering::Relaxed)
             + engines.iter().map(|it| it.scrub.damaged).sum::<u64>();
+
+        let fatal = self.fatal.borrow().clone();
+        let is_stopping = fatal.is_some() || self.shutdown.get() != Shutdown::Running;
         Gathered {
             damaged_files,
             // `lacking` counts the replicas that are missing or catching up, and makes the node
@@ -594,11 +675,7 @@ impl State {
             engines,
             counters,
             notes: NoteCounts { segments_made, spans_exported, spans_dropped, ..self.notes.get() },
-            phase: if fatal.is_some() || self.shutdown.get() != Shutdown::Running {
-                Phase::Stopping
-            } else {
-                Phase::Running
-            },
+            phase: if is_stopping { Phase::Stopping } else { Phase::Running },
             fatal: fatal.or_else(|| self.cores.lost_files()),
             nodes: self.nodes.borrow().clone(),
             security: self.guard.status(),
@@ -632,6 +709,7 @@ fn gather(state: &Rc<State>) -> http::Gather {
             });
         }
     });
+
     Box::new(move || {
         let (reply, replied) = async_channel::bounded(1);
         drop(ask.try_send(reply));
@@ -650,6 +728,7 @@ fn gather(state: &Rc<State>) -> http::Gather {
 pub fn watch_signals(stop: Stop, second_code: i32) -> io::Result<()> {
     use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
     let mut signals = signal_hook::iterator::Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+
     let watch = move || {
         for signal in signals.forever() {
             if signal == SIGHUP {
@@ -663,5 +742,6 @@ pub fn watch_signals(stop: Stop, second_code: i32) -> io::Result<()> {
             stop.ask();
         }
     };
+
     std::thread::Builder::new().name("tercet-signals".into()).spawn(watch).map(drop)
 }

@@ -184,6 +184,7 @@ impl State {
             Note::WalFull { .. } => counts.journal_full += 1,
             _ => {}
         }
+
         self.notes.set(counts);
     }
 
@@ -195,6 +196,7 @@ impl State {
             return;
         }
         self.round_trip_warned_at.set(Some(Instant::now()));
+
         let ms = |d: Duration| d.as_millis();
         // Recommend an election timeout of ten round trips, rounded up to 100 ms. That has proved
         // sufficient.

@@ -25,8 +25,9 @@ impl Pagers {
         let start = |name| {
             let dir = data_dir.to_owned();
             Workers::start(name, cores, move |jobs, cores| {
-                work(&dir, jobs, cores)
-                    .unwrap_or_else(|(engine, why)| cores.fail(engine, fatal(&dir, &why)))
+                if let Err((engine, why)) = work(&dir, jobs, cores) {
+                    cores.fail(engine, fatal(&dir, &why));
+                }
             })
         };
         Ok(Pagers { writers: start("tercet-page-out")?, readers: start("tercet-page-in")? })
@@ -56,10 +57,12 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
             std::thread::sleep(FULL_RETRY);
         }
     };
+
     let mut failing = BTreeSet::new();
     for first in jobs {
         let mut saved = Vec::new();
-        for (engine, job) in [first].into_iter().chain(jobs.try_iter()).take(PAGES_AT_ONCE_MAX) {
+        let batch = [first].into_iter().chain(jobs.try_iter()).take(PAGES_AT_ONCE_MAX);
+        for (engine, job) in batch {
             let dir = engine_dir(data_dir, engine);
             match job {
                 PageJob::Save { group, page, file } => {
@@ -71,22 +74,30 @@ fn work(data_dir: &Path, jobs: &Jobs<PageJob>, cores: &Cores) -> Result<(), (u32
                     let file = load(&dir, (group, page), &mut failing);
                     tell(engine, ToCore::PageLoaded { engine, group, page, file });
                 }
-                PageJob::SetAside { group, page } => pages::quarantine(&dir, group, page)
-                    .unwrap_or_else(
-                        |why| tracing::warn!(%group, shard = %group.label(), page, "cannot rename a page of messages: {why}"),
-                    ),
+                PageJob::SetAside { group, page } => {
+                    if let Err(why) = pages::quarantine(&dir, group, page) {
+                        tracing::warn!(%group, shard = %group.label(), page, "cannot rename a page of messages: {why}");
+                    }
+                }
                 // Only log a failed removal: the leftover file just wastes space until the next
                 // start.
-                PageJob::Remove { group, page } => pages::remove(&dir, group, page).unwrap_or_else(
-                    |why| tracing::warn!(%group, shard = %group.label(), page, "cannot remove a page of messages: {why}"),
-                ),
+                PageJob::Remove { group, page } => {
+                    if let Err(why) = pages::remove(&dir, group, page) {
+                        tracing::warn!(%group, shard = %group.label(), page, "cannot remove a page of messages: {why}");
+                    }
+                }
             }
         }
-        for engine in saved.iter().map(|(engine, _)| *engine).collect::<BTreeSet<u32>>() {
+
+        // A page is reported as saved only after its directory is synced.
+        let engines: BTreeSet<u32> = saved.iter().map(|(engine, _)| *engine).collect();
+        for engine in engines {
             let synced = pages::sync(&engine_dir(data_dir, engine));
             cores.unless_files_lost(synced).map_err(|why| (engine, why))?;
         }
-        saved.into_iter().for_each(|(engine, message)| tell(engine, message));
+        for (engine, message) in saved {
+            tell(engine, message);
+        }
     }
     Ok(())
 }
@@ -102,7 +113,8 @@ fn load(dir: &Path, id: (GroupId, u64), failing: &mut BTreeSet<(GroupId, u64)>) 
     let (group, page) = id;
     match pages::load(dir, group, page) {
         Err(why) if !pages::is_removed(dir, &why) => {
-            if failing.insert(id) {
+            let is_first_failure = failing.insert(id);
+            if is_first_failure {
                 let path = pages::path(dir, group, page);
                 tracing::error!(%group, shard = %group.label(), page, ?path, "cannot read a page of messages: {why}. The read is repeated until it succeeds. Repair the disk, or move the file away to give it up");
             }

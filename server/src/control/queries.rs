@@ -53,6 +53,7 @@ impl Queries {
         let (sender, receiver) = async_channel::bounded(engines as usize);
         self.open.borrow_mut().insert(ticket, sender);
         cores.ask(ticket);
+
         let mut answers = Vec::with_capacity(engines as usize);
         let until = Instant::now() + ANSWER_WITHIN;
         while answers.len() < engines as usize {
@@ -61,6 +62,7 @@ impl Queries {
             answers.push(status);
         }
         self.open.borrow_mut().remove(&ticket);
+
         answers.sort_by_key(|status| status.engine);
         self.last.replace(Some((Instant::now(), answers.clone())));
         answers

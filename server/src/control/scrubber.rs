@@ -61,6 +61,7 @@ impl Reader {
     fn run(&self, wanted: &Receiver<(u32, FileCheck)>) -> io::Result<()> {
         for (engine, file) in wanted {
             let checked = scrub::check(&self.data_dir, engine, file, &mut || self.pause(PAUSE));
+            // A stop also ends the check with an error, which must not be logged.
             self.pause(Duration::ZERO)?;
             if let Err(error) = &checked {
                 tracing::warn!(engine, ?file, "cannot verify a file in this pass: {error}");
@@ -69,7 +70,7 @@ impl Reader {
             // A deleted directory has its own report, and cannot be repaired.
             let is_intact = checked.unwrap_or(true) || self.cores.has_lost_files();
             let result = || ToCore::Checked { engine, file: Box::new(file), is_intact };
-            while self.cores.try_send(engine, result()).is_err() {
+            while let Err(_full) = self.cores.try_send(engine, result()) {
                 self.pause(FULL_RETRY)?;
             }
         }

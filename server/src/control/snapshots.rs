@@ -40,7 +40,9 @@ pub struct SnapshotWriters {
 impl SnapshotWriters {
     pub fn start(data_dir: &Path, cores: &Cores) -> io::Result<SnapshotWriters> {
         let scrubber = Scrubber::start(data_dir, cores)?;
-        let (data_dir, flag) = (data_dir.to_owned(), Arc::default());
+
+        let data_dir = data_dir.to_owned();
+        let flag = Arc::default();
         let is_stopping = Arc::clone(&flag);
         let workers = Workers::start("tercet-snapshot", cores, move |jobs, cores| {
             Writer { data_dir, cores: cores.clone(), is_stopping, unfinished: BTreeMap::new() }
@@ -91,34 +93,21 @@ impl Writer {
                         tracing::error!(%group, shard = %group.label(), "cannot store the state of a conflict with a leader: {e}");
                     }
                 }
+                // A stopping node skips the remaining kinds of job.
                 _ if self.is_stopping.load(Relaxed) => {}
                 Job::Save(part) => {
                     let written = self.write(&dir, &part);
                     if let Err(e) = self.cores.unless_files_lost(written) {
-                        return self.cores.fail(engine, cannot_save(&dir, part.group, &e));
+                        self.cores.fail(engine, cannot_save(&dir, part.group, &e));
+                        return;
                     }
                     self.report(engine, &part);
                 }
                 Job::Read(SnapshotRead::Piece(read)) => self.read_piece(engine, &dir, read),
                 Job::Read(SnapshotRead::Whole(group, index)) => {
-                    let mut send = |piece: &[u8]| {
-                        self.send(engine, || ToCore::SnapshotRead {
-                            engine,
-                            group,
-                            piece: piece.to_vec(),
-                        })
-                    };
-                    match snapshots::load(&dir, group, index, &mut send) {
-                        Ok(true) => send(&[]),
-                        other => {
-                            let missing = format!(
-                                "that of {} is missing in {}",
-                                group.shard_name(),
-                                dir.display()
-                            );
-                            let why = other.map_or_else(|why| why.to_string(), |_| missing);
-                            return self.cores.fail(engine, Fatal::SnapshotRead(why));
-                        }
+                    if let Err(why) = self.read_whole(engine, &dir, group, index) {
+                        self.cores.fail(engine, Fatal::SnapshotRead(why));
+                        return;
                     }
                 }
                 Job::Drop(group, index) => {
@@ -136,12 +125,39 @@ impl Writer {
         }
     }
 
+    /// Sends a snapshot to its engine in pieces, followed by an empty one.
+    fn read_whole(
+        &self,
+        engine: u32,
+        engine_dir: &Path,
+        group: GroupId,
+        index: Index,
+    ) -> Result<(), String> {
+        let mut send = |piece: &[u8]| {
+            self.send(engine, || ToCore::SnapshotRead { engine, group, piece: piece.to_vec() })
+        };
+
+        let exists =
+            snapshots::load(engine_dir, group, index, &mut send).map_err(|why| why.to_string())?;
+        if !exists {
+            return Err(format!(
+                "that of {} is missing in {}",
+                group.shard_name(),
+                engine_dir.display()
+            ));
+        }
+
+        send(&[]);
+        Ok(())
+    }
+
     fn read_piece(&self, engine: u32, engine_dir: &Path, read: PieceRead) {
         let PieceRead { group, piece, .. } = read;
         let bytes = snapshots::read_range(engine_dir, group, piece.index, piece.range());
         if let Some(e) = bytes.as_ref().err().filter(|e| e.kind() != io::ErrorKind::NotFound) {
             tracing::warn!(%group, shard = %group.label(), engine, "cannot read a snapshot, so another will be made: {e}");
         }
+
         self.send(engine, || ToCore::PieceRead {
             engine,
             read: Box::new(read),
@@ -159,6 +175,7 @@ impl Writer {
             // An earlier part can have failed only if the data directory was deleted.
             _ => self.unfinished.remove(&name).ok_or(io::ErrorKind::NotFound)?,
         };
+
         file.add(&part.bytes)?;
         if part.last {
             return file.finish();
@@ -179,7 +196,10 @@ impl Writer {
     }
 
     fn send(&self, engine: u32, message: impl Fn() -> ToCore) {
-        while self.cores.try_send(engine, message()).is_err() && !self.is_stopping.load(Relaxed) {
+        while let Err(_full) = self.cores.try_send(engine, message()) {
+            if self.is_stopping.load(Relaxed) {
+                return;
+            }
             std::thread::sleep(FULL_RETRY);
         }
     }

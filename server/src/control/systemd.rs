@@ -35,12 +35,15 @@ pub async fn report_status(site: Arc<Site>) {
     let Some(mut manager) = Manager::of_environment() else { return };
     let watchdog = std::env::var("WATCHDOG_USEC").ok().and_then(|it| it.parse().ok());
     let every = watchdog.map_or(POLL_EVERY_MAX, |it| Duration::from_micros(it) / POLLS_MIN);
+
     let mut reported = Reported::default();
     loop {
         let seen = poll(&site).await;
-        if manager.send(&reported.notification(&seen)) {
+        let is_sent = manager.send(&reported.notification(&seen));
+        if is_sent {
             reported.record(seen);
         }
+
         let rest = if reported.ready { POLL_EVERY_MAX } else { STARTING_POLL_EVERY };
         executor::sleep(rest.min(every)).await;
     }
@@ -125,6 +128,7 @@ impl Manager {
             Some(name) => SocketAddr::from_abstract_name(name)?,
             None => SocketAddr::from_pathname(name)?,
         };
+
         let socket = UnixDatagram::unbound()?;
         // Use a non-blocking socket, so that the control thread does not hang if systemd stops
         // reading.
@@ -137,8 +141,11 @@ impl Manager {
         if message.is_empty() {
             return true;
         }
+
         let sent = self.socket.send_to_addr(message.as_bytes(), &self.address);
-        if let (Err(e), false) = (&sent, self.fails) {
+        if let Err(e) = &sent
+            && !self.fails
+        {
             warn!(
                 "cannot send the node's status to systemd, which may therefore kill the node: {e}"
             );

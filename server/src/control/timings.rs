@@ -25,10 +25,12 @@ pub fn observe(state: &State) -> impl Future<Output = ()> + use<> {
             .inspect_err(|e| error!("span export is disabled: cannot start its thread: {e}"))
             .ok()
     });
+
     let cores = state.cores.clone();
     let observer = Observer { cores, exporter, slowest: None, logged_at: None, logged: 0 };
     let observer = Rc::new(RefCell::new(observer));
     let fetching = executor::spawn(fetch_for_ever(Rc::clone(&observer)));
+
     async move {
         fetching.cancel().await;
         let mut observer = observer.borrow_mut();
@@ -62,9 +64,11 @@ struct Observer {
 impl Observer {
     fn fetch(&mut self) {
         let Some(plane) = self.cores.0.upgrade() else { return };
+
         for (engine, timing) in plane.take_timings() {
-            let is_slower =
-                |(_, it): &(u32, Timing)| timing.latency_without_wait() > it.latency_without_wait();
+            let is_slower = |(_, slowest): &(u32, Timing)| {
+                timing.latency_without_wait() > slowest.latency_without_wait()
+            };
             if timing.is_slow && self.slowest.as_ref().is_none_or(is_slower) {
                 self.slowest = Some((engine, timing));
             }
@@ -72,15 +76,16 @@ impl Observer {
                 exporter.send(engine, timing);
             }
         }
-        if self.logged_at.is_none_or(|at| at.elapsed() >= SLOW_LOGGED_EVERY)
-            && let Some((engine, timing)) = self.slowest.take()
-        {
+
+        let may_log = self.logged_at.is_none_or(|at| at.elapsed() >= SLOW_LOGGED_EVERY);
+        if may_log && let Some((engine, timing)) = self.slowest.take() {
             let counted = plane.counters().iter().map(|it| it.requests_slow.get()).sum();
             // `counted - self.logged` is the number of slow requests since the previous log line.
             // Report at least 1. The difference can be 0, because timings arrive later than counts:
             // the previous line may already have counted the request in `timing`.
             log_slow(engine, &timing, u64::max(counted - self.logged, 1));
-            (self.logged_at, self.logged) = (Some(Instant::now()), counted);
+            self.logged_at = Some(Instant::now());
+            self.logged = counted;
         }
     }
 }
@@ -93,6 +98,7 @@ fn log_slow(engine: u32, timing: &Timing, count: u64) {
         Trace::Given(id) => Some(format!("{:032x}", u128::from_be_bytes(id))),
         Trace::None | Trace::Sampled => None,
     };
+
     warn!(
         kind = timing.facts.message.name,
         total_ms = ms(timing.ended.since(timing.began())),

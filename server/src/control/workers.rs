@@ -24,15 +24,19 @@ impl<T: Send + 'static> Workers<T> {
         cores: &Cores,
         work: impl FnOnce(&Jobs<T>, &Cores) + Clone + Send + 'static,
     ) -> io::Result<Workers<T>> {
-        let (mut queues, mut threads) = (Vec::new(), Vec::new());
-        for _ in 0..cores.0.upgrade().map_or(0, |plane| plane.threads()) {
-            let ((queue, jobs), work, cores) =
-                (crossbeam::channel::unbounded(), work.clone(), cores.clone());
-            threads.push(
-                std::thread::Builder::new().name(name.into()).spawn(move || work(&jobs, &cores))?,
-            );
+        let data_threads = cores.0.upgrade().map_or(0, |plane| plane.threads());
+        let mut queues = Vec::new();
+        let mut threads = Vec::new();
+        for _ in 0..data_threads {
+            let (queue, jobs) = crossbeam::channel::unbounded();
+            let work = work.clone();
+            let cores = cores.clone();
+
+            let builder = std::thread::Builder::new().name(name.into());
+            threads.push(builder.spawn(move || work(&jobs, &cores))?);
             queues.push(queue);
         }
+
         Ok(Workers { cores: cores.clone(), queues, threads })
     }
 
@@ -48,6 +52,8 @@ impl<T: Send + 'static> Workers<T> {
     pub fn join(self) {
         drop(self.queues);
         // The panic hook has already reported any panic.
-        self.threads.into_iter().for_each(|thread| _ = thread.join());
+        for thread in self.threads {
+            let _ = thread.join();
+        }
     }
 }

@@ -59,6 +59,7 @@ impl Writers {
                 }
                 continue;
             }
+
             let Some(counters) = cores.counters_of(engine) else { return };
             let written = &|| counters.write_bytes.sum.get();
             let pace = Pace::Throttled { written, is_urgent: &|| self.is_urgent(slot, wanted) };
@@ -71,6 +72,7 @@ impl Writers {
                 cores.fail(engine, wal::fatal(&path, &e));
                 return;
             }
+
             made.fetch_add(1, Ordering::Relaxed);
             let mut ready = ToCore::SegmentReady { engine, slot };
             while let Err(back) = cores.try_send(engine, ready) {
@@ -107,6 +109,7 @@ pub(super) fn start_manifest(
     let cores = state.cores.clone();
     let damaged = Arc::clone(&state.manifests_damaged);
     let (sender, receiver) = crossbeam::channel::bounded::<Nodes>(NODES_WAITING_MAX);
+
     let keep = move || {
         loop {
             match receiver.recv_timeout(check_every) {
@@ -117,6 +120,7 @@ pub(super) fn start_manifest(
                     continue;
                 }
             }
+
             let written = files::retry_for_descriptor("the MANIFEST", || dir.replace(&manifest));
             if let Err(e) = cores.unless_files_lost(written) {
                 cores.fail(0, manifest_error(dir.path(), &e));
@@ -124,6 +128,7 @@ pub(super) fn start_manifest(
             }
         }
     };
+
     let thread = std::thread::Builder::new().name("tercet-manifest".into()).spawn(keep)?;
     Ok((sender, thread))
 }
@@ -134,6 +139,7 @@ fn repair_manifest(dir: &DataDir, manifest: &Manifest, cores: &Cores, damaged: &
     if matches!(dir.read_any(), Ok(Some(_))) || cores.has_lost_files() {
         return;
     }
+
     damaged.fetch_add(1, Ordering::Relaxed);
     match dir.replace(manifest) {
         Ok(()) => tracing::error!("the MANIFEST was damaged, and is written again. Check the disk"),

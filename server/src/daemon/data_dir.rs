@@ -21,6 +21,7 @@ const CONFIGURED: &str = "configured";
 pub(super) fn make(dir: &DataDir, config: &Config) -> Result<Manifest, Failure> {
     let manifest = blank(dir, config)?;
     dir.write(&manifest)?;
+
     info!(
         target: LOG_TARGET,
         dir = %dir.path().display(),
@@ -46,6 +47,7 @@ pub(super) fn adjust(
         segment_bytes: config.segment_bytes,
         ..manifest.clone()
     };
+
     if wanted != manifest {
         dir.write(&wanted)?;
     }
@@ -73,6 +75,7 @@ pub(super) fn blank(dir: &DataDir, config: &Config) -> Result<Manifest, Failure>
             (writer, report.to_string())
         }
     };
+
     Ok(Manifest {
         cluster: ClusterId::NONE,
         node: config.node,

@@ -27,6 +27,7 @@ pub fn check(http: SocketAddr) -> Result<(), Unready> {
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => (Ipv6Addr::LOCALHOST, http.port()).into(),
         _ => http,
     };
+
     let answer = ask(address).map_err(|e| Unready { address, why: e.to_string() })?;
     if answer.starts_with("HTTP/1.1 200 ") {
         return Ok(());

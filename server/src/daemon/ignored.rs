@@ -33,19 +33,23 @@ pub(super) fn cache_bytes(manifest: &Manifest, meta: &Meta) -> u64 {
 }
 
 fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> {
-    let (shards, cache) = (meta.target_shards(), cache_bytes(manifest, meta));
+    let shards = meta.target_shards();
+    let cache = cache_bytes(manifest, meta);
     let mut warnings = Vec::new();
+
     if let Some(asked) = config.shards_asked.filter(|asked| *asked != shards) {
         warnings.push(format!(
             "ignoring --shards {asked}: the cluster has {shards} shards. To double them, run `tercet cluster split`"
         ));
     }
+
     if let Some(asked) = config.cache_bytes_max.filter(|asked| *asked != cache).map(Bytes) {
         warnings.push(format!(
             "ignoring --cache-size {asked}: the cluster has {} per shard. To change it, run `tercet cluster config set cache-size {asked}`",
             Bytes(cache)
         ));
     }
+
     // `--zone` needs `Level::SCALING`, so warn if the cluster's feature level is lower. A new
     // cluster (`meta.epoch()` is 0) is about to raise its level automatically, so assume that it
     // reaches `level_max`.
@@ -57,6 +61,7 @@ fn of_cluster(config: &Config, manifest: &Manifest, meta: &Meta) -> Vec<String> 
             Level::SCALING
         ));
     }
+
     let needs = cache.saturating_mul(shards_here(manifest, meta));
     if needs > config.memory.0 / 100 * CACHE_MEMORY_PERCENT_MAX {
         warnings.push(format!(
@@ -88,11 +93,13 @@ fn shards_here(manifest: &Manifest, meta: &Meta) -> u64 {
 fn of_data_dir(config: &Config, manifest: &Manifest) -> Vec<String> {
     let mut warnings = Vec::new();
     if config.has_segment_size && config.segment_bytes != manifest.segment_bytes {
-        let (asked, kept) = (Bytes(config.segment_bytes), Bytes(manifest.segment_bytes));
+        let asked = Bytes(config.segment_bytes);
+        let kept = Bytes(manifest.segment_bytes);
         warnings.push(format!(
             "ignoring --segment-size {asked}: the data directory was created with {kept}. {REPLACE}"
         ));
     }
+
     let asked = match config.wal {
         Wal::Auto => None,
         Wal::Mapped => Some(Writer::Mapped),

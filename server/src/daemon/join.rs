@@ -63,24 +63,31 @@ pub(super) fn join(
         let manifest = dir.read(config.node)?;
         Ok((Arc::new(dir), manifest))
     };
+
     // Lock an existing directory before binding the ports. If the node is started twice, the error
     // then names the running process instead of a busy port. Create a new directory only after
     // binding, so that a busy port leaves no directory behind.
-    let existing = DataDir::exists(&config.data_dir).then(take).transpose()?;
+    let existing = if DataDir::exists(&config.data_dir) { Some(take()?) } else { None };
+
     let listener = bind("the data plane", "listen", config.listen)?;
-    let (asked, startup) = (bind("HTTP", "http", config.http)?, Startup::default());
+    let asked = bind("HTTP", "http", config.http)?;
     let redis = config.resp.map(|address| bind("Redis clients", "resp", address)).transpose()?;
     let resp = redis.as_ref().and_then(|it| it.local_addr().ok());
+
     let (dir, manifest) = existing.map_or_else(take, Ok)?;
     let manifest = prepare(&config, &dir, manifest)?;
+
     let http = asked.local_addr().unwrap_or(config.http);
+    let startup = Startup::default();
     startup.set("it is contacting its peers to find its cluster");
     let security = guard.tls().cloned();
     let (control, redis) = start_control(&config, asked, redis, startup.clone(), guard)?;
+
     let (post, inbox) = mailbox(CONTROL_MAILBOX_MAX)
         .map_err(|e| Failure::System(format!("cannot create the control plane's mailbox: {e}")))?;
     let stop = Stop::new(post.clone());
     watch_signals(&stop)?;
+
     let bound = listener.local_addr().map_err(|e| Failure::Join(JoinError::Listen(e)))?;
     let advertised = config.advertised(bound);
     let plan = JoinPlan {
@@ -100,6 +107,7 @@ pub(super) fn join(
         Err(JoinError::Stopped) => return Ok(None),
         joined => joined.map_err(Failure::Join)?,
     };
+
     super::ignored::warn_of_flags(&config, &manifest);
     startup.set("it reads its write-ahead logs and snapshots");
     Ok(Some(Node {
@@ -149,17 +157,20 @@ fn start_control(
     if let Some(warning) = guard.warning() {
         warn!(target: LOG_TARGET, "{warning}");
     }
+
     let origins = config.cors_origins.clone().unwrap_or_default();
     let handlers = router::handlers(origins, console::Configured::of(config));
     let connections = config.http_connections_max() as usize;
     let mut port =
         Port::open(listener, connections, config.memory, startup, Arc::new(guard), handlers)
             .map_err(|e| Failure::System(format!("cannot serve the HTTP port: {e}")))?;
+
     let state = redis::Port::new(Arc::clone(&port.site), config);
     if let Some(listener) = redis {
         port.add_redis(listener, state.admit())
             .map_err(|e| Failure::System(format!("cannot serve the Redis port: {e}")))?;
     }
+
     Ok((control::start(port).map_err(Failure::System)?, state))
 }
 

@@ -17,7 +17,7 @@ mod security_mode;
 mod serve;
 mod wal_size;
 
-use crate::config::{Arguments, Command, Config, Io};
+use crate::config::{Arguments, Command, Config, Io, RecoverArguments};
 use crate::restore::recover;
 use crate::security::Guard;
 use crate::telemetry::logs;
@@ -76,6 +76,7 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         Some(Command::Man { dir }) => return Ok(manual::pages(dir)?),
         _ => {}
     }
+
     let mut config = Config::load(arguments)?;
     if arguments.check_ready {
         return Ok(health::check(config.http)?);
@@ -85,35 +86,20 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
         config.warnings.extend(security.iter().flat_map(|it| it.warnings()));
         return Ok(manual::settings(&config)?);
     }
+
     logs::start(&config);
     environment::raise_limits();
     allocator::start(config.memory.0)
         .map_err(|e| Failure::System(format!("cannot start a thread: {e}")))?;
+
     if let Some(Command::Restore(arguments)) = &arguments.command {
         choose_backend(&config)?;
         return restore::restore(&config, arguments);
     }
     if let Some(Command::Recover(arguments)) = &arguments.command {
-        let make = |manifest: &Manifest| {
-            plan::make_config(
-                &config,
-                manifest,
-                vec![config.segments_max; manifest.engines as usize],
-            )
-        };
-        let security = if arguments.others_are_gone { None } else { config.load_security()? };
-        return Ok(recover::recover(
-            &config.data_dir,
-            arguments,
-            security.as_deref(),
-            make,
-            &mut |text| {
-                // Ignore write errors, so that a closed standard output does not abort the
-                // recovery.
-                let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
-            },
-        )?);
+        return run_recover(&config, arguments);
     }
+
     choose_backend(&config)?;
     let guard = Guard::load(&config)?;
     match join::join(config, guard, started)? {
@@ -123,4 +109,21 @@ fn run(arguments: &Arguments, started: Instant) -> Result<(), Failure> {
             Ok(())
         }
     }
+}
+
+/// Runs `tercetd recover`, which prints its report to standard output.
+fn run_recover(config: &Config, arguments: &RecoverArguments) -> Result<(), Failure> {
+    let make_config = |manifest: &Manifest| {
+        let segment_limits = vec![config.segments_max; manifest.engines as usize];
+        plan::make_config(config, manifest, segment_limits)
+    };
+    let mut print = |text: &str| {
+        // Ignore write errors, so that a closed standard output does not abort the recovery.
+        let _unread = io::Write::write_all(&mut io::stdout(), text.as_bytes());
+    };
+
+    // The keys are needed only to probe the other nodes.
+    let security = if arguments.others_are_gone { None } else { config.load_security()? };
+    recover::recover(&config.data_dir, arguments, security.as_deref(), make_config, &mut print)?;
+    Ok(())
 }

@@ -37,31 +37,39 @@ pub(super) fn place(pin: &Pin, threads: u32) -> Option<Vec<usize>> {
 /// leave room for nodes and engines that are added later.
 pub(super) fn file_needs(config: &Config, record: &NodeRecord) -> descriptors::Needs {
     let members = record.members();
-    let peers = || members.nodes().filter(|it| it.node != record.node).map(|it| it.engines.max(1));
+    let peers = || members.nodes().filter(|it| it.node != record.node);
+    let peer_engines = || peers().map(|peer| peer.engines.max(1));
+    let links_to = |engines| Pairing::new(0, record.engines, engines).linked().len();
+
     descriptors::Needs {
         engines: record.engines,
         threads: config.threads(record.engines),
         segments_max: config.segments_max,
-        links: peers().map(|engines| Pairing::new(0, record.engines, engines).linked().len()).sum(),
-        peer_engines: peers().fold(0, u32::saturating_add),
+        links: peer_engines().map(links_to).sum(),
+        peer_engines: peer_engines().fold(0, u32::saturating_add),
         http: config.http_connections_max(),
         resp: config.resp_connections_max(),
         has_principals: config.security.mode != SecurityMode::Open,
     }
 }
 
-/// Divides the file descriptors between data and gateway threads. Returns the connection limits per
-/// data thread, the number of gateway threads, and the maximum number of principals per gateway
-/// thread.
-pub(super) fn divide_files(
-    config: &Config,
-    manifest: &Manifest,
-) -> Result<(ConnectionLimits, usize, usize), Failure> {
+/// The division of the open-file limit between data and gateway threads.
+pub(super) struct FileShares {
+    /// The connection limits of each data thread.
+    pub connection_limits: ConnectionLimits,
+    pub gateway_threads: usize,
+    /// The maximum number of principals per gateway thread.
+    pub principals_max: usize,
+}
+
+/// Divides the file descriptors between data and gateway threads, and warns if they are scarce.
+pub(super) fn divide_files(config: &Config, manifest: &Manifest) -> Result<FileShares, Failure> {
     let needs = file_needs(config, &manifest.record());
     let threads = needs.threads;
     let files = descriptors::files_max();
+
     let limits = descriptors::connection_limits(files, needs)?;
-    let (clients, newcomers) = (limits.clients, limits.newcomers);
+    let ConnectionLimits { clients, newcomers } = limits;
     if limits == ConnectionLimits::MOST {
         info!(target: LOG_TARGET, files, clients, newcomers, "connection limits per thread");
     } else {
@@ -73,6 +81,7 @@ pub(super) fn divide_files(
             "connection limits per thread are reduced by the open-file limit. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
         );
     }
+
     let gateways = descriptors::gateway_threads(files, needs);
     if gateways < threads {
         warn!(
@@ -81,7 +90,12 @@ pub(super) fn divide_files(
             "the open-file limit allows only {gateways} of {threads} gateway threads for HTTP. Raise it with ulimit -n, or LimitNOFILE= in a systemd unit"
         );
     }
-    Ok((limits, gateways as usize, descriptors::principals(files, needs) as usize))
+
+    Ok(FileShares {
+        connection_limits: limits,
+        gateway_threads: gateways as usize,
+        principals_max: descriptors::principals(files, needs) as usize,
+    })
 }
 
 /// `segment_limits` has the maximum number of WAL segments of each engine.
@@ -90,21 +104,24 @@ pub(super) fn make_config(
     manifest: &Manifest,
     segment_limits: Vec<u32>,
 ) -> Box<data_plane::MakeConfig> {
-    let (config, manifest) = (config.clone(), manifest.clone());
+    let config = config.clone();
+    let manifest = manifest.clone();
+
     let wal_bytes = u64::from(segment_limits.iter().sum::<u32>()) * manifest.segment_bytes;
     let queues =
         engine::engine::QueueBudget::of(config.queue_bytes(), config.queue_disk_bytes(wal_bytes));
     let segments_ceiling =
         super::wal_size::ceiling(&config, manifest.segment_bytes, manifest.engines);
+
+    let disk_bytes = environment::disk_bytes(&config.data_dir);
     let profile = wire::cluster::Profile {
         engines: manifest.engines,
         is_voting: config.is_voting,
         memory_bytes: config.memory.0,
-        disk_bytes: Some(environment::disk_bytes(&config.data_dir))
-            .filter(|it| *it < u64::MAX)
-            .unwrap_or(0),
+        disk_bytes: if disk_bytes < u64::MAX { disk_bytes } else { 0 },
         zone: config.zone.clone().unwrap_or_default(),
     };
+
     Box::new(move |engine| EngineConfig {
         cluster: manifest.cluster,
         node: manifest.node,

@@ -21,34 +21,41 @@ pub(super) fn regroup(
     manifest: Manifest,
 ) -> Result<Manifest, Failure> {
     dir.finish_regroup(&manifest)?;
-    let (old, cores) = (manifest.engines, config.threads(config.cores));
+
+    let old = manifest.engines;
+    let cores = config.threads(config.cores);
     let wanted = config.engines_asked.map_or(Wanted::Cores(cores), Wanted::Exactly);
     let asked = config.engines_asked.unwrap_or(cores);
-    let Decision { record, limit } = decide(&manifest.record(), wanted);
     let keep = |why: &dyn std::fmt::Display| {
         warn!(target: LOG_TARGET, "keeping {old} engines instead of {asked}: {why}");
     };
+
+    let Decision { record, limit } = decide(&manifest.record(), wanted);
     let Some(record) = record else {
-        limit.inspect(|limit| keep(limit));
+        if let Some(limit) = &limit {
+            keep(limit);
+        }
         return Ok(manifest);
     };
-    let (engines, began) = (record.engines, Instant::now());
-    if let Err(why) =
-        descriptors::connection_limits(descriptors::files_max(), file_needs(config, &record))
-    {
+
+    let engines = record.engines;
+    let began = Instant::now();
+    let limits =
+        descriptors::connection_limits(descriptors::files_max(), file_needs(config, &record));
+    if let Err(why) = limits {
         keep(&why);
         return Ok(manifest);
     }
+
     info!(target: LOG_TARGET, "regrouping the data directory from {old} to {engines} engines");
     let space = WalSpace::of(segments::available_bytes(dir.path()), engines);
     // A new WAL may get all of an old one's log, which a large state has made longer than usual.
-    let lengths = (0..manifest.engines)
-        .filter_map(|it| segments::list(&segments::engine_dir(dir.path(), it)).ok());
-    let grown = lengths
-        .map(|it| it.len() as u32)
-        .fold(0, u32::max)
-        .min(space.ceiling(manifest.segment_bytes));
+    let wals = (0..old)
+        .filter_map(|engine| segments::list(&segments::engine_dir(dir.path(), engine)).ok());
+    let longest = wals.map(|files| files.len() as u32).fold(0, u32::max);
+    let grown = longest.min(space.ceiling(manifest.segment_bytes));
     let segments_max = config.segments_in(space, manifest.segment_bytes, grown);
+
     let regrouped = match dir.regroup(&manifest, record, segments_max)? {
         Ok(regrouped) => regrouped,
         Err(why) => {
@@ -56,6 +63,7 @@ pub(super) fn regroup(
             return Ok(manifest);
         }
     };
+
     let took_ms = began.elapsed().as_millis();
     info!(target: LOG_TARGET, engines, took_ms, "regrouped the data directory");
     if let Some(limit) = limit {

@@ -18,6 +18,7 @@ use tracing::warn;
 pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(), Failure> {
     let backup = Backup::open(&arguments.file, &arguments.identity)?;
     let (shards, cache_bytes_max) = size(config, backup.source())?;
+
     // Without --engines, use one engine per core but no more engines than shards, as a new node
     // does.
     let engines = config.engines_asked.unwrap_or(config.engines.min(shards));
@@ -26,20 +27,24 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
             "--engines is {engines}, but the restored cluster has {shards} shards, and each engine needs at least one. Use --engines {shards} or fewer"
         ))));
     }
+
     let address = config.advertised(config.listen);
     if address.ends_with(":0") {
         return Err(Failure::Config(ConfigError::Invalid(format!(
             "the restored node would advertise {address}, but port 0 is not reachable. Pass the --listen or --advertise address that the node will run with"
         ))));
     }
+
     let dir = DataDir::take(&config.data_dir, CODEC)?;
     dir.begin_restore()?;
     dir.write_origin(Origin::Restored { from: ClusterId(backup.head().cluster) })?;
     if config.security.mode != SecurityMode::Open {
         super::security_mode::record(config.security.mode, &dir)?;
     }
+
     let manifest = Manifest { engines, shards, cache_bytes_max, ..blank(&dir, config)? };
     backup.restore(&dir, manifest, address.clone())?;
+
     let node = config.node;
     warn!(
         target: LOG_TARGET,
@@ -51,7 +56,8 @@ pub(super) fn restore(config: &Config, arguments: &RestoreArguments) -> Result<(
 /// Returns the restored cluster's shard count, and the cache size per shard in bytes. Without
 /// `--cache-size`, the backup's total cache size is divided among the new shards.
 fn size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
-    let (count, least) = (source.layout.count(), source.shards_min());
+    let count = source.layout.count();
+    let least = source.shards_min();
     let shards = config.shards_asked.unwrap_or(least);
     if !source.can_become(shards) {
         let doubling =
@@ -60,6 +66,7 @@ fn size(config: &Config, source: &Source) -> Result<(u32, u64), Failure> {
             "--shards is {shards}, but the backup has {count} shards{doubling}, and a restore can only divide each into equal parts. Use a multiple of {least}, or omit --shards"
         ))));
     }
+
     let share =
         (source.cache_total_bytes / u64::from(shards)).clamp(CACHE_BYTES_MIN, CACHE_BYTES_MAX);
     Ok((shards, config.cache_bytes_max.unwrap_or(share)))

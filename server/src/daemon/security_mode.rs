@@ -20,12 +20,14 @@ pub(super) fn enforce(
     if config.mode != SecurityMode::Open {
         return record(config.mode, dir);
     }
+
     let has_principals =
         manifest.known_nodes().is_some_and(|meta| !meta.policy().principals.is_empty());
     let Some(why) = why_secured(dir.security()?.as_deref(), has_principals) else { return Ok(()) };
     if !config.is_explicit {
         return Err(ConfigError::Unsecured { path: dir.path().to_owned(), why }.into());
     }
+
     warn!(target: LOG_TARGET, "--security open turns security off for this data directory, although {why}");
     record(config.mode, dir)
 }

@@ -5,7 +5,7 @@ use super::LOG_TARGET;
 use super::data_dir::ensure_durable_writer;
 use super::failure::Failure;
 use super::join::Node;
-use super::plan::{divide_files, make_config, place};
+use super::plan::{FileShares, divide_files, make_config, place};
 use super::regroup::regroup;
 use super::wal_size;
 use crate::config::Config;
@@ -37,17 +37,22 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
     node.manifest = regroup(&node.config, &node.dir, node.manifest)?;
     let segment_limits = wal_size::fit(&node.config, &node.manifest);
     node.config.segments_max = segment_limits.iter().copied().fold(0, u32::max);
+
     let threads = node.config.threads(node.manifest.engines);
     log_unused_cores(threads, node.config.cores);
     let cpus = place(&node.config.pin, threads);
     let mut facts = facts(&node, threads, cpus.clone(), backend::current()?);
-    let (named, data_dir) = (Named::default(), node.dir.path().to_owned());
+
+    let named = Named::default();
+    let data_dir = node.dir.path().to_owned();
     let engine_dirs = prepare_engine_dirs(&data_dir, node.manifest.engines)?;
     let make_config = make_config(&node.config, &node.manifest, segment_limits);
     let nodes = make_config(0).known_nodes();
     let Manifest { writer, segment_bytes, .. } = node.manifest;
-    let (limits, gateway_threads, principals_max) = divide_files(&node.config, &node.manifest)?;
+    let FileShares { connection_limits, gateway_threads, principals_max } =
+        divide_files(&node.config, &node.manifest)?;
     let repair = Arc::new(Repair::new(Arc::clone(&node.dir), node.manifest));
+
     let plan = Plan {
         listener: node.listener,
         data_dir: data_dir.clone(),
@@ -59,22 +64,25 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         make_config,
         peers: node.config.peers.addresses().into_iter().collect(),
         to_control: node.post.clone(),
-        connection_limits: limits,
+        connection_limits,
         buffer_limits: node.config.memory.wire_buffers(threads),
         load_snapshot: load_snapshot(&data_dir, Arc::clone(&named)),
         repair: Some(Arc::clone(&repair)),
         security: node.security,
     };
+
     // Fewer gateway threads mean that descriptors are scarce.
     let has_fronts = node.resp.is_some() && gateway_threads == threads as usize;
     let make_front = has_fronts.then(|| node.redis.make_front(threads).into());
     let plane = Arc::new(data_plane::start_with(plan, make_front).map_err(Failure::Start)?);
     node.redis.attach(&plane);
     remove_unnamed_snapshots(&engine_dirs, &named)?;
+
     let manifest = repair.manifest();
     facts.renewed = manifest.renewed.clone();
     facts.startup = node.started.elapsed();
     log_ready(&facts);
+
     let ended = node.control.run(Setup {
         inbox: node.inbox,
         facts,
@@ -94,6 +102,7 @@ pub(super) fn serve(mut node: Node) -> Result<(), Failure> {
         // election in case the transfer fails.
         resign_within: (2 * node.config.election_timeout_max).min(STOP_WITHIN / 2),
     });
+
     finish(ended, plane)?;
     if let Some(halt) = node.dir.halt()? {
         return Err(node.dir.explain_halt(halt, &manifest).into());
@@ -132,7 +141,7 @@ fn load_snapshot(data_dir: &Path, named: Named) -> Box<data_plane::LoadSnapshot>
 fn remove_unnamed_snapshots(engine_dirs: &[PathBuf], named: &Named) -> Result<(), Failure> {
     for (engine, engine_dir) in (0..).zip(engine_dirs) {
         let named = named.lock().expect("nobody panics while holding it");
-        let of_engine = named.iter().filter(|(e, _, _)| *e == engine);
+        let of_engine = named.iter().filter(|(owner, _, _)| *owner == engine);
         let of_engine = of_engine.map(|(_, group, index)| (*group, *index)).collect();
         snapshots::remove_unreferenced(engine_dir, &of_engine)
             .map_err(|e| snapshots_failed(engine_dir, &e))?;
@@ -146,7 +155,16 @@ fn snapshots_failed(engine_dir: &Path, e: &io::Error) -> Failure {
 }
 
 fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Facts {
-    let (config, manifest) = (&node.config, &node.manifest);
+    let Node { config, manifest, .. } = node;
+
+    // Report the sizes that are in effect, which may differ from the configured ones.
+    let effective = Config {
+        cache_bytes_max: Some(super::ignored::cache_bytes(manifest, &manifest.record().members())),
+        shards: manifest.shards,
+        segment_bytes: manifest.segment_bytes,
+        ..config.clone()
+    };
+
     Facts {
         node: manifest.node,
         cluster: manifest.cluster,
@@ -166,16 +184,7 @@ fn facts(node: &Node, threads: u32, cpus: Option<Vec<usize>>, io: &Chosen) -> Fa
         resp: node.resp.map(|it| it.to_string()),
         started: node.started,
         startup: node.started.elapsed(),
-        settings: Config {
-            cache_bytes_max: Some(super::ignored::cache_bytes(
-                manifest,
-                &manifest.record().members(),
-            )),
-            shards: manifest.shards,
-            segment_bytes: manifest.segment_bytes,
-            ..config.clone()
-        }
-        .settings(),
+        settings: effective.settings(),
     }
 }
 

@@ -10,17 +10,21 @@ use tracing::warn;
 /// Returns the maximum number of segments in each engine's WAL, and warns if they do not fit the
 /// disk.
 pub(super) fn fit(config: &Config, manifest: &Manifest) -> Vec<u32> {
-    let existing = Vec::from_iter((0..manifest.engines).map(|engine| {
+    let mut existing = Vec::with_capacity(manifest.engines as usize);
+    for engine in 0..manifest.engines {
         // A new engine has no directory yet. Other errors are reported when the engine opens.
         let dir = segments::engine_dir(&config.data_dir, engine);
         let _ = segments::remove_unfinished(&dir);
         let sparse = segments::list_sparse(&dir).map_or(0, |slots| slots.len());
-        segments::list(&dir).map_or(0, |files| files.len().saturating_sub(sparse) as u32)
-    }));
+        let all = segments::list(&dir).map_or(0, |files| files.len());
+        existing.push(all.saturating_sub(sparse) as u32);
+    }
+
     let available = segments::available_bytes(&config.data_dir);
     let space = WalSpace::of(available, manifest.engines);
     let limit = |existing| config.segments_in(space, manifest.segment_bytes, existing);
     let limits = Vec::from_iter(existing.into_iter().map(limit));
+
     let needed = u64::from(limits.iter().sum::<u32>()) * manifest.segment_bytes;
     if needed > available {
         warn!(

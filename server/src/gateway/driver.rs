@@ -21,6 +21,7 @@ pub async fn connect(config: Config) -> Result<Client, Error> {
     if !http::is_gateway_thread() {
         return config.start().await;
     }
+
     let (client, driver) = config.start_driven()?;
     // `AsyncFd::with_interest` is deprecated in favour of an `unsafe` function, which requires that
     // the descriptor stays the same and open. The call is sound here, because `driver` owns one
@@ -28,6 +29,7 @@ pub async fn connect(config: Config) -> Result<Client, Error> {
     #[allow(deprecated, reason = "this crate has no unsafe code")]
     let driver = AsyncFd::with_interest(driver, Interest::READABLE)
         .map_err(|why| Error::Machine { what: format!("could not watch a poller: {why}") })?;
+
     http::spawn(drive(driver));
     client.await
 }
@@ -42,9 +44,11 @@ async fn drive(mut driver: AsyncFd<Driver>) {
             ready.expect("the runtime outlives its tasks").clear_ready();
             is_readable = true;
         }
+
         let Some(rest) = driver.get_mut().turn(context.waker(), is_readable) else {
             return Poll::Ready(());
         };
+
         // Reset the timer only if it has fired or would fire too late. Firing early costs one idle
         // iteration, which is cheaper than a reset in every iteration.
         let due = Instant::now() + rest;

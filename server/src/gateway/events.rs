@@ -40,19 +40,24 @@ pub fn stream(
         );
         return Err(Problem::of(Code::Busy, why));
     };
+
     let until = within.and_then(|span| Instant::now().checked_add(span));
     let state = (Box::pin(events), Rc::clone(gateway), slot);
     let pieces = stream::unfold(state, move |mut state| async move {
-        let left = until.map_or(SILENCE_MAX, |it| it.saturating_duration_since(Instant::now()));
+        let left = until.map_or(SILENCE_MAX, |end| end.saturating_duration_since(Instant::now()));
+
+        // Silence yields a keep-alive comment, or `None` if `until` comes first.
         let silence = async {
             sleep(left.min(SILENCE_MAX)).await;
             Ok((left >= SILENCE_MAX).then_some(Bytes::from_static(b":\n\n")))
         };
+
         let (events, gateway, _permit) = &mut state;
         let next = or(async { Ok(events.next().await) }, silence);
         let piece = gateway.unless_stopping(next).await.ok()??;
         (!left.is_zero()).then_some((piece, state))
     });
+
     let mut answer = respond(StatusCode::OK, MEDIA_TYPE, "").map(|_| Body::stream(pieces));
     // nginx would otherwise buffer the events.
     answer.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));

@@ -172,7 +172,8 @@ impl Gateway {
     /// Counts a session that is about to be opened. Fails if too many were opened recently.
     pub async fn admit_session(&self) -> Result<(), Problem> {
         let nodes = self.client().await?.topology().0.len().max(1);
-        if !self.share.session(nodes) {
+        let is_admitted = self.share.session(nodes);
+        if !is_admitted {
             let why = "too many sessions were opened recently. Reuse a session, or use none: from feature level 15 on, locks without a session and keyed writes open none";
             return Err(Problem::of(Code::Busy, why));
         }
@@ -185,6 +186,7 @@ impl Gateway {
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Problem> {
         let turn = self.share.thread().await;
+
         let (sender, receiver) = async_channel::bounded(1);
         let thread = std::thread::Builder::new().name("tercet-call".into()).spawn(move || {
             let _turn = turn;
@@ -192,6 +194,7 @@ impl Gateway {
             let _gone = sender.send_blocking(call());
         });
         thread.map_err(|why| Problem::of(Code::Busy, format!("cannot start a thread: {why}")))?;
+
         Ok(receiver.recv().await.expect("a panic ends the process"))
     }
 
@@ -230,6 +233,7 @@ impl Gateway {
             if let Some(deadline) = self.shared.deadline {
                 config = config.deadline(deadline);
             }
+
             let client = driver::connect(config).await?;
             Ok(Link { delegate: client.delegate(), client: ManuallyDrop::new(client) })
         };

@@ -12,7 +12,6 @@ use client::core::Numbering;
 use client::gateway::Delegate;
 use client::proxy::ProxiedSession;
 use client::topic::Topic;
-use engine::level::Level;
 use std::mem::ManuallyDrop;
 use wire::Code;
 use wire::auth::PrincipalId;
@@ -40,9 +39,11 @@ impl Gateway {
     /// As [`Gateway::delegate`], but returns `None` below feature level 15.
     pub async fn delegate_if_upgraded(&self) -> Result<Option<&Delegate>, Problem> {
         if !self.is_upgraded.get() {
-            if !(self.serving()?.gather)().await.nodes.level().rules().gateways {
+            let is_upgraded = (self.serving()?.gather)().await.nodes.level().rules().gateways;
+            if !is_upgraded {
                 return Ok(None);
             }
+
             self.is_upgraded.set(true);
             self.topics.borrow_mut().clear();
         }
@@ -77,20 +78,27 @@ impl Gateway {
     /// Like [`Gateway::topic`], for one of the topic's subscriptions if one is named.
     pub async fn subscription(&self, name: &[u8], of: Option<&str>) -> Result<Topic, Problem> {
         let delegate = self.delegate_if_upgraded().await?;
+
         let is_wanted = |it: &&Topic| it.subscription_name() == of.map(str::as_bytes);
         if let Some(topic) = self.topics.borrow().get(name).and_then(|it| it.iter().find(is_wanted))
         {
             return Ok(topic.clone());
         }
+
         let topic = match delegate {
             Some(delegate) => delegate.leased_topic(delegate.random(), name),
             None => self.legacy().await?.client.topic(name),
         };
+
         let mut topics = self.topics.borrow_mut();
         if topics.values().map(Vec::len).sum::<usize>() >= TOPICS_MAX {
             topics.clear();
         }
-        let topic = of.into_iter().fold(topic.without_creating(), |it, name| it.subscription(name));
+
+        let mut topic = topic.without_creating();
+        if let Some(subscription) = of {
+            topic = topic.subscription(subscription);
+        }
         topics.entry(name.to_vec()).or_default().push(topic.clone());
         Ok(topic)
     }
@@ -103,6 +111,7 @@ impl Gateway {
         if self.principal > PrincipalId::ADMIN {
             return Err(Problem::of(Code::LevelTooLow, Code::LevelTooLow.advice()));
         }
+
         let principal =
             if self.guard().is_required() { PrincipalId::ADMIN } else { PrincipalId::ANONYMOUS };
         let connect = async || {

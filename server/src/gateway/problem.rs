@@ -77,6 +77,7 @@ impl Problem {
         if !self.is_session_lost {
             return self;
         }
+
         let code = Code::Unavailable;
         let (status, remedy) = match self.status {
             // `in_part` has set this status.
@@ -92,10 +93,13 @@ impl Problem {
     /// If this is a 5xx problem and the node is not ready, appends the reason for the unreadiness
     /// to the message.
     pub async fn with_node_state(mut self, gateway: &Gateway) -> Problem {
-        if let (true, Ok(serving)) = (self.status.is_server_error(), gateway.serving())
-            && let Some(why) = (serving.gather)().await.unready(&serving.facts)
+        if let Ok(serving) = gateway.serving()
+            && self.status.is_server_error()
         {
-            self.detail += &format!(". On node {}: {why}", serving.facts.node);
+            let unready = (serving.gather)().await.unready(&serving.facts);
+            if let Some(why) = unready {
+                self.detail += &format!(". On node {}: {why}", serving.facts.node);
+            }
         }
         self
     }
@@ -180,6 +184,7 @@ impl From<client::Error> for Problem {
             client::Error::Refused { code: Code::KeyUsed, .. } => Problem::key_used(),
             _ => Problem::of(error.code().unwrap_or(Code::Unavailable), error.to_string()),
         };
+
         match error.detail() {
             Some(Detail::Version(version)) => problem.and("version", version.to_string().into()),
             Some(Detail::Holder { fence, .. }) => problem.and("fence", fence.to_string().into()),

@@ -32,9 +32,15 @@ pub struct Usage {
     fraction: f64,
     streams: AtomicUsize,
     threads: Arc<Semaphore>,
-    /// The token bucket for new sessions: the number that may still be opened, and the time of the
-    /// last refill.
-    sessions: Mutex<(f64, Instant)>,
+    sessions: Mutex<SessionBucket>,
+}
+
+/// The token bucket for new sessions.
+#[derive(Clone, Copy)]
+struct SessionBucket {
+    /// The number of sessions that may still be opened.
+    left: f64,
+    refilled_at: Instant,
 }
 
 /// The usage of the node, and of each principal that has a gateway or has recently opened sessions.
@@ -60,7 +66,10 @@ impl Usage {
             fraction,
             streams: AtomicUsize::new(0),
             threads: Arc::new(Semaphore::new((BLOCKING_MAX as f64 * fraction) as usize)),
-            sessions: Mutex::new((SESSIONS_AT_ONCE * fraction, Instant::now())),
+            sessions: Mutex::new(SessionBucket {
+                left: SESSIONS_AT_ONCE * fraction,
+                refilled_at: Instant::now(),
+            }),
         })
     }
 
@@ -69,18 +78,22 @@ impl Usage {
     /// cluster-wide rate, so the refill divides it by `nodes`, the number of nodes.
     fn take_sessions(&self, count: f64, nodes: usize) -> f64 {
         let mut sessions = self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
-        let earned = sessions.1.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
-        let left = (SESSIONS_AT_ONCE * self.fraction).min(sessions.0 + earned * self.fraction);
-        *sessions = (if left >= count { left - count } else { left }, Instant::now());
+        let earned =
+            sessions.refilled_at.elapsed().as_secs_f64() * SESSIONS_PER_SECOND / nodes as f64;
+        let left = (SESSIONS_AT_ONCE * self.fraction).min(sessions.left + earned * self.fraction);
+
+        sessions.left = if left >= count { left - count } else { left };
+        sessions.refilled_at = Instant::now();
         left
     }
 
     /// True if the session allowance has fully refilled, so that dropping this record cannot bypass
     /// the rate limit.
     fn is_refilled(&self) -> bool {
-        let (left, at) = *self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
+        let SessionBucket { left, refilled_at } =
+            *self.sessions.lock().unwrap_or_else(PoisonError::into_inner);
         let slowest = SESSIONS_PER_SECOND * self.fraction / engine::limits::NODES_MAX as f64;
-        left + at.elapsed().as_secs_f64() * slowest >= SESSIONS_AT_ONCE * self.fraction
+        left + refilled_at.elapsed().as_secs_f64() * slowest >= SESSIONS_AT_ONCE * self.fraction
     }
 }
 
@@ -108,11 +121,14 @@ impl Share {
     /// Takes a permit for an event stream, if one is available. A principal may use three quarters
     /// of the streams that other callers are not using.
     pub fn stream(&self) -> Option<StreamPermit> {
+        // Count the stream first. If there is no room, dropping the permit undoes the count.
         let all = self.node.streams.fetch_add(1, Relaxed);
         let own = self.own.as_ref().map(|own| own.streams.fetch_add(1, Relaxed));
         let permit = StreamPermit(self.clone());
+
         let fill = Fill::of(all, STREAMS_MAX);
-        (all < STREAMS_MAX && own.is_none_or(|own| fill.room(own as u64) > 0)).then_some(permit)
+        let has_room = all < STREAMS_MAX && own.is_none_or(|own| fill.room(own as u64) > 0);
+        has_room.then_some(permit)
     }
 
     /// Waits until a blocking call may start. Returns two permits to keep during the call: one for
@@ -128,7 +144,13 @@ impl Share {
     /// Charges one new session to the rate limits. `nodes` is the cluster's size. Returns false if
     /// too many sessions were opened recently.
     pub fn session(&self, nodes: usize) -> bool {
-        self.own.iter().chain([&self.node]).all(|usage| usage.take_sessions(1.0, nodes) >= 1.0)
+        for usage in self.own.iter().chain([&self.node]) {
+            let available = usage.take_sessions(1.0, nodes);
+            if available < 1.0 {
+                return false;
+            }
+        }
+        true
     }
 }
 

@@ -64,12 +64,18 @@ impl<T: 'static> Tenants<T> {
     ) -> Rc<Tenants<T>> {
         let is_open = site.guard.tls().is_none();
         let gateway = Rc::new(Gateway::new(site, shared, PrincipalId::ANONYMOUS));
-        let (anonymous, make) = (Rc::new(make(Rc::clone(&gateway))), Box::new(make));
+        let anonymous = Rc::new(make(Rc::clone(&gateway)));
+        let make = Box::new(make);
         let tenants = Rc::new(Tenants { gateway, anonymous, known: RefCell::default(), make });
+
         if !is_open {
             let weak = Rc::downgrade(&tenants);
             spawn(async move {
-                while weak.upgrade().inspect(|it| it.sweep(Instant::now())).is_some() {
+                while let Some(tenants) = weak.upgrade() {
+                    tenants.sweep(Instant::now());
+
+                    // The sleeping task must not keep the table alive.
+                    drop(tenants);
                     sleep(SWEEP_EVERY).await;
                 }
             });
@@ -87,8 +93,11 @@ impl<T: 'static> Tenants<T> {
     }
 
     fn of_principal(&self, identity: &Arc<Identity>) -> Result<Rc<T>, Problem> {
-        let (mut known, principal) = (self.known.borrow_mut(), identity.principal);
+        let mut known = self.known.borrow_mut();
+        let principal = identity.principal;
+
         if let Some(tenant) = known.get_mut(&principal) {
+            // A gateway outlasts a change of identity unless the principal has lost a permission.
             if tenant.identity.generation != identity.generation
                 && identity.rights.include(&tenant.identity.rights)
             {
@@ -100,21 +109,27 @@ impl<T: 'static> Tenants<T> {
             }
             known.remove(&principal);
         }
+
+        // At the limit, the least recently used idle gateway makes room.
         let most = self.gateway.serving()?.principals_max;
         if known.len() >= most {
             let idle = known.iter().filter(|(_, tenant)| !tenant.is_in_use());
             let oldest = idle.min_by_key(|(_, tenant)| tenant.used).map(|(id, _)| *id);
-            known.remove(&oldest.ok_or_else(|| too_many(most))?);
+            let oldest = oldest.ok_or_else(|| too_many(most))?;
+            known.remove(&oldest);
         }
-        let (site, shared) = (Arc::clone(&self.gateway.site), Arc::clone(&self.gateway.shared));
+
+        let site = Arc::clone(&self.gateway.site);
+        let shared = Arc::clone(&self.gateway.shared);
         let gateway = Rc::new(Gateway::new(site, shared, principal));
         let state = Rc::new((self.make)(Rc::clone(&gateway)));
-        let (references, identity) = (Rc::strong_count(&gateway), Arc::clone(identity));
+
+        let references = Rc::strong_count(&gateway);
         let tenant = Tenant {
             gateway,
             state: Rc::clone(&state),
             references,
-            identity,
+            identity: Arc::clone(identity),
             used: Instant::now(),
         };
         known.insert(principal, tenant);
@@ -123,10 +138,14 @@ impl<T: 'static> Tenants<T> {
 
     /// Drops the gateways of removed principals, and those that have been idle for [`IDLE_MAX`].
     pub(super) fn sweep(&self, now: Instant) {
-        self.known.borrow_mut().retain(|principal, tenant| {
+        let mut known = self.known.borrow_mut();
+        for tenant in known.values_mut() {
             if tenant.is_in_use() {
                 tenant.used = now;
             }
+        }
+
+        known.retain(|principal, tenant| {
             now.saturating_duration_since(tenant.used) < IDLE_MAX
                 && self.gateway.site.guard.knows(*principal)
         });

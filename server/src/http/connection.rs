@@ -46,8 +46,10 @@ pub async fn converse(
     let _ = tcp.set_nodelay(true);
     let guard = &*site.guard;
     let address = tcp.peer_addr().ok();
+
     let too_late = async {
-        if slot.evicted().await == Evicted::Slow {
+        let why = slot.evicted().await;
+        if why == Evicted::Slow {
             guard.on_handshake_failed(
                 address,
                 &format!("it was not complete within {HEAD_WITHIN:?}"),
@@ -57,28 +59,35 @@ pub async fn converse(
     };
     let opened = async { Stream::open(tcp, Some(slot), guard, handshakes).await.ok() };
     let Some(stream) = or(too_late, opened).await else { return };
+
     let visitor = &Visitor::new(guard, address, stream.handshake());
     let at_eof = &Cell::new(AtEof::Finish);
     let service = service_fn(|request: Request<Incoming>| {
         slot.on_request();
         at_eof.set(if asks_to_wait(&request) { AtEof::Cancel } else { AtEof::CancelIfLate });
+
         Box::pin(async move {
             let is_event_source = is_event_source(&request);
             let answer = answer(slot, site, front, visitor, request).await;
             let answer = adapt(answer, visitor, is_event_source);
+
             at_eof.set(if answer.body().bytes().is_some() { AtEof::Finish } else { AtEof::Cancel });
             slot.set_answer_bytes(answer.body().bytes().map_or(0, Bytes::len));
             Ok::<_, Infallible>(answer.map(|body| Tracked { body, slot: Arc::clone(slot) }))
         })
     });
+
     let mut http = hyper::server::conn::http1::Builder::new();
     http.max_buf_size(HEAD_BYTES_MAX).half_close(true);
     let mut connection = http.serve_connection(Socket::new(stream, slot, at_eof), service);
+
     // Poll for eviction first, so that a connection that was evicted while idle cannot start
     // another request.
     let ended =
         or(async { Err(slot.evicted().await) }, async { Ok((&mut connection).await) }).await;
     let socket = connection.into_parts().io;
+
+    // hyper has stopped, so any error response is written directly to the stream.
     let last = match (ended, socket.withheld) {
         (Err(Evicted::Silent), _) => return,
         (Err(Evicted::Slow), _) => {
@@ -97,6 +106,7 @@ pub async fn converse(
         }
         (Ok(_), None) => None,
     };
+
     slot.set_idle();
     visitor.uncount();
     let closed = async { drop(close(socket.stream, last).await) };
@@ -140,10 +150,12 @@ async fn answer(
     if watched == Some(Access::Public) {
         return site.forward(request.into_parts().0, Caller::ANONYMOUS).await;
     }
+
     if visitor.lacks_tls() {
         site.guard.on_plain_text();
         return closing(problem(StatusCode::BAD_REQUEST, Code::CredentialMissing, USE_TLS, []));
     }
+
     // Monitoring requests use reserved connection slots, so the limit on busy slots does not apply.
     let slots = || if watched.is_some() { Fill::UNLIMITED } else { site.usage.fill() };
     let caller =
@@ -151,13 +163,16 @@ async fn answer(
             Ok(caller) => caller,
             Err(refusal) => return closing(refused(&refusal)),
         };
+
     if let Some(access) = watched {
         return match site.guard.permit(&caller, access, request.method(), request.uri().path()) {
             Ok(()) => site.forward(request.into_parts().0, caller).await,
             Err(refusal) => refused(&refusal),
         };
     }
+
     let busy = |why| closing(problem(StatusCode::TOO_MANY_REQUESTS, Code::Busy, why, []));
+
     // Mark the connection's slot busy before checking for shutdown. A stopping node waits only for
     // busy slots. In the opposite order, it could begin to stop between the two steps, and exit
     // while this request runs.
@@ -171,6 +186,7 @@ async fn answer(
             "all HTTP connections have requests in progress. Use another node, or raise --http-connections",
         );
     }
+
     let is_safe = request.method().is_safe();
     let answer = match caller.identity().cloned() {
         None => front(request, caller).await,
@@ -178,6 +194,8 @@ async fn answer(
             Box::pin(while_valid(&site.guard, &identity, front(request, caller))).await
         }
     };
+
+    // Only a safe request may be refused after it has run, because `Busy` promises no effect.
     let is_large = answer.body().bytes().is_some_and(|bytes| bytes.len() > SMALL_BYTES_MAX);
     match () {
         () if is_large && is_safe && slot.is_clogged() => busy(CLOGGED),
@@ -204,10 +222,16 @@ async fn close(mut stream: Stream, last: Option<Answer>) -> io::Result<()> {
         }
         stream.write_all(&[head.as_bytes(), b"\r\n", body].concat()).await?;
     }
+
     stream.shutdown().await?;
+
     let mut unread = vec![0; HEAD_BYTES_MAX];
-    while stream.read(&mut unread).await? > 0 {}
-    Ok(())
+    loop {
+        let count = stream.read(&mut unread).await?;
+        if count == 0 {
+            return Ok(());
+        }
+    }
 }
 
 /// A response body that notifies its connection's slot when hyper has consumed it.
@@ -229,6 +253,7 @@ impl hyper::body::Body for Tracked {
         if !is_stream {
             return frame;
         }
+
         // Charge this piece of the stream to the node's limit on unwritten response bytes. It
         // replaces the charge for the previous piece, because hyper polls for more only when it has
         // written nearly all earlier pieces.
@@ -237,6 +262,7 @@ impl hyper::body::Body for Tracked {
             _ => 0,
         };
         self.slot.set_answer_bytes(bytes);
+
         match bytes > SMALL_BYTES_MAX && self.slot.is_clogged() {
             true => Poll::Ready(Some(Err(io::Error::other(CLOGGED)))),
             false => frame,

@@ -48,6 +48,7 @@ impl Forwarder {
         // If the control thread has ended, the send fails and drops `reply`, so the receive below
         // fails too.
         drop(self.0.try_send(Forwarded { head, caller, reply }));
+
         let Ok(response) = replied.recv().await else {
             let why = Code::Stopping.advice();
             return problem(StatusCode::SERVICE_UNAVAILABLE, Code::Stopping, why, []);
@@ -76,12 +77,14 @@ fn sendable(mut body: Body) -> SentBody {
     if let Some(bytes) = body.bytes() {
         return SentBody::Whole(bytes.clone());
     }
+
     let (sender, pieces) = async_channel::bounded(1);
     spawn(async move {
         let copy = async {
             while let Some(frame) = body.frame().await {
                 let piece = frame.map(|frame| frame.into_data().unwrap_or_default());
-                if sender.send(piece).await.is_err() {
+                let sent = sender.send(piece).await;
+                if sent.is_err() {
                     return;
                 }
             }

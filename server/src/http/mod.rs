@@ -115,6 +115,7 @@ impl Port {
         // Enlarge the backlog, so a burst of clients need not resend SYNs. If this fails, they are
         // only delayed.
         let _ = rustix::net::listen(&listener, i32::try_from(connections).unwrap_or(-1));
+
         let (forwarder, forwarded) = forward::channel();
         let site = Arc::new(Site::new(startup, guard, connections, memory, forwarder));
         let threads = Threads::start(Arc::clone(&site), front)?;
@@ -133,7 +134,9 @@ impl Port {
     /// control thread until the task is dropped.
     pub async fn serve(self) {
         let Port { site, listener, redis, threads, forwarded, pages } = self;
-        let (slots, pages) = (Slots::new(Arc::clone(&site.usage)), pages(Arc::clone(&site)));
+        let slots = Slots::new(Arc::clone(&site.usage));
+
+        let pages = pages(Arc::clone(&site));
         let answer = forwarded.serve(|head, caller| {
             if monitoring::access(head.uri.path()).is_none() {
                 return pages(head, caller);
@@ -141,6 +144,7 @@ impl Port {
             let site = Arc::clone(&site);
             Box::pin(async move { monitoring::answer(&site, &head).await })
         });
+
         let threads = &RefCell::new(threads);
         let http =
             accept("HTTP", &listener, threads, async |_| Some(Role::Http(slots.take().await)));
@@ -148,6 +152,7 @@ impl Port {
             let Some((listener, admit)) = &redis else { return std::future::pending().await };
             accept("Redis", listener, threads, async |socket| admit(socket).map(Role::Other)).await;
         };
+
         or(or(answer, slots.watch()), or(http, redis)).await;
     }
 }
@@ -159,8 +164,10 @@ async fn accept(
     admit: impl AsyncFn(&TcpStream) -> Option<Role>,
 ) {
     use rustix::net::{SocketFlags, accept_with};
-    let accept =
-        |it: &TcpListener| Ok(accept_with(it, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?);
+
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let accept = |listener: &TcpListener| Ok(accept_with(listener, flags)?);
+
     let mut has_failed = false;
     loop {
         match listener.read_with(accept).await {
@@ -170,13 +177,16 @@ async fn accept(
                 if let Some(role) = admit(&socket).await {
                     threads.borrow_mut().assign(socket, role);
                 }
+
                 // Yield after each connection. During a flood of connections, there may always be
                 // another one to accept and a free slot for it. This loop would then never wait,
                 // and would starve the control thread's other tasks.
                 futures_lite::future::yield_now().await;
             }
             Err(e) => {
-                if !std::mem::replace(&mut has_failed, true) {
+                // Log only the first of consecutive failures.
+                if !has_failed {
+                    has_failed = true;
                     tracing::warn!(
                         "cannot accept {protocol} connections, which wait in the listen backlog: {e}"
                     );

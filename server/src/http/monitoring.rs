@@ -26,7 +26,8 @@ pub fn access(path: &str) -> Option<Access> {
 
 /// Answers one of [`MONITORING_PATHS`].
 pub async fn answer(site: &Site, head: &Parts) -> Answer {
-    let (method, path) = (&head.method, head.uri.path());
+    let method = &head.method;
+    let path = head.uri.path();
     if method != Method::GET && method != Method::HEAD {
         let detail = format!("{path} is read-only: use GET");
         let mut answer = match *method {
@@ -36,12 +37,15 @@ pub async fn answer(site: &Site, head: &Parts) -> Answer {
         answer.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
         return answer;
     }
+
     if path == "/livez" {
         return respond(StatusCode::OK, TEXT, "live\n");
     }
+
     let unready = |why: &str| problem(StatusCode::SERVICE_UNAVAILABLE, Code::NotReady, why, []);
     let Some(site) = site.serving.get() else { return unready(&site.startup.why()) };
     let gathered = (site.gather)().await;
+
     match path {
         "/status" => {
             respond(StatusCode::OK, "application/json", Report::new(&site.facts, &gathered).json())

@@ -45,12 +45,14 @@ impl Body {
     /// body's last piece, or its error.
     pub(super) fn until(self, end: impl Future<Output = io::Result<Bytes>> + 'static) -> Body {
         let Pieces::Stream(mut pieces) = self.0 else { return self };
+
+        // `end` becomes `None` once it has produced the last piece.
         let mut end = Some(Box::pin(end));
         Body::fallible(stream::poll_fn(move |context| {
-            match end.as_mut().map(|end| end.as_mut().poll(context)) {
-                None => Poll::Ready(None),
-                Some(Poll::Pending) => pieces.as_mut().poll_next(context),
-                Some(Poll::Ready(last)) => {
+            let Some(ending) = &mut end else { return Poll::Ready(None) };
+            match ending.as_mut().poll(context) {
+                Poll::Pending => pieces.as_mut().poll_next(context),
+                Poll::Ready(last) => {
                     end = None;
                     Poll::Ready(Some(last))
                 }
@@ -124,7 +126,10 @@ pub fn problem(
         "code": code.number(),
         "detail": detail,
     });
-    more.into_iter().for_each(|(name, value)| document[name] = value);
+    for (name, value) in more {
+        document[name] = value;
+    }
+
     let mut answer = respond(status, "application/problem+json", format!("{document}\n"));
     if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
         answer.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));

@@ -39,8 +39,11 @@ pub async fn while_valid(
     if answer.body().bytes().is_some() {
         return answer;
     }
+
+    // An event stream can report the refusal as its last event. Any other stream is aborted.
     let has_events = answer.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
-    let (guard, identity) = (Arc::clone(guard), Arc::clone(identity));
+    let guard = Arc::clone(guard);
+    let identity = Arc::clone(identity);
     answer.map(|body| {
         body.until(async move {
             let Refusal { code, detail } =
@@ -48,6 +51,7 @@ pub async fn while_valid(
             if !has_events {
                 return Err(io::Error::other(detail));
             }
+
             let problem = json!({ "title": code.slug(), "code": code.number(), "detail": detail });
             Ok(format!("event: problem\ndata: {problem}\n\n").into())
         })

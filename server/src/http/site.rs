@@ -41,7 +41,8 @@ pub struct Site {
     others_busy: AtomicUsize,
     control: Forwarder,
     /// A channel that carries nothing, and is closed when the node stops.
-    stop: (Sender<Infallible>, Receiver<Infallible>),
+    stop_sender: Sender<Infallible>,
+    stop_receiver: Receiver<Infallible>,
 }
 
 /// The state that exists once the node has started.
@@ -64,37 +65,38 @@ impl Site {
         memory: MemoryBudget,
         control: Forwarder,
     ) -> Site {
-        let (serving, usage) =
-            (OnceLock::new(), Arc::new(Usage::new(connections, memory.http_responses())));
-        let (others_busy, stop) = (AtomicUsize::new(0), async_channel::bounded(1));
+        let usage = Arc::new(Usage::new(connections, memory.http_responses()));
+        let (stop_sender, stop_receiver) = async_channel::bounded(1);
         let bodies = Budget::new(memory.http_requests(), FREE_BYTES);
+
         Site {
             startup,
             guard,
             memory,
             bodies,
-            serving,
+            serving: OnceLock::new(),
             nodes: ArcSwap::default(),
             usage,
-            others_busy,
+            others_busy: AtomicUsize::new(0),
             control,
-            stop,
+            stop_sender,
+            stop_receiver,
         }
     }
 
     /// Begins the shutdown: each connection closes after its current response.
     pub fn stop(&self) {
-        self.stop.0.close();
+        self.stop_sender.close();
     }
 
     /// Whether [`Site::stop`] was called.
     pub fn is_stopping(&self) -> bool {
-        self.stop.0.is_closed()
+        self.stop_sender.is_closed()
     }
 
     /// Waits until the node stops.
     pub async fn stopping(&self) {
-        let _closed = self.stop.1.recv().await;
+        let _closed = self.stop_receiver.recv().await;
     }
 
     /// True if the unwritten responses to `principal` have reached their memory limit.
@@ -116,6 +118,7 @@ impl Site {
                 self.0.fetch_sub(1, SeqCst);
             }
         }
+
         self.others_busy.fetch_add(1, SeqCst);
         Answering(&self.others_busy)
     }

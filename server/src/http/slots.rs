@@ -107,9 +107,13 @@ pub enum Evicted {
 impl Usage {
     pub fn new(most: usize, answers_bytes_max: usize) -> Usage {
         assert!(most > SLOTS_RESERVED, "the front has a slot");
-        let (taken, busy, freed) = Default::default();
-        let answers = Arc::new(Budget::new(answers_bytes_max, FREE_BYTES));
-        Usage { most, taken, busy, answers, freed }
+        Usage {
+            most,
+            taken: AtomicUsize::new(0),
+            busy: AtomicUsize::new(0),
+            answers: Arc::new(Budget::new(answers_bytes_max, FREE_BYTES)),
+            freed: Event::default(),
+        }
     }
 
     /// The number of busy slots.
@@ -135,10 +139,13 @@ impl Slots {
     /// Waits for a free slot, evicting an idle connection if necessary.
     pub async fn take(&self) -> Arc<Slot> {
         while self.usage.is_full() {
+            // Listen before evicting, so that the notification of the freed slot is not missed.
             let freed = self.usage.freed.listen();
-            if self.evict() { freed.await } else { sleep(FULL_RETRY).await }
+            let has_evicted = self.evict();
+            if has_evicted { freed.await } else { sleep(FULL_RETRY).await }
         }
         self.usage.taken.fetch_add(1, SeqCst);
+
         let state = State {
             idle_since: Some(Instant::now()),
             exchange: Exchange::None,
@@ -162,8 +169,11 @@ impl Slots {
             candidates.extend(self.all.borrow().iter().filter_map(idle));
             candidates.sort_unstable_by_key(|(since, _)| Reverse(*since));
         }
+
         while let Some((since, slot)) = candidates.pop_if(|(since, _)| since.elapsed() >= GRACE) {
             let Some(slot) = slot.upgrade() else { continue };
+
+            // Skip a candidate that has had a request since it was listed.
             let mut state = slot.state();
             if state.idle_since == Some(since) {
                 state.evict(Evicted::Silent);
@@ -179,7 +189,9 @@ impl Slots {
             sleep(POLL_EVERY).await;
             let now = Instant::now();
             self.all.borrow_mut().retain(|slot| {
-                slot.upgrade().inspect(|slot| slot.state().evict_if_overdue(now)).is_some()
+                let Some(slot) = slot.upgrade() else { return false };
+                slot.state().evict_if_overdue(now);
+                true
             });
         }
     }
@@ -212,13 +224,16 @@ impl Slot {
     /// Marks the slot as busy with a request of `principal`. Returns false if the limit on busy
     /// slots is reached.
     pub fn occupy(&self, principal: PrincipalId) -> bool {
-        let (mut state, most) = (self.state(), self.usage.most - SLOTS_RESERVED);
+        let mut state = self.state();
         state.answer.assign(principal);
-        let one_more = |busy: usize| (busy < most).then_some(busy + 1);
-        if state.idle_since.is_some()
-            && self.usage.busy.fetch_update(SeqCst, SeqCst, one_more).is_ok()
-        {
-            state.idle_since = None;
+
+        if state.idle_since.is_some() {
+            let most = self.usage.most - SLOTS_RESERVED;
+            let one_more = |busy: usize| (busy < most).then_some(busy + 1);
+            let is_counted = self.usage.busy.fetch_update(SeqCst, SeqCst, one_more).is_ok();
+            if is_counted {
+                state.idle_since = None;
+            }
         }
         state.idle_since.is_none()
     }
@@ -280,7 +295,8 @@ impl Slot {
 
 impl State {
     fn set_idle(&mut self, usage: &Usage) {
-        if self.idle_since.replace(Instant::now()).is_none() {
+        let was_busy = self.idle_since.replace(Instant::now()).is_none();
+        if was_busy {
             usage.busy.fetch_sub(1, SeqCst);
         }
     }

@@ -61,7 +61,8 @@ pub struct Socket<'a> {
 
 impl<'a> Socket<'a> {
     pub fn new(stream: Stream, slot: &'a Slot, at_eof: &'a Cell<AtEof>) -> Socket<'a> {
-        let (buffer, read_at) = (Box::new([0; READ_BYTES]), Instant::now());
+        let buffer = Box::new([0; READ_BYTES]);
+        let read_at = Instant::now();
         Socket { stream, withheld: None, slot, buffer, unread: 0..0, read_at, at_eof }
     }
 
@@ -81,9 +82,15 @@ impl<'a> Socket<'a> {
     /// has ended and `at_eof` calls for cancelling the request.
     fn check_hang_up(&mut self, cx: &mut Context<'_>) -> Result<()> {
         let at_eof = self.at_eof.get();
-        if at_eof == AtEof::Finish || !self.unread.is_empty() || self.poll_fill(cx)?.is_pending() {
+        if at_eof == AtEof::Finish || !self.unread.is_empty() {
             return Ok(());
         }
+
+        let filled = self.poll_fill(cx)?;
+        if filled.is_pending() {
+            return Ok(());
+        }
+
         if !self.unread.is_empty() {
             // The check read data instead of the end of input. Wake the task, because hyper may be
             // waiting for that data.
@@ -106,6 +113,7 @@ impl Read for Socket<'_> {
         if self.unread.is_empty() {
             ready!(self.poll_fill(cx))?;
         }
+
         let Socket { buffer, unread, slot, .. } = &mut *self;
         let count = unread.len().min(out.remaining());
         out.put_slice(&buffer[unread.start..][..count]);
@@ -126,6 +134,7 @@ impl Write for Socket<'_> {
             self.withheld = self.withheld.or(status);
             return Poll::Ready(Ok(bytes.len()));
         }
+
         let wrote = Pin::new(&mut self.stream).poll_write(cx, bytes);
         self.slot.on_write(&wrote);
         wrote
@@ -137,6 +146,7 @@ impl Write for Socket<'_> {
             self.slot.on_write(&flushed);
             ready!(flushed)?;
         }
+
         self.slot.on_flushed();
         Poll::Ready(self.check_hang_up(cx))
     }

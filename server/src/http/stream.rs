@@ -63,8 +63,11 @@ impl Handshakes {
         if ahead > BURST {
             sleep(ahead).await;
         }
+
         let began = Instant::now();
         let result = step();
+
+        // Charge twice the step's duration, so that handshakes get at most half of the time.
         *free_at = began.max(*free_at) + 2 * began.elapsed();
         result
     }
@@ -81,10 +84,14 @@ impl Stream {
         handshakes: &Handshakes,
     ) -> io::Result<Stream> {
         let mut first = [0];
-        if tcp.peek(&mut first).await? == 0 || first != [tls::HANDSHAKE_RECORD] {
+        let peeked = tcp.peek(&mut first).await?;
+        if peeked == 0 || first != [tls::HANDSHAKE_RECORD] {
             return Ok(Stream { tcp, tls: None });
         }
-        slot.inspect(|slot| slot.on_read());
+        if let Some(slot) = slot {
+            slot.on_read();
+        }
+
         let shaken = async {
             let security = guard.tls().ok_or_else(|| io::Error::other(NO_TLS))?;
             let mut tls = Tls::new(security.accept_http());
@@ -93,7 +100,9 @@ impl Stream {
         match shaken.await {
             Ok(tls) => {
                 guard.on_handshake();
-                slot.inspect(|slot| slot.on_handshake());
+                if let Some(slot) = slot {
+                    slot.on_handshake();
+                }
                 Ok(Stream { tcp, tls: Some(tls) })
             }
             Err(why) => {
@@ -120,9 +129,11 @@ impl Stream {
         let mut tcp = TcpStream::connect(address).await?;
         tcp.set_nodelay(true)?;
         let Some(security) = security else { return Ok(Stream { tcp, tls: None }) };
+
         // A node is identified by its certificate, whatever its host name is.
         let session = security.peer_connector().connect("tercet.internal");
         let mut tls = Tls::new(session.map_err(|why| io::Error::other(why.to_string()))?);
+
         poll_fn(|context| tls.poll_send(&mut tcp, context)).await?;
         tls.handshake(&mut tcp, security, &Handshakes::default()).await?;
         Ok(Stream { tcp, tls: Some(tls) })
@@ -148,8 +159,13 @@ impl Stream {
 
 impl Tls {
     fn new(session: Session) -> Box<Tls> {
-        let (received, unsent, written) = Default::default();
-        Box::new(Tls { session, outcome: Handshake::ANONYMOUS, received, unsent, written })
+        Box::new(Tls {
+            session,
+            outcome: Handshake::ANONYMOUS,
+            received: Vec::new(),
+            unsent: Vec::new(),
+            written: 0,
+        })
     }
 
     async fn handshake(
@@ -165,12 +181,14 @@ impl Tls {
                 let why = "the client closed the connection. It may not trust this node's CA";
                 return Err(io::Error::new(ErrorKind::UnexpectedEof, why));
             }
+
             let step = || {
                 let received = self.receive(&buffer[..count]);
                 self.outcome = security.handshake(&self.session);
                 received
             };
             let received = turns.run(step).await;
+
             // Send even after an error, so that the client receives the TLS alert.
             let sent = poll_fn(|context| self.poll_send(tcp, context)).await;
             received.and(sent)?;
@@ -192,6 +210,7 @@ impl Tls {
                 count => self.written += count,
             }
         }
+
         self.written = 0;
         self.unsent.clear();
         // Shrink the buffer, so that an idle connection does not keep the memory of a large
@@ -209,10 +228,12 @@ impl AsyncRead for Stream {
     ) -> Poll<io::Result<()>> {
         let Stream { tcp, tls } = self.get_mut();
         let Some(tls) = tls else { return Pin::new(tcp).poll_read(cx, out) };
+
         while tls.received.is_empty() && !tls.session.is_closed() {
             let mut buffer = [std::mem::MaybeUninit::uninit(); READ_BYTES];
             let mut buffer = ReadBuf::uninit(&mut buffer);
             ready!(Pin::new(&mut *tcp).poll_read(cx, &mut buffer))?;
+
             // Accept a TCP close without TLS's close_notify as the end of input. This is safe
             // because HTTP and RESP state the length of each request, so their parsers detect
             // truncation.
@@ -221,6 +242,7 @@ impl AsyncRead for Stream {
             }
             tls.receive(buffer.filled())?;
         }
+
         let count = tls.received.len().min(out.remaining());
         out.put_slice(&tls.received[..count]);
         tls.received.drain(..count);
@@ -236,9 +258,11 @@ impl AsyncWrite for Stream {
     ) -> Poll<io::Result<usize>> {
         let Stream { tcp, tls } = self.get_mut();
         let Some(tls) = tls else { return Pin::new(tcp).poll_write(cx, bytes) };
+
         ready!(tls.poll_send(tcp, cx))?;
         let count = bytes.len().min(WRITE_BYTES);
         tls.session.send(&bytes[..count]);
+
         // Any ciphertext that the socket does not accept now is sent by the next write or flush.
         let _pending = tls.poll_send(tcp, cx)?;
         Poll::Ready(Ok(count))

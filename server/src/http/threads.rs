@@ -64,39 +64,48 @@ impl Threads {
     pub fn assign(&mut self, stream: TcpStream, role: Role) {
         let most = self.site.serving.get().map_or(1, |serving| serving.gateway_threads);
         let may_add = self.running.len() < most && !self.has_failed;
-        if may_add
-            && self.running.iter().all(|thread| thread.connections() > 0)
-            && let Err(why) = self.add()
-        {
-            self.has_failed = true;
-            let running = self.running.len();
-            tracing::warn!(
-                "cannot start a gateway thread, so {running} of {most} serve HTTP: {why}"
-            );
+        if may_add && self.running.iter().all(|thread| thread.connections() > 0) {
+            let added = self.add();
+            if let Err(why) = added {
+                self.has_failed = true;
+                let running = self.running.len();
+                tracing::warn!(
+                    "cannot start a gateway thread, so {running} of {most} serve HTTP: {why}"
+                );
+            }
         }
+
         let thread =
             self.running.iter().min_by_key(|it| it.connections()).expect("one has started");
         let accepted = Accepted { stream, role, load: Arc::clone(&thread.load) };
-        assert!(thread.queue.try_send(accepted).is_ok(), "a gateway thread never ends");
+        let is_queued = thread.queue.try_send(accepted).is_ok();
+        assert!(is_queued, "a gateway thread never ends");
     }
 
     fn add(&mut self) -> io::Result<()> {
-        let (site, make_front) = (Arc::clone(&self.site), Arc::clone(&self.make_front));
-        let ((queue, accepted), (report, started)) = (async_channel::unbounded(), mpsc::channel());
-        let run = move || match Builder::new_current_thread()
-            .enable_all()
-            .build_local(LocalOptions::default())
-        {
-            Ok(runtime) => {
-                drop(report);
-                runtime.block_on(serve(site, make_front, accepted));
+        let site = Arc::clone(&self.site);
+        let make_front = Arc::clone(&self.make_front);
+        let (queue, accepted) = async_channel::unbounded();
+        let (report, started) = mpsc::channel();
+
+        let run = move || {
+            let runtime =
+                Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+            match runtime {
+                Ok(runtime) => {
+                    drop(report);
+                    runtime.block_on(serve(site, make_front, accepted));
+                }
+                Err(why) => report.send(why).expect("the starting thread waits"),
             }
-            Err(why) => report.send(why).expect("the starting thread waits"),
         };
         std::thread::Builder::new().name("tercet-gateway".into()).spawn(run)?;
+
+        // The thread sends an error if it fails to start, and otherwise closes the channel.
         if let Ok(why) = started.recv() {
             return Err(why);
         }
+
         self.running.push(Thread { queue, load: Arc::default() });
         Ok(())
     }
@@ -110,10 +119,15 @@ impl Thread {
 
 async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accepted>) {
     let shared = Rc::new((make_front(Arc::clone(&site)), Rc::new(Handshakes::default())));
+
     while let Ok(Accepted { stream, role, load }) = accepted.recv().await {
-        let (site, shared) = (Arc::clone(&site), Rc::clone(&shared));
+        let site = Arc::clone(&site);
+        let shared = Rc::clone(&shared);
         spawn(async move {
-            let (_load, (front, handshakes)) = (load, &*shared);
+            // The connection counts towards the thread's load until this task ends.
+            let _load = load;
+
+            let (front, handshakes) = &*shared;
             match (tokio::net::TcpStream::from_std(stream), role) {
                 (Ok(stream), Role::Http(slot)) => {
                     converse(stream, &slot, &site, front, handshakes).await
@@ -125,6 +139,7 @@ async fn serve(site: Arc<Site>, make_front: MakeFront, accepted: Receiver<Accept
             }
         });
     }
+
     std::future::pending().await
 }
 

@@ -13,7 +13,6 @@
 
 use engine::engine::InitialMember;
 use engine::ids::{ClusterId, Incarnation, NodeId};
-use engine::level::Level;
 use engine::machine::meta::Meta;
 use node::storage::data_dir::{Codec, DecodeError, FORMAT, Manifest, unhex, unhex_all};
 use node::storage::wal::Writer;
@@ -74,10 +73,12 @@ impl Form {
             let incarnation = Incarnation(unhex(&f.incarnation)?);
             Some(InitialMember { node: NodeId(f.node), incarnation, address: f.address })
         };
+
         let nodes = unhex_all(&self.nodes)?;
         if !nodes.is_empty() && Meta::restore(&nodes).is_err() {
             return None;
         }
+
         Some(Manifest {
             nodes,
             renewed: self.renewed,
@@ -101,6 +102,7 @@ fn print(m: &Manifest) -> String {
         incarnation: f.incarnation.to_string(),
         address: f.address.clone(),
     };
+
     let form = Form {
         format: match m.known_nodes().map(|nodes| nodes.level()) {
             Some(level) if level.rules().lending => FORMAT,
@@ -120,6 +122,7 @@ fn print(m: &Manifest) -> String {
         renewed: m.renewed.clone(),
         founders: m.initial_members.iter().map(initial_member).collect(),
     };
+
     let body = toml::to_string(&form).expect("numbers and texts are all that it holds");
     let body = format!("# Who this node is. Written by tercetd; never edit or copy it.\n{body}\n");
     format!("{body}{CHECKSUM}\"{:08x}\"\n", wire::crc::sum(body.as_bytes()))
@@ -127,16 +130,19 @@ fn print(m: &Manifest) -> String {
 
 fn parse(text: &str) -> Result<Manifest, DecodeError> {
     let damaged = |why: &str| DecodeError::Damaged(why.to_owned());
+
     let at = text.rfind(CHECKSUM).ok_or_else(|| damaged("it has no checksum"))?;
     let (body, sum) = text.split_at(at);
     if sum.trim_end() != format!("{CHECKSUM}\"{:08x}\"", wire::crc::sum(body.as_bytes())) {
         return Err(damaged("its checksum does not match"));
     }
+
     let table: toml::Table = body.parse().map_err(|_| damaged("it is not valid TOML"))?;
     let got = table.get("format").and_then(toml::Value::as_integer).unwrap_or(0);
     if got > i64::from(FORMAT) {
         return Err(DecodeError::NewerFormat(got));
     }
+
     let form: Form =
         table.try_into().map_err(|e: toml::de::Error| damaged(&e.message().replace('\n', " ")))?;
     let manifest = form.manifest();

@@ -9,7 +9,6 @@ use crate::gateway::{self, Problem};
 use crate::http::{Serving, Site};
 use client::Client;
 use engine::ids::GroupId;
-use engine::level::Level;
 use engine::machine::meta::Meta;
 use engine::machine::new_entry_cost;
 use futures_lite::future::block_on;

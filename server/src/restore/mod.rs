@@ -31,7 +31,7 @@ use engine::engine::InitialMember;
 use engine::ids::{ClusterId, GroupId, Incarnation, Index, Term};
 use engine::machine::meta::{Node, Standing};
 use engine::machine::{Corrupt, Times};
-use engine::restore::{BackupPages, Restoration, Source};
+use engine::restore::{BackupPages, Restoration, RestoredGroup, Source};
 use engine::wal::high_water_mark::HighWaterMark;
 use engine::wal::{Closing, Record, SEGMENTS_MIN, Wal, WalConfig, WalError, Write};
 use node::host::environment::{random_secret, random_seed};
@@ -130,19 +130,25 @@ impl Backup {
     /// [`RestoreError`] if the file is unreadable, damaged, truncated, or from an incompatible
     /// version.
     pub fn open(file: &Path, identities: &[PathBuf]) -> Result<Backup, RestoreError> {
-        let (mut head, mut bytes, mut group, mut meta) = (None, 0, 0, Vec::new());
+        let mut head = None;
+        let mut bytes = 0;
+        let mut group = 0;
+        let mut meta = Vec::new();
         read(file, identities, &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
                 Part::Section(it) => group = it.group,
                 Part::Bytes(piece) => {
                     bytes += piece.len() as u64;
-                    meta.extend_from_slice(if group == GroupId::META.0 { piece } else { &[] });
+                    if group == GroupId::META.0 {
+                        meta.extend_from_slice(piece);
+                    }
                 }
                 Part::SectionEnd => {}
             }
             Ok(())
         })?;
+
         let head = head.expect("a whole backup has a head");
         let source = Source::of(&head, &meta).map_err(|why| unknown(file, GroupId::META, why))?;
         Ok(Backup { file: file.to_owned(), identities: identities.to_vec(), head, source, bytes })
@@ -178,7 +184,8 @@ impl Backup {
                 "the backup's timestamp is ahead of this host's clock; fencing tokens continue from the backup's timestamp"
             );
         }
-        let (node, incarnation) = (blank.node, blank.incarnation);
+
+        let Manifest { node, incarnation, .. } = blank;
         let conversion = Restoration {
             from: ClusterId(self.head.cluster),
             to: new_cluster(),
@@ -195,15 +202,17 @@ impl Backup {
             },
             secret: random_secret(),
         };
+
         let engine_dirs: Vec<PathBuf> =
             (0..blank.engines).map(|engine| segments::engine_dir(dir.path(), engine)).collect();
         let failed = |why| RestoreError::Write { path: dir.path().to_owned(), why };
-        engine_dirs
-            .iter()
-            .try_for_each(|dir| snapshots::prepare(dir).and(pages::prepare(dir).map(drop)))
-            .map_err(failed)?;
+        for engine_dir in &engine_dirs {
+            snapshots::prepare(engine_dir).and(pages::prepare(engine_dir)).map_err(failed)?;
+        }
+
         let engine_dirs = EngineDirs(engine_dirs);
         let (groups, nodes) = self.restore_groups(&conversion, &engine_dirs, &failed)?;
+
         for (engine, engine_dir) in (0..).zip(&engine_dirs.0) {
             let here =
                 |restored: &&Restored| engine_of_group(restored.group.0, blank.engines) == engine;
@@ -212,6 +221,8 @@ impl Backup {
             high_water::create(dir.path(), engine, begun).map_err(failed)?;
         }
         sync_dir(dir.path()).map_err(failed)?;
+
+        // The manifest is the commit point, so it is written last.
         let manifest = Manifest {
             cluster: conversion.to,
             initial_members: vec![InitialMember { node, incarnation, address }],
@@ -220,6 +231,7 @@ impl Backup {
         };
         dir.replace(&manifest).map_err(failed)?;
         dir.end_restore()?;
+
         info!(
             from = %conversion.from,
             cluster = %conversion.to,
@@ -240,9 +252,14 @@ impl Backup {
         dirs: &EngineDirs,
         failed: &dyn Fn(io::Error) -> RestoreError,
     ) -> Result<(Vec<Restored>, Vec<u8>), RestoreError> {
-        let (mut groups, mut nodes) = (Vec::new(), Vec::new());
-        let (mut section, mut bytes, mut carried) =
-            (None::<Section>, Vec::new(), BackupPages::default());
+        let mut groups = Vec::new();
+        let mut nodes = Vec::new();
+
+        // The section being read, its bytes that are not saved yet, and its saved pages.
+        let mut section: Option<Section> = None;
+        let mut bytes = Vec::new();
+        let mut carried = BackupPages::default();
+
         read(&self.file, &self.identities, &mut |part| {
             match part {
                 Part::Head(head) if head != self.head => {
@@ -253,6 +270,8 @@ impl Backup {
                 Part::Bytes(piece) => {
                     let group = GroupId(section.as_ref().expect("bytes are a section's").group);
                     bytes.extend_from_slice(piece);
+
+                    // Pages come first in a section. The bytes that remain at its end are the snapshot.
                     while let Some((page, length)) =
                         carried.take(&bytes).map_err(|why| unknown(&self.file, group, why))?
                     {
@@ -264,21 +283,22 @@ impl Backup {
                 Part::SectionEnd => {
                     let Section { group, index, term, .. } =
                         section.take().expect("a section begins before it ends");
-                    let (source, index, term) = (GroupId(group), Index(index), Term(term));
+                    let source = GroupId(group);
+                    let index = Index(index);
+                    let term = Term(term);
                     if index == Index::ZERO {
                         return Err(self.damaged("a group's snapshot has log index 0"));
                     }
-                    let (bytes, carried) = (take(&mut bytes), take(&mut carried));
+
+                    let bytes = take(&mut bytes);
+                    let carried = take(&mut carried);
                     for group in conversion.successors(source) {
-                        let restored = conversion.group(group, &bytes, &carried);
-                        let restored = restored.map_err(|why| unknown(&self.file, source, why))?;
-                        for messages in &restored.lost {
-                            warn!(%group, shard = %group.label(), "{messages} are left out: no survivor had their bodies");
-                        }
+                        let restored = self.convert(conversion, source, group, &bytes, &carried)?;
                         if group == GroupId::META {
                             nodes =
                                 Restoration::state(&restored.snapshot).unwrap_or_default().to_vec();
                         }
+
                         if conversion.shards > self.source.bootstrap_shards {
                             dirs.divide_pages(source, &carried.pages(), group, &restored)
                                 .map_err(failed)?;
@@ -290,7 +310,26 @@ impl Backup {
             }
             Ok(())
         })?;
+
         Ok((groups, nodes))
+    }
+
+    /// Builds the new `group` from the snapshot and the pages of the backup's group `source`, and logs
+    /// the messages that are lost.
+    fn convert(
+        &self,
+        conversion: &Restoration,
+        source: GroupId,
+        group: GroupId,
+        snapshot: &[u8],
+        carried: &BackupPages,
+    ) -> Result<RestoredGroup, RestoreError> {
+        let restored = conversion.group(group, snapshot, carried);
+        let restored = restored.map_err(|why| unknown(&self.file, source, why))?;
+        for messages in &restored.lost {
+            warn!(%group, shard = %group.label(), "{messages} are left out: no survivor had their bodies");
+        }
+        Ok(restored)
     }
 
     fn damaged(&self, what: &str) -> RestoreError {
@@ -300,7 +339,8 @@ impl Backup {
 
 /// Builds the error for a snapshot that was read intact from the backup file but cannot be decoded.
 fn unknown(file: &Path, group: GroupId, why: Corrupt) -> RestoreError {
-    let (file, what) = (file.to_owned(), format!("group {group}: {why}"));
+    let file = file.to_owned();
+    let what = format!("group {group}: {why}");
     match why {
         Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
         _ => RestoreError::Damaged { file, what },
@@ -314,14 +354,17 @@ pub(super) fn read(
     each: &mut dyn FnMut(Part<'_>) -> Result<(), RestoreError>,
 ) -> Result<(), RestoreError> {
     let refused = |why: BackupError| {
-        let (file, what) = (path.to_owned(), why.to_string());
+        let file = path.to_owned();
+        let what = why.to_string();
         match why {
             BackupError::NewerFormat { .. } => RestoreError::OtherVersion { file, what },
             _ => RestoreError::Damaged { file, what },
         }
     };
+
     let mut file = source::open(path, identities)?;
-    let (mut parser, mut piece) = (Parser::default(), vec![0; READ_BYTES]);
+    let mut parser = Parser::default();
+    let mut piece = vec![0; READ_BYTES];
     loop {
         let count = match file.read(&mut piece) {
             Ok(0) => break,
@@ -329,6 +372,8 @@ pub(super) fn read(
             Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
             Err(e) => return Err(source::failed(path, e)),
         };
+
+        // The parser's callback cannot fail, so keep the first error and skip the later parts.
         let mut done = Ok(());
         let fed = parser.feed(&piece[..count], &mut |part| {
             if done.is_ok() {
@@ -338,6 +383,7 @@ pub(super) fn read(
         done?;
         fed.map_err(refused)?;
     }
+
     parser.finish().map_err(refused)
 }
 
@@ -349,21 +395,23 @@ fn create_wal(
     incarnation: Incarnation,
     groups: &[&Restored],
 ) -> io::Result<HighWaterMark> {
-    let (segment_bytes, writer) = (manifest.segment_bytes, manifest.writer);
+    let Manifest { segment_bytes, writer, .. } = *manifest;
     segments::ensure_sparse(engine_dir, segment_bytes, writer)?;
     let mut maps = Vec::new();
     for (slot, path) in segments::list(engine_dir)? {
         let map = segments::map(&path, segment_bytes)?;
         maps.push((slot, map));
     }
+
     let blank: Vec<(u32, &[u8])> = maps.iter().map(|(slot, map)| (*slot, &map[..])).collect();
     let of_engine = groups.iter().map(|restored| restored.group).collect();
     let config = WalConfig { segment_bytes, segments_max: SEGMENTS_MIN, groups: of_engine };
     let not_blank = |_: WalError| io::Error::other("a newly created WAL segment is not empty");
     let mut wal =
         Wal::recover(config, random_seed(), &blank, None, &mut |_| {}).map_err(not_blank)?;
-    for Restored { group, index, term } in groups {
-        let (group, index, term) = (*group, *index, *term);
+
+    for restored in groups {
+        let Restored { group, index, term } = **restored;
         wal.append(Record::Replica { group, replica: Some(incarnation) });
         wal.append(Record::Vote { group, term, vote: None });
         wal.append(Record::Snapshot { group, index, term });

@@ -18,10 +18,12 @@ const ARMOR_MAGIC: &[u8] = b"-----BEGIN AGE ENCRYPTED FILE-----";
 pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>, RestoreError> {
     let unreadable = |why| RestoreError::Unreadable { file: path.to_owned(), why };
     let locked = |what: String| RestoreError::Encrypted { file: path.to_owned(), what };
+
     if !std::fs::metadata(path).map_err(unreadable)?.is_file() {
         let why = "it is not a regular file, and a restore reads the backup twice. Save it to a file first";
         return Err(unreadable(io::Error::other(why)));
     }
+
     let mut file = BufReader::new(File::open(path).map_err(unreadable)?);
     let front = file.fill_buf().map_err(unreadable)?;
     if front.starts_with(ARMOR_MAGIC) {
@@ -30,6 +32,7 @@ pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>,
     if !front.starts_with(AGE_MAGIC) {
         return Ok(Box::new(file));
     }
+
     if identities.is_empty() {
         let what = "no key was given. Pass `tercetd restore` the file with the private key as --identity FILE, or decrypt the backup with `age -d` first";
         return Err(locked(what.into()));
@@ -38,6 +41,7 @@ pub(super) fn open(path: &Path, identities: &[PathBuf]) -> Result<Box<dyn Read>,
     for identity in identities {
         keys.extend(read_identities(identity).map_err(locked)?);
     }
+
     let keys = keys.iter().map(|key| &**key as &dyn Identity);
     match Decryptor::new_buffered(file).and_then(|file| file.decrypt(keys)) {
         Ok(plain) => Ok(Box::new(plain)),
@@ -70,6 +74,7 @@ fn read_identities(path: &Path) -> Result<Vec<Box<dyn Identity>>, String> {
     let text = std::fs::read(path).map_err(|why| {
         format!("the identity file {path:?} cannot be read: {why}. Check its path and permissions")
     })?;
+
     let keys = IdentityFile::from_buffer(&text[..]).ok().and_then(|it| it.into_identities().ok());
     let keys = keys.filter(|keys| !keys.is_empty()).ok_or_else(|| {
         format!("{path:?} is not an identity file. Pass the file that `age-keygen` wrote, whose key begins with AGE-SECRET-KEY-")

@@ -27,8 +27,10 @@ struct Router {
 /// The handlers for every path that the transport does not answer itself. `origins` is the value of
 /// `--cors-origins`.
 pub fn handlers(origins: String, settings: Configured) -> Handlers {
-    let (shared, limits) = (Arc::<gateway::Shared>::default(), Arc::<api::Limits>::default());
+    let shared = Arc::<gateway::Shared>::default();
+    let limits = Arc::<api::Limits>::default();
     let for_console = Arc::clone(&shared);
+
     let front = move |site: Arc<Site>| -> Front {
         let apis = Apis::new(Arc::clone(&site), Arc::clone(&shared), Arc::clone(&limits));
         let router = Rc::new(Router { site, origins: Origins::new(&origins), apis });
@@ -37,6 +39,7 @@ pub fn handlers(origins: String, settings: Configured) -> Handlers {
             Box::pin(async move { router.answer(request, &caller).await })
         })
     };
+
     let pages = move |site| console_pages(site, for_console, Rc::new(settings));
     Handlers { front: Arc::new(front), pages: Box::new(pages) }
 }
@@ -46,6 +49,7 @@ fn console_pages(site: Arc<Site>, shared: Arc<gateway::Shared>, settings: Rc<Con
         History::record(Rc::new(Gateway::of_node(Arc::clone(&site), Arc::clone(&shared))));
     let console = move |gateway| Console::new(gateway, Rc::clone(&settings), Rc::clone(&history));
     let consoles = Tenants::new(site, shared, console);
+
     Box::new(move |head, caller| {
         let consoles = Rc::clone(&consoles);
         Box::pin(async move {
@@ -62,10 +66,12 @@ impl Router {
         let (head, body) = request.into_parts();
         let allowed = self.origins.allowed(&head);
         let wait_applied = api::wait_applied(&head);
+
         let mut answer = match self.dispatch(head, body, caller).await {
             Ok(answer) => answer,
             Err(problem) => problem.with_node_state(self.apis.gateway()).await.answer(),
         };
+
         origins::grant(allowed, &mut answer);
         answer.headers_mut().extend(wait_applied);
         answer
@@ -78,16 +84,21 @@ impl Router {
         caller: &Caller,
     ) -> Result<Answer, Problem> {
         self.origins.validate(&head)?;
-        let (path, guard) = (head.uri.path(), &self.site.guard);
-        if !(path == "/" || path == "/console" || path.starts_with("/console/")) {
+
+        let path = head.uri.path();
+        let guard = &self.site.guard;
+        let is_console = path == "/" || path == "/console" || path.starts_with("/console/");
+        if !is_console {
             return self.apis.answer(head, body, caller).await;
         }
+
         if guard.tls().is_some() && (path == login::LOGIN || path == login::LOGOUT) {
-            let methods = [&Method::POST, &Method::GET].into_iter();
-            let methods = methods.take(if path == login::LOGIN { 2 } else { 1 });
+            let methods: &[Method] =
+                if path == login::LOGIN { &[Method::POST, Method::GET] } else { &[Method::POST] };
             let answer = Box::pin(login::answer(guard, caller, &head, body)).await;
             return answer.unwrap_or_else(|| Ok(api::other_method(&head, methods)));
         }
+
         if !matches!(head.method, Method::GET | Method::HEAD) {
             return Ok(api::other_method(&head, [&Method::GET]));
         }

@@ -33,12 +33,14 @@ impl Origins {
     pub fn validate(&self, head: &Parts) -> Result<(), Problem> {
         let text = |name: &str| head.headers.get(name).map(|it| it.to_str().unwrap_or("?"));
         let Some(origin) = text("origin").filter(|_| !head.method.is_safe()) else { return Ok(()) };
+
         // A proxy may rewrite `Host`, so `Sec-Fetch-Site` is accepted too.
         let is_own = origin.split_once("://").map(|(_, host)| host) == text("host")
             || text("sec-fetch-site") == Some("same-origin");
         if is_own || self.allowed(head).is_some() {
             return Ok(());
         }
+
         let why = format!(
             "cross-origin writes from {origin} are not allowed. Add that origin to \
             --cors-origins"
@@ -54,6 +56,7 @@ pub fn grant(origin: Option<HeaderValue>, answer: &mut Answer) {
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
     headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
     headers.append(header::VARY, HeaderValue::from_static("Origin"));
+
     if let Some(methods) = headers.get(header::ALLOW).cloned() {
         headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
         headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static(TAKEN));

@@ -56,11 +56,12 @@ impl Guard {
     /// forbidden names, so the HTTP caller would see missing data instead of a permission error.
     pub fn require(&self, principal: PrincipalId, need: Need<'_>) -> Result<(), Refusal> {
         let policy = self.policy.load();
-        if principal == PrincipalId::ANONYMOUS
-            || policy.as_ref().is_some_and(|it| it.rights(principal).meets(need))
-        {
+        let is_allowed = principal == PrincipalId::ANONYMOUS
+            || policy.as_ref().is_some_and(|policy| policy.rights(principal).meets(need));
+        if is_allowed {
             return Ok(());
         }
+
         self.counts.denials.fetch_add(1, Relaxed);
         Err(Refusal::new(Code::NotAllowed, Denial::Lacks(need).to_string()))
     }
@@ -98,17 +99,16 @@ impl Guard {
             }
             (Standing::Anonymous | Standing::Known(_), _) => return Ok(()),
         };
+
         let count = match refusal.code {
             Code::NotReady => return Err(refusal),
             Code::NotAllowed => &self.counts.denials,
             _ => &self.counts.credentials_refused,
         };
         count.fetch_add(1, Relaxed);
-        self.audit.http_denied(
-            caller,
-            &format!("{method:.16} {path}", method = method.as_str()),
-            refusal.code,
-        );
+
+        let route = format!("{method:.16} {path}", method = method.as_str());
+        self.audit.http_denied(caller, &route, refusal.code);
         Err(refusal)
     }
 }

@@ -69,7 +69,8 @@ struct Record<'a> {
 }
 
 fn event_of(caller: &Caller, action: &'static str, target: &str, outcome: Outcome) -> Event {
-    let (principal, token) = (caller.name().into(), caller.identity().and_then(|it| it.token));
+    let principal = caller.name().into();
+    let token = caller.identity().and_then(|it| it.token);
     Event { principal, token, action, target: target.into(), outcome, skipped: 0 }
 }
 
@@ -83,6 +84,7 @@ impl Audit {
             None if config.security.mode == SecurityMode::Open => Sink::Off,
             None => Sink::Log,
         };
+
         let denials = Mutex::new(Sampler { since: Instant::now(), taken: 0, skipped: 0 });
         Ok(Audit { node: config.node.0, sink, denials, lost })
     }
@@ -123,19 +125,24 @@ impl Audit {
 
     /// Waits a short time for the queued records to reach the file.
     pub fn flush(&self) {
+        let Sink::File(jobs) = &self.sink else { return };
+
         let (done, wait) = crossbeam::channel::bounded(0);
-        if let Sink::File(jobs) = &self.sink
-            && jobs.send_timeout(Job::Flush(done), FLUSH_WITHIN).is_ok()
-        {
+        let queued = jobs.send_timeout(Job::Flush(done), FLUSH_WITHIN);
+        if queued.is_ok() {
             let _dropped_or_late = wait.recv_timeout(FLUSH_WITHIN);
         }
     }
 
     fn write(&self, event: &Event, address: Option<SocketAddr>) {
-        let (principal, action, object) = (&*event.principal, event.action, &*event.target);
-        let (outcome, error) = (event.outcome.as_str(), event.outcome.code().map(Code::slug));
+        let principal = &*event.principal;
+        let action = event.action;
+        let object = &*event.target;
+        let outcome = event.outcome.as_str();
+        let error = event.outcome.code().map(Code::slug);
         let skipped = Some(event.skipped).filter(|it| *it > 0);
         let token = event.token.map(|hash| hash.to_string());
+
         match &self.sink {
             Sink::Off => {}
             // The fields may contain names that a client chose. A line break in one cannot forge a
@@ -146,10 +153,9 @@ impl Audit {
                 info!(target: AUDIT_TARGET, principal, token, address, action, object, outcome, error, skipped, "audit");
             }
             Sink::File(jobs) => {
-                let (time, node) = (timestamp(unix_ms()), self.node);
                 let record = Record {
-                    time,
-                    node,
+                    time: timestamp(unix_ms()),
+                    node: self.node,
                     principal,
                     token,
                     address,
@@ -160,7 +166,9 @@ impl Audit {
                     skipped,
                 };
                 let line = serde_json::to_string(&record).expect("a record is plain values");
-                if jobs.try_send(Job::Write(line + "\n")).is_err() {
+
+                let queued = jobs.try_send(Job::Write(line + "\n"));
+                if queued.is_err() {
                     self.lost.fetch_add(1, Relaxed);
                 }
             }
@@ -188,8 +196,10 @@ impl Sampler {
     /// recorded one, or `None` to skip this event too.
     fn take(&mut self, now: Instant) -> Option<u64> {
         if now.saturating_duration_since(self.since) >= Duration::from_secs(1) {
-            (self.since, self.taken) = (now, 0);
+            self.since = now;
+            self.taken = 0;
         }
+
         if self.taken == DENIALS_PER_SECOND {
             self.skipped += 1;
             return None;
@@ -230,13 +240,14 @@ impl Writer {
     fn write(&mut self, line: &str) {
         let identity = |it: std::fs::Metadata| (it.dev(), it.ino());
         let named = std::fs::metadata(&self.path).map(identity).ok();
+        let is_rotated = named != self.file.metadata().map(identity).ok();
+
         // Reopen the path if log rotation has moved the file. If that fails, keep writing to the
         // rotated file.
-        if named != self.file.metadata().map(identity).ok()
-            && let Ok(file) = append_to(&self.path)
-        {
+        if is_rotated && let Ok(file) = append_to(&self.path) {
             self.file = file;
         }
+
         let line = [if self.has_failed { "\n" } else { "" }, line].concat();
         let written = self.file.write_all(line.as_bytes());
         if let Err(why) = &written {

@@ -123,11 +123,14 @@ impl Guard {
                 false => Standing::Anonymous,
             };
         }
+
         // Read the generation (the counter of policy and key changes) before the policy. If the
         // policy changes in between, `is_current` fails and the credential is just verified again.
         // In the opposite order, rights from the old policy could get the new generation, and pass
         // as current.
-        let (generation, now) = (self.generation(), unix_ms());
+        let generation = self.generation();
+        let now = unix_ms();
+
         let identify = || {
             let policy = self.policy.load_full().ok_or((Code::NotReady, STARTING.to_owned()))?;
             let (credential, login_expires) = match scheme {
@@ -140,6 +143,7 @@ impl Guard {
             if matches!(credential, Credential::Anonymous | Credential::Delegated(_)) {
                 return Err((Code::CredentialMissing, MISSING.to_owned()));
             }
+
             let (principal, expires_unix_ms) = policy
                 .authenticate(&credential, now)
                 .map_err(|code| (code, credential.explain(code)))?;
@@ -156,6 +160,7 @@ impl Guard {
                 presented: presented.into(),
             })
         };
+
         match identify() {
             Ok(identity) => Standing::Known(Arc::new(identity)),
             Err((code, detail)) => Standing::Refused(Refusal { code, detail }),
@@ -165,7 +170,8 @@ impl Guard {
     /// Signs a console login for a token or a JWT. Returns `None` if the credential fails
     /// verification with the node's keys.
     pub fn sign_login(&self, token: &[u8], lifetime: Duration) -> Option<String> {
-        let (tls, now) = (self.tls.as_ref()?, unix_ms());
+        let tls = self.tls.as_ref()?;
+        let now = unix_ms();
         let verified = tls.verify(&Handshake::ANONYMOUS, token, now).ok()?;
         tls.sign_login(&Login { verified, expires_unix_ms: now + lifetime.as_secs() * 1000 })
     }
@@ -183,6 +189,7 @@ impl Guard {
         if self.is_current(identity) {
             return Ok(Arc::clone(identity));
         }
+
         match self.authenticate(&identity.handshake, identity.scheme, &identity.presented) {
             Standing::Known(now) if now.principal == identity.principal => Ok(now),
             Standing::Refused(refusal) => Err(refusal),

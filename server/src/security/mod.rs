@@ -148,11 +148,13 @@ impl Guard {
     pub fn reload(&self) {
         let Some(tls) = &self.tls else { return };
         let reloaded = tls.reload().map_err(|why| why.to_string());
+
         // Advance `generation`, which makes connections verify their credentials again. Do so after
         // an error too, because the files other than the failed one may have been reloaded.
         if reloaded != Ok(false) {
             self.generation.fetch_add(1, Release);
         }
+
         let before = std::mem::replace(&mut *lock(&self.reload_error), reloaded.clone().err());
         match reloaded {
             Err(why) if before.as_ref() != Some(&why) => {
@@ -164,6 +166,7 @@ impl Guard {
             Ok(false) if before.is_some() => info!("the security files are valid again"),
             _ => {}
         }
+
         let warnings = tls.warnings();
         let logged = std::mem::replace(&mut *lock(&self.file_warnings), warnings.clone());
         for warning in warnings.iter().filter(|it| !logged.contains(it)) {
@@ -199,14 +202,14 @@ impl Guard {
             name: it.name,
             expires_unix_ms: it.unix_ms,
         };
-        let (tls, counts) = (|| self.tls.iter(), &self.counts);
+        let tls = || self.tls.iter();
+        let fingerprints = tls().flat_map(|it| it.fingerprints());
+        let counts = &self.counts;
+
         SecurityStatus {
             mode: self.mode,
             warning: self.warning.clone(),
-            ca_fingerprints: tls()
-                .flat_map(|it| it.fingerprints())
-                .map(|it| it.to_string())
-                .collect(),
+            ca_fingerprints: fingerprints.map(|it| it.to_string()).collect(),
             certificates: tls().flat_map(|it| it.expiries()).map(certificate).collect(),
             reload_error: lock(&self.reload_error).clone(),
             http: HttpCounts {

@@ -48,8 +48,15 @@ impl<'a> Visitor<'a> {
         address: Option<SocketAddr>,
         handshake: Option<Handshake>,
     ) -> Self {
-        let (last, counted, exceeds_quota, listed) = Default::default();
-        Visitor { guard, address, handshake, last, counted, exceeds_quota, listed }
+        Visitor {
+            guard,
+            address,
+            handshake,
+            last: RefCell::default(),
+            counted: Cell::default(),
+            exceeds_quota: Cell::default(),
+            listed: OnceCell::default(),
+        }
     }
 
     /// Whether the connection lacks TLS although the node requires it.
@@ -79,6 +86,7 @@ impl<'a> Visitor<'a> {
         if self.guard.tls.is_none() {
             return Ok(Caller { address: self.address, ..Caller::ANONYMOUS });
         }
+
         let standing = match bearer(headers) {
             Some(token) => self.authenticate(Scheme::Bearer, token),
             None => match browser::login(headers).filter(|_| browser::is_console(method, path)) {
@@ -89,6 +97,7 @@ impl<'a> Visitor<'a> {
                 None => self.authenticate(Scheme::Bearer, b""),
             },
         };
+
         self.note_if_anonymous(&standing, "HTTP");
         if let Standing::Known(identity) = &standing {
             self.admit(identity, slots(), || renews_or_releases(method, path))?;
@@ -100,9 +109,12 @@ impl<'a> Visitor<'a> {
     /// if it has sent none.
     pub fn present(&self, token: &[u8], slots: impl FnOnce() -> Fill) -> Caller {
         let standing = match self.authenticate(Scheme::Bearer, token) {
-            Standing::Known(identity) if self.counted.get() != Some(identity.principal) => self
-                .admit(&identity, slots(), || false)
-                .map_or_else(Standing::Refused, |()| Standing::Known(identity)),
+            Standing::Known(identity) if self.counted.get() != Some(identity.principal) => {
+                match self.admit(&identity, slots(), || false) {
+                    Ok(()) => Standing::Known(identity),
+                    Err(refusal) => Standing::Refused(refusal),
+                }
+            }
             other => other,
         };
         Caller { address: self.address, standing }
@@ -115,7 +127,8 @@ impl<'a> Visitor<'a> {
             self.listed.get_or_init(|| {
                 let address = self.address.map(|it| it.ip().to_string()).unwrap_or_default();
                 let label = Label { name: protocol.into(), address };
-                lock(&self.guard.anonymous).open(&label).then_some(label)
+                let is_listed = lock(&self.guard.anonymous).open(&label);
+                is_listed.then_some(label)
             });
         }
     }
@@ -137,12 +150,13 @@ impl<'a> Visitor<'a> {
         let own = || {
             lock(&self.guard.connections).get(&identity.principal).map_or(0, |it| u64::from(*it))
         };
-        if identity.rights.allows_all(Verb::ClusterAdmin)
+        let is_within_share = identity.rights.allows_all(Verb::ClusterAdmin)
             || slots.admits(1, own)
-            || (renews() && slots.admits_renewal(own()))
-        {
+            || (renews() && slots.admits_renewal(own()));
+        if is_within_share {
             return self.count_for(identity, renews);
         }
+
         self.guard.counts.quota_refusals.fetch_add(1, Relaxed);
         let why = format!(
             "\"{}\" has used its share of this port's connections: three quarters of what the others leave",
@@ -160,6 +174,7 @@ impl<'a> Visitor<'a> {
         {
             return Standing::Known(Arc::clone(identity));
         }
+
         let handshake = self.handshake.as_ref().unwrap_or(&Handshake::ANONYMOUS);
         let standing = self.guard.authenticate(handshake, scheme, presented);
         if let Standing::Known(identity) = &standing {
@@ -173,7 +188,9 @@ impl<'a> Visitor<'a> {
             return Ok(());
         }
         self.uncount();
-        let (mut all, most) = (lock(&self.guard.connections), identity.connections_max);
+
+        let mut all = lock(&self.guard.connections);
+        let most = identity.connections_max;
         let open = all.entry(identity.principal).or_default();
         self.exceeds_quota.set(most != 0 && *open >= most);
         if self.exceeds_quota.get() && !renews() {
@@ -184,6 +201,7 @@ impl<'a> Visitor<'a> {
             );
             return Err(Refusal::new(Code::Busy, why));
         }
+
         *open += 1;
         self.counted.set(Some(identity.principal));
         Ok(())
@@ -214,8 +232,12 @@ impl Drop for Visitor<'_> {
 /// exceed the connection quota. They never block, so they occupy a connection only briefly.
 fn renews_or_releases(method: &Method, path: &str) -> bool {
     let mut parts = path.strip_prefix("/v1/").unwrap_or_default().splitn(3, '/');
+    let collection = parts.next();
+    // Skip the name or id between the collection and the action.
+    let action = parts.nth(1);
+
     matches!(
-        (method.as_str(), parts.next(), parts.nth(1)),
+        (method.as_str(), collection, action),
         ("DELETE", Some("sessions"), None)
             | (
                 "POST",

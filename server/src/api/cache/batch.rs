@@ -92,6 +92,7 @@ impl Write {
     /// field.
     fn validate(&self) -> Result<(), String> {
         use Op::{Check, Delete, Increment, Put, Touch};
+
         let if_absent = self.if_absent == Some(true);
         let members: [(&str, bool, &[Op]); 6] = [
             ("value", self.value.is_some(), &[Put]),
@@ -101,10 +102,11 @@ impl Write {
             ("if_version", self.if_version.is_some(), &[Put, Delete, Check]),
             ("if_absent", if_absent, &[Put, Check]),
         ];
-        if let Some((name, ..)) = members.iter().find(|(_, is, ops)| *is && !ops.contains(&self.op))
-        {
+        let ignored = members.iter().find(|(_, is_set, ops)| *is_set && !ops.contains(&self.op));
+        if let Some((name, ..)) = ignored {
             return Err(format!("{name} does not apply to this op. Remove it"));
         }
+
         match (self.op, self.if_version, if_absent) {
             (Put, ..) if self.value.is_none() => Err("a put needs a value".into()),
             (_, Some(_), true) => Err("if_version and if_absent cannot both be true".into()),
@@ -117,22 +119,36 @@ impl Write {
     /// `Tercet-Fence`), if any. The batch's first put or delete takes it out of `guard`. That is
     /// enough, because a lock condition on one write covers the whole batch.
     fn add(&self, batch: Batch, cache: &Cache, value: Vec<u8>, guard: &mut Option<Guard>) -> Batch {
-        let (key, ttl) = (&self.key.0, self.ttl.map(|ttl| ttl.0));
+        let key = &self.key.0;
+        let ttl = self.ttl.map(|ttl| ttl.0);
         let version = self.if_version.map(|version| version.0);
+
         match self.op {
             Op::Put => {
-                let put = ttl.into_iter().fold(cache.put(key, value), client::Put::ttl);
-                let put = version.into_iter().fold(put, client::Put::if_version);
-                let put = if self.if_absent == Some(true) { put.if_absent() } else { put };
-                batch.put(
-                    guard.take().into_iter().fold(put, |it, by| it.under_fence(by.lock, by.fence)),
-                )
+                let mut put = cache.put(key, value);
+                if let Some(ttl) = ttl {
+                    put = put.ttl(ttl);
+                }
+                if let Some(version) = version {
+                    put = put.if_version(version);
+                }
+                if self.if_absent == Some(true) {
+                    put = put.if_absent();
+                }
+                if let Some(Guard { lock, fence }) = guard.take() {
+                    put = put.under_fence(lock, fence);
+                }
+                batch.put(put)
             }
             Op::Delete => {
-                let delete =
-                    version.into_iter().fold(cache.delete(key), client::Delete::if_version);
-                let guards = guard.take().into_iter();
-                batch.delete(guards.fold(delete, |it, by| it.under_fence(by.lock, by.fence)))
+                let mut delete = cache.delete(key);
+                if let Some(version) = version {
+                    delete = delete.if_version(version);
+                }
+                if let Some(Guard { lock, fence }) = guard.take() {
+                    delete = delete.under_fence(lock, fence);
+                }
+                batch.delete(delete)
             }
             Op::Increment => batch.increment(key, self.by.as_ref().map_or(1, |by| by.0), ttl),
             Op::Touch => batch.touch(key, ttl),
@@ -147,17 +163,23 @@ fn take_values(writes: &mut [Write]) -> Result<Vec<Vec<u8>>, Problem> {
         let why = format!("writes must have 1 to {BATCH_WRITES_MAX} items; got {}", writes.len());
         return Err(Problem::malformed(why));
     }
-    let (mut keys, mut values) = (BTreeSet::new(), Vec::new());
+
+    let mut keys = BTreeSet::new();
+    let mut values = Vec::new();
     for (at, write) in writes.iter_mut().enumerate() {
         let invalid =
             |why: String| Problem::invalid(format!("writes[{at}]: {why}")).and("write", at.into());
         write.validate().map_err(invalid)?;
-        if !keys.insert(write.key.clone()) {
+
+        let is_new = keys.insert(write.key.clone());
+        if !is_new {
             return Err(invalid(format!("the key \"{}\" appears twice. Write it once", write.key)));
         }
+
         let value = Encoding::read(write.encoding, write.value.take().unwrap_or_default());
         values.push(value.map_err(|why| invalid(why.to_string()))?);
     }
+
     if values.iter().map(Vec::len).sum::<usize>() > VALUE_BYTES_MAX {
         let why = format!("the values exceed {VALUE_BYTES_MAX} bytes in total. Write smaller ones");
         return Err(Problem::of(Code::TooLarge, why));
@@ -170,13 +192,15 @@ async fn batch(
     it: Conditions,
     Json(body): Json<Writes>,
 ) -> Result<(), Problem> {
-    let (mut writes, mut guard) = (body.writes, Guard::parse(it.lock.as_deref(), it.fence)?);
+    let mut writes = body.writes;
+    let mut guard = Guard::parse(it.lock.as_deref(), it.fence)?;
     let values = take_values(&mut writes)?;
     if guard.is_some() && !writes.iter().any(|write| matches!(write.op, Op::Put | Op::Delete)) {
         return Err(Problem::invalid(
             "Tercet-Lock can guard only a batch with a put or a delete. Add one",
         ));
     }
+
     let client = ctx.gateway.client().await?;
     let mut batch = match ctx.fingerprint {
         Some(fingerprint) => ctx.gateway.delegate().await?.batch_once(fingerprint),
@@ -185,11 +209,13 @@ async fn batch(
     for (write, value) in writes.iter().zip(values) {
         batch = write.add(batch, &client.cache(), value, &mut guard);
     }
+
     batch.await.map_err(|error| refusal(error, &writes))
 }
 
 fn refusal(error: client::Error, writes: &[Write]) -> Problem {
     let Some(&Detail::InBatch { place, version }) = error.detail() else { return error.into() };
+
     let is_conditional = |write: &Write| write.op != Op::Delete && write.if_version.is_some();
     let is_precondition = writes.get(usize::from(place)).is_some_and(is_conditional);
     let problem = match error.code() {
@@ -200,6 +226,7 @@ fn refusal(error: client::Error, writes: &[Write]) -> Problem {
         }
         _ => error.into(),
     };
+
     let problem = problem.and("write", place.into());
     if version > 0 { problem.and("version", version.to_string().into()) } else { problem }
 }

@@ -76,23 +76,30 @@ async fn get_many(
         return Err(Problem::malformed(why));
     }
     ctx.gateway.has_room_for_answers()?;
+
     let freshness = match it.freshness {
         Some(Freshness::Asked(freshness)) => freshness,
         Some(Freshness::Near) | None => client::Freshness::Linearizable,
     };
+
+    // Keys with the same tag are read together, as one snapshot.
     let mut by_tag = BTreeMap::<&[u8], Vec<usize>>::new();
     for (at, key) in keys.iter().enumerate() {
         by_tag.entry(wire::name::tag(&key.0)).or_default().push(at);
     }
+
     let cache = ctx.gateway.client().await?.cache();
     let read = |places: &Vec<usize>| cache.read(places.iter().map(|at| &keys[*at].0), freshness);
     let reads: Vec<_> = by_tag.values().map(read).collect();
-    let (mut lines, mut bytes) = (keys.iter().map(|_| None).collect::<Vec<_>>(), 0);
+
+    let mut lines: Vec<_> = keys.iter().map(|_| None).collect();
+    let mut bytes = 0;
     for (places, read) in by_tag.values().zip(reads) {
         for (at, entry) in places.iter().zip(read.await?) {
             bytes += entry.as_ref().map_or(0, |entry| entry.value.len());
             lines[*at] = entry.map(|entry| Line::of(keys[*at].clone(), &entry, None));
         }
+
         if bytes > VALUE_BYTES_MAX {
             let why =
                 format!("the values exceed {VALUE_BYTES_MAX} bytes in total. Read fewer keys");
@@ -124,8 +131,11 @@ impl Document for Deleted {}
 
 async fn delete_prefix(ctx: RequestContext, it: DeletePrefix, (): ()) -> Result<Deleted, Problem> {
     let cache = ctx.gateway.client().await?.cache();
-    let list =
-        it.cursor.into_iter().fold(cache.list().prefix(it.prefix.0), |all, at| all.from(at.0));
+    let mut list = cache.list().prefix(it.prefix.0);
+    if let Some(cursor) = it.cursor {
+        list = list.from(cursor.0);
+    }
+
     let mut count = 0;
     match delete_pages(&cache, list, &mut count).await.map_err(Problem::from) {
         Ok(next) => Ok(Deleted { count, next }),
@@ -142,21 +152,31 @@ async fn delete_pages(
     list: List,
     count: &mut u64,
 ) -> Result<Option<Cursor>, client::Error> {
-    let (mut rest, mut listed) = (Some(list), 0);
+    let mut rest = Some(list);
+    let mut listed = 0;
     while let Some(list) = rest.take_if(|_| listed < PAGE_ROWS) {
         let page = list.page().await?;
-        (rest, listed) = (page.rest, listed + page.lines.len());
+        rest = page.rest;
+        listed += page.lines.len();
+
         for chunk in page.lines.chunks(DELETES_AT_ONCE) {
             let send = |entry: &Listed| cache.delete(&entry.key).send();
+            let calls: Vec<_> = chunk.iter().map(send).collect();
+
             let mut errors = Vec::new();
-            for call in chunk.iter().map(send).collect::<Vec<_>>() {
+            for call in calls {
                 match call.await {
                     Ok(deleted) => *count += u64::from(deleted.is_some()),
                     Err(error) => errors.push(error),
                 }
             }
-            errors.into_iter().max_by_key(client::Error::is_outcome_unknown).map_or(Ok(()), Err)?;
+
+            // Prefer an error with an unknown outcome, because that deletion may have been applied.
+            if let Some(worst) = errors.into_iter().max_by_key(client::Error::is_outcome_unknown) {
+                return Err(worst);
+            }
         }
     }
+
     Ok(rest.map(|list| Cursor(list.cursor())))
 }

@@ -57,7 +57,9 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
     };
     let from = it.last_event_id.filter(|id| !id.is_empty());
     let from = from.map(|id| id.parse::<Position>()).transpose().map_err(invalid)?;
-    let (cache, prefix) = (ctx.gateway.client().await?.cache(), it.prefix.unwrap_or_default().0);
+
+    let cache = ctx.gateway.client().await?.cache();
+    let prefix = it.prefix.unwrap_or_default().0;
     let begun = match &from {
         None => cache.watch(prefix).await,
         Some(position) => cache.watch_from(prefix, position).await,
@@ -70,8 +72,11 @@ async fn watch(ctx: RequestContext, it: Watch, (): ()) -> Result<Stream, Problem
         }
         watch => watch?,
     };
+
     let ready = event("ready", &json!({ "resumed": from.is_some() }).to_string());
     let ready = with_id(&ready, &watch.position().to_string());
+
+    // The state becomes `None` after an error, which ends the stream.
     let changes = stream::unfold(Some(watch), async |watch| {
         let mut watch = watch?;
         Some(match next_event(&mut watch).await {
@@ -89,18 +94,22 @@ async fn next_event(watch: &mut cache::Watch) -> Result<Bytes, Problem> {
         sleep(POSITION_EVERY).await;
         None
     };
-    let event = match future::or(async { Some(watch.changed_or_error().await) }, quiet).await {
+    let changed = async { Some(watch.changed_or_error().await) };
+    let event = match future::or(changed, quiet).await {
         Some(change) => change_event(&change?),
         None => Bytes::from_static(b"\n"),
     };
+
     // Use the qualified form, because `watch.position()` would resolve to `Iterator::position`.
     Ok(with_id(&event, &cache::Watch::position(watch).to_string()))
 }
 
 fn change_event(Change { key, became, number, value }: &Change) -> Bytes {
     let (value, encoding) = Encoding::write(value);
-    let (key, became, version) =
-        (Name::of(key), client::text::kebab_case(became), Decimal(*number));
+    let key = Name::of(key);
+    let became = client::text::kebab_case(became);
+    let version = Decimal(*number);
+
     let change = json!({ "key": key, "became": became, "version": version, "value": value, "encoding": encoding });
     event("change", &change.to_string())
 }

@@ -141,6 +141,7 @@ impl Lock {
             [&seen.held, &seen.line].map(|all| all.iter().map(Party::from).collect());
         let LockInfo { holders, waiters, permits, closed, .. } = *seen;
         let (value, encoding) = Encoding::write(&seen.value);
+
         Lock {
             name: Name::of(name),
             holders,
@@ -183,6 +184,8 @@ async fn watch(
     let locks = ctx.gateway.client().await?.locks();
     let seen = locks.show(&name.0).await?;
     let first = lock_event(&name, &seen);
+
+    // The state becomes `None` after an error, which ends the stream.
     let later = stream::unfold(Some((locks, name, seen)), async |state| {
         let (locks, name, sent) = state?;
         loop {
@@ -232,6 +235,7 @@ pub async fn refusal(
     if !matches!(problem.code, Code::LockHeld | Code::LockTimeout) {
         return problem;
     }
+
     let read = async {
         let seen = ctx.gateway.client().await.ok()?.locks().show(&name.0).await.ok()?;
         let own = own_token(ctx, name, session, &seen).await;
@@ -242,8 +246,12 @@ pub async fn refusal(
         None
     };
     let Some((seen, own)) = future::or(read, late).await else { return problem };
-    let problem = own.into_iter().fold(problem, |it, token| it.and("token", json!(token)));
-    match seen.held.iter().find(|it| fence.is_none_or(|fence| it.number == fence)) {
+
+    let problem = match own {
+        Some(token) => problem.and("token", json!(token)),
+        None => problem,
+    };
+    match seen.held.iter().find(|grant| fence.is_none_or(|fence| grant.number == fence)) {
         Some(holder) => problem.and("holder", json!(Party::from(holder))),
         None if seen.closed.is_zero() => problem,
         None => problem.and("closed_ms", millis(seen.closed).into()),
@@ -260,6 +268,7 @@ async fn own_token(
 ) -> Option<Token> {
     let session = session?;
     let grant = seen.held.iter().find(|it| it.owner == locks::owner(session.0))?;
+
     // A grant with a deadline (`left`) may be only a reservation for a waiter that has not claimed
     // the lock yet. Return a token only if the shard confirms that the session holds the lock.
     if grant.left.is_some()
@@ -298,6 +307,7 @@ impl Document for Why {}
 
 async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, Problem> {
     let why = ctx.gateway.client().await?.locks().explain(&name.0).await?;
+
     let chain = |hop: &Hop| Chain {
         holder: Party::from(&hop.holder),
         holds: Name::of(&hop.lock),
@@ -305,11 +315,12 @@ async fn why(ctx: RequestContext, Which { name }: Which, (): ()) -> Result<Why, 
         same_transaction: hop.is_same_transaction(),
     };
     let last_deadlock = match &why.broken {
-        Ok(last) => last
-            .as_ref()
-            .map(|it| format!("{} ago: {}", client::text::format_duration(it.ended), it.circle)),
+        Ok(last) => last.as_ref().map(|deadlock| {
+            format!("{} ago: {}", client::text::format_duration(deadlock.ended), deadlock.circle)
+        }),
         Err(error) => Some(format!("not known: {error}")),
     };
+
     Ok(Why {
         locks: why.locks().map(|(name, seen)| Lock::of(name, seen)).collect(),
         waits: why.hops().map(chain).collect(),
@@ -357,17 +368,20 @@ async fn list(ctx: RequestContext, asked: List, (): ()) -> Result<Locks, Problem
     if let Some(cursor) = asked.cursor {
         list = list.from(cursor.0);
     }
-    let (mut rest, mut locks) = (Some(list), Vec::new());
+
+    let mut rest = Some(list);
+    let mut locks = Vec::new();
     while let Some(list) = rest.take_if(|_| locks.len() < PAGE_ROWS) {
         let page = list.page().await?;
         rest = page.rest;
-        locks.extend(page.locks.into_iter().map(|it| ListedLock {
-            holder: it.closed().is_none().then(|| Party::from(&it.party)),
-            name: Name::of(&it.name),
-            holders: it.holders,
-            waiters: it.waiters,
+        locks.extend(page.locks.into_iter().map(|lock| ListedLock {
+            holder: lock.closed().is_none().then(|| Party::from(&lock.party)),
+            name: Name::of(&lock.name),
+            holders: lock.holders,
+            waiters: lock.waiters,
         }));
     }
+
     locks.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(Locks { locks, next: rest.map(|list| Cursor(list.cursor())) })
 }

@@ -31,6 +31,7 @@ pub async fn acquire(
              Idempotency-Key, or finish the cluster's upgrade",
         ));
     }
+
     let session = owner.borrowed(ctx).await?;
     match asked.lease_ttl() {
         Some(ttl) => acquire_in_own_session(ctx, asked, session.only_for(&asked.name.0), ttl).await,
@@ -48,6 +49,7 @@ async fn acquire_in_own_session(
 ) -> Result<Granted, Problem> {
     let came = Instant::now();
     sessions::begin(ctx, || session.open(ttl)).await?;
+
     let renewed = Cell::new(came);
     let renews = async {
         loop {
@@ -55,20 +57,22 @@ async fn acquire_in_own_session(
             let sent = Instant::now();
             // Ignore a failed renewal. If the session expires as a result, the acquire reports
             // that.
-            if session.open(ttl).await.is_ok() {
+            let is_renewed = session.open(ttl).await.is_ok();
+            if is_renewed {
                 renewed.set(sent);
             }
         }
     };
-    let fence =
-        futures_lite::future::or(wait(ctx, asked, &session), renews).await.inspect_err(|_| {
-            // Close the session, unless a retry with the same `Idempotency-Key` needs it. If
-            // closing fails, the session expires.
-            if ctx.fingerprint.is_none() {
-                let closes = session.close();
-                spawn(async move { drop(closes.await) });
-            }
-        })?;
+    let acquired = futures_lite::future::or(wait(ctx, asked, &session), renews).await;
+
+    // After a failure, close the session, unless a retry with the same `Idempotency-Key` needs it.
+    // If closing fails, the session expires.
+    if acquired.is_err() && ctx.fingerprint.is_none() {
+        let closes = session.close();
+        spawn(async move { drop(closes.await) });
+    }
+
+    let fence = acquired?;
     Ok(Granted { fence, held_for: Some(renewed.get() - came + ttl) })
 }
 
@@ -86,6 +90,7 @@ async fn wait(
         (_, Some(key)) => session.lock_in(name, u128::from_be_bytes(key) as u64 | 1, 0),
         (None, None) => session.lock(name),
     };
+
     if asked.shared == Some(true) {
         lock = lock.shared();
     }
@@ -98,6 +103,7 @@ async fn wait(
     if let Some(time) = asked.hold_at_least {
         lock = lock.hold_at_least(time.0);
     }
+
     match lock.on_behalf_of(caller(ctx)).note(asked.note()).wait(asked.wait()).acquire().await {
         Ok(guard) => {
             let fence = guard.fence();
@@ -123,6 +129,7 @@ pub async fn release(ctx: &RequestContext, held: &Held) -> Result<(), Problem> {
     let session = session_of(ctx, held).await?;
     let release = || session.release(&held.name.0, held.token.fence);
     release().await?;
+
     match held.token.holder {
         Holder::Lease => Ok(session.close().await?),
         Holder::Session => Ok(()),

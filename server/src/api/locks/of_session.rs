@@ -52,8 +52,11 @@ impl Document for Begun {}
 
 async fn begin(ctx: RequestContext, it: Begin, (): ()) -> Result<Begun, Problem> {
     it.session.renew(&ctx).await?;
+
+    // An acquire refuses a transaction id in which either field is 0.
     let begun_ms = millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()).max(1);
-    let number = u128::from_be_bytes(ctx.gateway.delegate().await?.random()) as u64 | 1;
+    let random = ctx.gateway.delegate().await?.random();
+    let number = u128::from_be_bytes(random) as u64 | 1;
     Ok(Begun { transaction: TransactionId { begun_ms, number } })
 }
 
@@ -92,28 +95,41 @@ struct SessionLocks {
 impl Document for SessionLocks {}
 
 async fn list(ctx: RequestContext, it: List, (): ()) -> Result<SessionLocks, Problem> {
-    let (delegate, session, mut locks) = (ctx.gateway.delegate().await?, it.session, Vec::new());
+    let delegate = ctx.gateway.delegate().await?;
+    let session = it.session;
     let client::Cursor { mut shard, mut place } =
         it.cursor.map_or(client::Cursor { shard: 0, place: 0 }, |it| it.0);
     if shard >= delegate.shards() {
         return Err(Problem::invalid("invalid cursor. Pass the previous page's next value"));
     }
+
+    let mut locks = Vec::new();
     let mut listed = std::collections::HashSet::new();
     while shard < delegate.shards() && locks.len() < PAGE_ROWS {
         let (page, next) = delegate.locks(session.owner()?, shard, place).await?;
-        // Skip duplicates: if a shard splits during the listing, the new shard lists the moved
-        // locks again.
-        let page = page.into_iter().filter(|it| listed.insert((it.name.clone(), it.party.number)));
-        locks.extend(page.map(|Listed { name, party, .. }| SessionLock {
-            name: Name::of(&name),
-            fence: Decimal(party.number),
-            token: Token { session, fence: party.number, holder: Holder::Session },
-            transaction: Decimal(party.transaction),
-            acquires: party.acquires,
-            since_ms: party.since.map(millis),
-        }));
-        (shard, place) = (shard + u32::from(next == 0), next);
+        for Listed { name, party, .. } in page {
+            // Skip duplicates: if a shard splits during the listing, the new shard lists the moved
+            // locks again.
+            let is_new = listed.insert((name.clone(), party.number));
+            if is_new {
+                locks.push(SessionLock {
+                    name: Name::of(&name),
+                    fence: Decimal(party.number),
+                    token: Token { session, fence: party.number, holder: Holder::Session },
+                    transaction: Decimal(party.transaction),
+                    acquires: party.acquires,
+                    since_ms: party.since.map(millis),
+                });
+            }
+        }
+
+        // A `next` of 0 marks the shard's last page.
+        if next == 0 {
+            shard += 1;
+        }
+        place = next;
     }
+
     let next = (shard < delegate.shards()).then_some(Cursor(client::Cursor { shard, place }));
     Ok(SessionLocks { locks, next })
 }

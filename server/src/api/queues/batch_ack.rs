@@ -49,20 +49,25 @@ async fn ack_batch(
             "receipts must have 1 to {RECEIVE_MESSAGES_MAX} items; got {count}"
         )));
     }
+
     let client = ctx.gateway.client().await?;
     let send = |one: &Receipt| client.queue(one.queue(&it.topic)).ack(one.id.0.id, one.delivery);
     // All calls are sent before the first is awaited, so that they share log writes.
     let calls: Vec<_> = body.receipts.iter().map(send).collect();
+
     let mut failures = Vec::new();
     for (receipt, call) in body.receipts.iter().zip(calls) {
-        failures.extend(call.await.err().map(|error| (receipt, error)));
+        if let Err(error) = call.await {
+            failures.push((receipt, error));
+        }
     }
-    let Some((_, worst)) = failures.iter().max_by_key(|(_, error)| error.is_outcome_unknown())
-    else {
-        return Ok(());
-    };
+
+    // Prefer an error with an unknown outcome, because that ack may have been applied.
+    let worst = failures.iter().max_by_key(|(_, error)| error.is_outcome_unknown());
+    let Some((_, worst)) = worst else { return Ok(()) };
     let problem = Problem::from(worst.clone());
     let problem = if failures.len() < count { problem.in_part() } else { problem };
+
     let failed = failures.into_iter().map(|(receipt, error)| {
         let code = ctx.gateway.attribute_session_loss(error.into()).code;
         json!({ "receipt": receipt, "title": code.slug() })

@@ -24,12 +24,10 @@ pub(super) async fn coverage(
     subscription: &Option<SubscriptionName>,
     all_subscriptions: Option<bool>,
 ) -> Result<Coverage, Problem> {
-    let covers_all = all_subscriptions == Some(true);
     // A named subscription is the narrower choice, so it wins.
-    Ok(handle(ctx, topic, subscription)
-        .await?
-        .coverage(covers_all && subscription.is_none())
-        .await?)
+    let covers_all = all_subscriptions == Some(true) && subscription.is_none();
+    let topic = handle(ctx, topic, subscription).await?;
+    Ok(topic.coverage(covers_all).await?)
 }
 
 impl<T: Reply> Reply for Covering<T> {
@@ -49,6 +47,7 @@ impl<T: Reply> Reply for Covering<T> {
     fn answer(self) -> Answer {
         let Covering(reply, coverage) = self;
         let mut answer = reply.answer();
+
         for (header, names) in [(COVERED, coverage.covered), (LEFT_OUT, coverage.left_out)] {
             let names: Vec<_> =
                 names.iter().take(NAMES_MAX).map(|it| it.escape_ascii().to_string()).collect();

@@ -183,25 +183,27 @@ impl Policy {
     /// Fails if a field is out of range. The shard would also refuse the policy, but its error
     /// would not name the field.
     pub(super) fn validate(self) -> Result<(), Problem> {
-        let mut it = topic::Policy::DEFAULT;
-        self.apply(&mut it);
+        let mut policy = topic::Policy::DEFAULT;
+        self.apply(&mut policy);
+
         let days = u64::from(DELAY_MS_MAX);
         let gap_us =
             self.group_gap.map_or(0, |gap| gap.0.as_micros().try_into().unwrap_or(u64::MAX));
         let ranges: [(&str, u64, _, &str); 12] = [
             ("group_gap", gap_us, 0..=u64::from(u32::MAX), "0 to about 71m"),
-            ("backoff", it.backoff_ms.into(), 0..=days, "0 to 30d"),
-            ("backoff_max", it.backoff_ms_max.into(), 0..=days, "0 to 30d"),
-            ("ageing", it.ageing_ms.into(), 0..=days, "0 to 30d"),
-            ("dedup", it.dedup_ms.into(), 0..=days, "0 to 30d"),
-            ("ttl", it.ttl_ms.into(), 0..=days, "0 to 30d"),
-            ("retain", it.retain_ms.into(), 0..=days, "0 to 30d"),
-            ("breaker_window", it.breaker_window_ms.into(), 1..=days, "1ms to 30d"),
-            ("breaker_pause", it.breaker_pause_ms.into(), 1..=days, "1ms to 30d"),
-            ("breaker_percent", it.breaker_percent.into(), 0..=99, "0 to 99"),
-            ("group_flights", it.group_flights.into(), 1..=u64::MAX, "at least 1"),
-            ("dead_max", it.dead_max, 1..=u64::MAX, "at least 1"),
+            ("backoff", policy.backoff_ms.into(), 0..=days, "0 to 30d"),
+            ("backoff_max", policy.backoff_ms_max.into(), 0..=days, "0 to 30d"),
+            ("ageing", policy.ageing_ms.into(), 0..=days, "0 to 30d"),
+            ("dedup", policy.dedup_ms.into(), 0..=days, "0 to 30d"),
+            ("ttl", policy.ttl_ms.into(), 0..=days, "0 to 30d"),
+            ("retain", policy.retain_ms.into(), 0..=days, "0 to 30d"),
+            ("breaker_window", policy.breaker_window_ms.into(), 1..=days, "1ms to 30d"),
+            ("breaker_pause", policy.breaker_pause_ms.into(), 1..=days, "1ms to 30d"),
+            ("breaker_percent", policy.breaker_percent.into(), 0..=99, "0 to 99"),
+            ("group_flights", policy.group_flights.into(), 1..=u64::MAX, "at least 1"),
+            ("dead_max", policy.dead_max, 1..=u64::MAX, "at least 1"),
         ];
+
         match ranges.iter().find(|(_, value, range, _)| !range.contains(value)) {
             Some((member, .., range)) => {
                 Err(Problem::of(Code::PolicyUnfit, format!("{member} must be {range}")))
@@ -287,6 +289,7 @@ impl From<&topic::Summary> for Queue {
         let topic::Summary { own, total, .. } = summary;
         let halt =
             |it: &QueueState<'_>| (it.halt != Halt::No).then(|| client::text::kebab_case(it.halt));
+
         Queue {
             name: Name::of(&summary.name),
             policy: (own.version > 0).then(|| Policy::of(&own.policy)),
@@ -335,7 +338,10 @@ impl FromStr for After {
 
 impl fmt::Display for After {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        for byte in &self.0 {
+            write!(f, "{byte:02x}")?;
+        }
+        Ok(())
     }
 }
 
@@ -362,6 +368,7 @@ impl Document for Queues {}
 async fn list(ctx: RequestContext, list: List, (): ()) -> Result<Queues, Problem> {
     let all =
         ctx.gateway.client().await?.topics().summaries(list.prefix.unwrap_or_default().0).await?;
+
     let after = list.cursor.map(|cursor| cursor.0).unwrap_or_default();
     let rest = &all[all.partition_point(|it| it.name <= after)..];
     let next = (rest.len() > PAGE_ROWS).then(|| After(rest[PAGE_ROWS - 1].name.clone()));
@@ -405,6 +412,7 @@ async fn configure(
     Json(change): Json<Policy>,
 ) -> Result<Policy, Problem> {
     change.validate()?;
+
     let client = ctx.gateway.client().await?;
     let topic = client.topic(&it.topic.0).without_creating();
     if let Some(Within(asked)) = change.partitions
@@ -416,6 +424,7 @@ async fn configure(
         );
         return Err(Problem::of(Code::PolicyUnfit, why));
     }
+
     let configure = || topic.configure(move |policy| change.apply(policy));
     let create = async |policy| match topic.create(policy).await {
         // Another caller has just created the topic, so apply the change to that topic's policy
@@ -423,6 +432,7 @@ async fn configure(
         Err(error) if error.code() == Some(Code::TopicChanged) => configure().await,
         created => created.map(|()| policy),
     };
+
     let policy = match configure().await {
         Err(error) if error.code() == Some(Code::TopicUnknown) => {
             let mut policy =
@@ -435,6 +445,7 @@ async fn configure(
         Ok(policy) if policy == topic::Policy::PLAIN => create(policy).await?,
         configured => configured?,
     };
+
     ctx.gateway.forget_topic(&it.topic.0);
     Ok(Policy::of(&policy))
 }
@@ -456,12 +467,14 @@ struct Paused {
 
 async fn pause(ctx: RequestContext, it: Paused, paused: bool) -> Result<Covering<Policy>, Problem> {
     let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
+
     let mut policies = Vec::new();
     for topic in &coverage.handles {
         let policy =
             topic.configure(move |policy| policy.paused = paused).await.map_err(Problem::from);
         policies.push(policy.map_err(|why| if policies.is_empty() { why } else { why.in_part() })?);
     }
+
     Ok(Covering(Policy::of(&policies[0]), coverage))
 }
 
@@ -535,7 +548,8 @@ struct ListSchedules {
 async fn schedules(ctx: RequestContext, it: ListSchedules, (): ()) -> Result<Schedules, Problem> {
     let shown = |topic::Scheduled { label, schedule, next, pushed, skipped }| {
         let topic::Schedule { when, zone, missed, priority, payload } = schedule;
-        let (label, (payload, encoding)) = (Bytes(label), Encoding::write(&payload));
+        let label = Bytes(label);
+        let (payload, encoding) = Encoding::write(&payload);
         let next_ms = next.and_then(|next| next.duration_since(UNIX_EPOCH).ok()).map(millis);
         Schedule {
             label,
@@ -550,12 +564,15 @@ async fn schedules(ctx: RequestContext, it: ListSchedules, (): ()) -> Result<Sch
             skipped,
         }
     };
+
     let mut all = ctx.gateway.topic(&it.topic.0).await?.schedules().await?;
     if all.is_empty() {
         check_exists(&ctx, &it.topic).await?;
     }
+
     all.retain(|one| it.cursor.as_ref().is_none_or(|after| one.label > after.0));
     all.sort_by(|a, b| a.label.cmp(&b.label));
+
     let most = it.max.map_or(usize::MAX, |max| max.0 as usize);
     let next = (all.len() > most).then(|| After(all[most - 1].label.clone()));
     Ok(Schedules { schedules: all.into_iter().take(most).map(shown).collect(), next })
@@ -570,6 +587,7 @@ async fn schedule(
     schedule.zone = new.zone.unwrap_or_default();
     schedule.missed = new.missed.map_or(schedule.missed, Into::into);
     schedule.priority = new.priority.map_or(schedule.priority, |it| it.0 as u8);
+
     let topic = ctx.gateway.topic(&it.topic.0).await?;
     // Run on a blocking thread, because resolving the time zone reads a file.
     Ok(ctx.gateway.blocking(move || super::schedule::set(&topic, &it.label.0, schedule)).await??)

@@ -116,9 +116,17 @@ struct Filter {
 
 impl Filter {
     async fn select(self, topic: &Topic, sub_queue: SubQueue) -> Result<Selection, Problem> {
-        let all = self.group.into_iter().fold(Selection::of(sub_queue), |all, it| all.group(it.0));
-        let all = self.tag.into_iter().fold(all, |all, it| all.tag(it.0));
-        let all = self.state.into_iter().fold(all, |all, it| all.stage(it.into()));
+        let mut all = Selection::of(sub_queue);
+        if let Some(group) = self.group {
+            all = all.group(group.0);
+        }
+        if let Some(tag) = self.tag {
+            all = all.tag(tag.0);
+        }
+        if let Some(state) = self.state {
+            all = all.stage(state.into());
+        }
+
         Ok(match self.id {
             None => all,
             // A dead letter has a new id, and so has a subscription's copy.
@@ -159,15 +167,20 @@ async fn page(
 ) -> Result<MessagePage, Problem> {
     let mut cursor = cursor.unwrap_or_default();
     let mut reader = cursor.ids().fold(reader, Reader::from);
-    let (mut left, mut bytes, mut messages) = (max.map_or(PAGE_MESSAGES, |it| it.0), 0, Vec::new());
+
+    let mut left = max.map_or(PAGE_MESSAGES, |it| it.0);
+    let mut bytes = 0;
+    let mut messages = Vec::new();
     while left > 0 && bytes < VALUE_BYTES_MAX {
         let batch = reader.next(left).await?;
         let Some(last) = batch.last() else { return Ok(MessagePage { messages, next: None }) };
+
         cursor.0.insert(last.id.partition, last.id.id + 1);
         left = left.saturating_sub(batch.len() as u32);
         bytes += batch.iter().map(|message| message.payload.len()).sum::<usize>();
         messages.extend(batch.iter().map(|message| Message::of(message, None)));
     }
+
     Ok(MessagePage { messages, next: Some(cursor) })
 }
 
@@ -197,6 +210,7 @@ async fn peek(ctx: RequestContext, it: Peek, sub_queue: SubQueue) -> Result<Mess
     let Peek { topic: name, subscription, max, cursor, id, group, tag, state } = it;
     let topic = handle(&ctx, &name, &subscription).await?;
     let which = Filter { id, group, tag, state }.select(&topic, sub_queue).await?;
+
     let page = page(topic.peek(which), cursor, max).await?;
     if page.messages.is_empty() && subscription.is_none() {
         check_exists(&ctx, &name).await?;
@@ -221,8 +235,12 @@ struct Replay {
 
 async fn replay(ctx: RequestContext, it: Replay, (): ()) -> Result<MessagePage, Problem> {
     let since = it.since.and_then(|ago| SystemTime::now().checked_sub(ago.0));
-    let reader = handle(&ctx, &it.topic, &it.subscription).await?.replay();
-    let page = page(since.into_iter().fold(reader, Reader::since), it.cursor, it.max).await?;
+    let mut reader = handle(&ctx, &it.topic, &it.subscription).await?.replay();
+    if let Some(since) = since {
+        reader = reader.since(since);
+    }
+
+    let page = page(reader, it.cursor, it.max).await?;
     if page.messages.is_empty() && it.subscription.is_none() {
         check_exists(&ctx, &it.topic).await?;
     }
@@ -302,7 +320,8 @@ async fn purge(ctx: RequestContext, it: Purge, (): ()) -> Result<Covering<Change
     let filter = Filter { id: it.id, group: it.group, tag: it.tag, state: None };
     let sub_queue = if it.dead == Some(true) { SubQueue::Dead } else { SubQueue::Live };
     let purge = async |topic: &Topic| {
-        Ok(topic.purge(filter.clone().select(topic, sub_queue).await?).await?)
+        let which = filter.clone().select(topic, sub_queue).await?;
+        Ok(topic.purge(which).await?)
     };
     change_each(coverage, purge).await
 }
@@ -330,8 +349,10 @@ struct Cancel {
 async fn cancel(ctx: RequestContext, it: Cancel, (): ()) -> Result<Covering<Changed>, Problem> {
     let coverage = coverage(&ctx, &it.topic, &it.subscription, it.all_subscriptions).await?;
     let filter = Filter { id: it.id, group: it.group, tag: it.tag, state: it.state };
-    let cancel =
-        async |topic: &Topic| Ok(topic.cancel(filter.clone().select_some(topic).await?).await?);
+    let cancel = async |topic: &Topic| {
+        let which = filter.clone().select_some(topic).await?;
+        Ok(topic.cancel(which).await?)
+    };
     change_each(coverage, cancel).await
 }
 
@@ -363,20 +384,24 @@ async fn reschedule(ctx: RequestContext, it: Reschedule, (): ()) -> Result<Chang
     if delay.is_none() && priority.is_none() {
         return Err(Problem::invalid("there is nothing to change. Add delay or priority"));
     }
+
     // Validate the delay now, so that an invalid one cannot fail the request after the priority has
     // changed.
     if let Some(delay) = delay.filter(|it| it.0 > Duration::from_millis(DELAY_MS_MAX.into())) {
         return Err(Problem::invalid(format!("delay must be at most 30d; got {delay}")));
     }
+
     let topic = handle(&ctx, &topic, &subscription).await?;
     let which = Filter { id, group, tag, state }.select_some(&topic).await?;
+
     let mut count = 0;
     if let Some(priority) = priority {
         count = topic.reprioritize(which.clone(), priority.0 as u8).await?;
     }
     if let Some(delay) = delay {
         let delayed = topic.reschedule(which, delay.0).await.map_err(Problem::from);
-        count = count.max(delayed.map_err(|why| if count > 0 { why.in_part() } else { why })?);
+        let delayed = delayed.map_err(|why| if count > 0 { why.in_part() } else { why })?;
+        count = count.max(delayed);
     }
     Ok(Changed { count })
 }

@@ -49,34 +49,41 @@ impl Reply for TopicScrape {
 
 async fn scrape(ctx: RequestContext, it: Scraped, (): ()) -> Result<TopicScrape, Problem> {
     ctx.gateway.has_room_for_answers()?;
-    let (topics, prefix) = (ctx.gateway.client().await?.topics(), it.prefix.unwrap_or_default().0);
+    let topics = ctx.gateway.client().await?.topics();
+    let prefix = it.prefix.unwrap_or_default().0;
+
     let gathered = (ctx.gateway.serving()?.gather)().await;
     let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
     let led = groups.filter(|it| it.serves());
-    let (mut found, mut left) = (Vec::new(), SCRAPED_PARTITIONS_MAX);
-    let (mut subscriptions, mut more) = (Vec::new(), SCRAPED_SUBSCRIPTION_PARTITIONS_MAX);
-    for (group, term, shard) in led.filter_map(|it| Some((it.group, it.term, it.group.shard()?))) {
-        for stats in topics.list_some(prefix.clone(), vec![shard], left).await? {
-            left = left.saturating_sub(stats.partitions.len());
+    let led_shards = led.filter_map(|led| Some((led.group, led.term, led.group.shard()?)));
+
+    let mut found = Vec::new();
+    let mut subscriptions = Vec::new();
+    let mut topic_room = SCRAPED_PARTITIONS_MAX;
+    let mut subscription_room = SCRAPED_SUBSCRIPTION_PARTITIONS_MAX;
+    for (group, term, shard) in led_shards {
+        for stats in topics.list_some(prefix.clone(), vec![shard], topic_room).await? {
+            topic_room = topic_room.saturating_sub(stats.partitions.len());
             let name = Name::of(&stats.name).to_string();
             found.push(ScrapedTopic { name, group, term, total: stats.total });
         }
-        let listed = match topics.subscriptions_in(prefix.clone(), shard, more).await {
+
+        let listed = match topics.subscriptions_in(prefix.clone(), shard, subscription_room).await {
             Err(error) if error.code() == Some(wire::Code::LevelTooLow) => Vec::new(),
             listed => listed?,
         };
-        for it in listed {
-            more = more.saturating_sub(it.stats.partitions.len());
-            let (topic, name) =
-                (Name::of(&it.stats.name).to_string(), Name::of(&it.name).to_string());
-            let of = ScrapedTopic { name: topic, group, term, total: it.stats.total };
+        for subscription in listed {
+            let stats = subscription.stats;
+            subscription_room = subscription_room.saturating_sub(stats.partitions.len());
+            let topic = Name::of(&stats.name).to_string();
             subscriptions.push(ScrapedSubscription {
-                name,
-                of,
-                dropped: it.dropped,
-                refused: it.refused,
+                name: Name::of(&subscription.name).to_string(),
+                of: ScrapedTopic { name: topic, group, term, total: stats.total },
+                dropped: subscription.dropped,
+                refused: subscription.refused,
             });
         }
     }
-    Ok(TopicScrape { found, subscriptions, is_cut: left == 0 || more == 0 })
+
+    Ok(TopicScrape { found, subscriptions, is_cut: topic_room == 0 || subscription_room == 0 })
 }

@@ -24,6 +24,7 @@ pub struct ScheduleSet {
 pub fn set(topic: &Topic, label: &[u8], schedule: Schedule) -> Result<ScheduleSet, client::Error> {
     let warnings = schedule.warnings();
     topic.schedule(label, schedule).wait()?;
+
     // Ignore a failure to read the next firing time, because the schedule is already set.
     let next = topic.wait_for_next_tick(label).ok().flatten();
     Ok(ScheduleSet { next: next.and_then(|it| it.duration_since(UNIX_EPOCH).ok()), warnings })

@@ -196,7 +196,9 @@ async fn subscribe(
     Json(settings): Json<SubscriptionSettings>,
 ) -> Result<Subscription, Problem> {
     let mut options = SubscriptionOptions::new();
-    options = settings.drop_oldest.into_iter().fold(options, SubscriptionOptions::drop_oldest);
+    if let Some(drop_oldest) = settings.drop_oldest {
+        options = options.drop_oldest(drop_oldest);
+    }
     if let Some(filter) = settings.filter {
         options = options.filter(filter.into_iter().map(|it| it.0));
     }
@@ -210,6 +212,7 @@ async fn subscribe(
     if settings.inherit == Some(true) {
         options = options.inherit();
     }
+
     let topic = ctx.gateway.client().await?.topic(&it.topic.0).without_creating();
     let stats = topic.subscribe(&it.subscription.0, options).await?.subscription_stats().await?;
 
@@ -226,7 +229,7 @@ fn differences(topic: &client::topic::Policy, subscription: &client::topic::Poli
     let [defaults, topic, own] = policies.map(|it| json!(Policy::of(it)));
     let fields = topic.as_object().into_iter().flatten().filter(|(key, _)| *key != "paused");
     fields
-        .filter(|(key, it)| defaults[key] != **it && own[key] != **it)
+        .filter(|(key, value)| defaults[key] != **value && own[key] != **value)
         .map(|(key, _)| key.clone())
         .collect()
 }
@@ -236,13 +239,8 @@ async fn show(ctx: RequestContext, it: WhichSubscription, (): ()) -> Result<Subs
 }
 
 async fn unsubscribe(ctx: RequestContext, it: WhichSubscription, (): ()) -> Result<(), Problem> {
-    ctx.gateway
-        .client()
-        .await?
-        .topic(&it.topic.0)
-        .subscription(&it.subscription.0)
-        .delete()
-        .await?;
+    let client = ctx.gateway.client().await?;
+    client.topic(&it.topic.0).subscription(&it.subscription.0).delete().await?;
     ctx.gateway.forget_topic(&it.topic.0);
     Ok(())
 }

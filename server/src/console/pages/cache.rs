@@ -18,12 +18,15 @@ const MAP: &str = "Keys by near cache";
 
 pub async fn list(cx: &Sources<'_>, prefix: &[u8]) -> Sheet {
     let ((map, entries), namespaces) = zip(entries(cx, prefix), namespaces(cx)).await;
+
     let overview = cx.overview;
-    let (hits, misses) = (overview.rates(Counted::Hits), overview.rates(Counted::Misses));
+    let hits = overview.rates(Counted::Hits);
+    let misses = overview.rates(Counted::Misses);
     let reads = hits.iter().zip(&misses).map(|((at, hits), (_, misses))| (*at, hits + misses));
     let reads: Vec<_> = reads.collect();
-    let hit_rate =
-        hits.last().zip(reads.last()).map(|(hits, reads)| show::percent(hits.1, reads.1));
+    let latest = hits.last().zip(reads.last());
+    let hit_rate = latest.map(|((_, hits), (_, reads))| show::percent(*hits, *reads));
+
     Sheet {
         lead: String::from(
             "Reads served by a near cache do not reach the cluster, and are not counted.",
@@ -62,16 +65,18 @@ impl Value {
             let why = "A near cache owns this key for write-back. Reading it would revoke that ownership.";
             return Card::new("Value", Content::Empty(why));
         }
+
         if state.version == 0 {
             self.0 = None;
         } else if self.0.as_ref().is_none_or(|(version, _)| *version < state.version) {
             self.0 = match cx.ask(async |client| client.cache().get(key).await).await {
-                Ok(read) => {
-                    read.map(|it| (it.version, show::value_up_to(&it.value, KEY_VALUE_BYTES_MAX)))
-                }
+                Ok(read) => read.map(|entry| {
+                    (entry.version, show::value_up_to(&entry.value, KEY_VALUE_BYTES_MAX))
+                }),
                 Err(why) => return Card::failed("Value", why),
             };
         }
+
         let content = match &self.0 {
             None => Content::Empty("There is no value."),
             Some((_, text)) if text.is_empty() => Content::Empty("The value is empty."),
@@ -88,6 +93,7 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
         Ok(shown) => shown,
         Err(why) => return Sheet { cards: vec![Card::failed("State", why)], ..sheet },
     };
+
     let time = |ms| Cell::text(show::millis(ms));
     let facts = vec![
         ("State", state(&entry, mesi)),
@@ -97,6 +103,7 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
         ("Sharing mode", Cell::text(show::term(entry.sharing))),
         ("Write-hot, so not cached", Cell::text(if entry.restless > 0 { "yes" } else { "no" })),
     ];
+
     let why = format!("cache why {}", show::argument(key));
     let is = if entry.version > 0 { "It is" } else { "The key does not exist. It would be" };
     Sheet {
@@ -119,34 +126,35 @@ pub async fn one(cx: &Sources<'_>, key: &[u8], value: &mut Value) -> Sheet {
 /// table.
 async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
     let page = async |list: List| list.page().await.map(|page| (page.lines, page.rest));
-    let mut found = cx
-        .list(LIST_ROWS_MAX, |it, shard| it.cache().list().prefix(prefix).shard(shard), page)
-        .await;
+    let of_shard =
+        |client: &client::Client, shard| client.cache().list().prefix(prefix).shard(shard);
+    let mut found = cx.list(LIST_ROWS_MAX, of_shard, page).await;
     found.rows.sort_by(|a, b| a.key.cmp(&b.key));
+
+    // If the query fails midway, the remaining keys are shown with an unknown state.
     let mut states = Vec::new();
     let shown = cx.ask(async |client| {
         let entries = found.rows.iter().take(ROWS_MAX);
-        for asked in entries.map(|entry| client.cache().show_state(&entry.key)).collect::<Vec<_>>()
-        {
+        let calls: Vec<_> = entries.map(|entry| client.cache().show_state(&entry.key)).collect();
+        for asked in calls {
             states.push(asked.await?);
         }
         Ok(())
     });
     let unknown = shown.await.err();
+
     let row = |(at, entry): (usize, &Listed)| {
         let [state, near_cache] = match states.get(at) {
             Some((known, mesi)) => [state(known, *mesi), near_cache(known)],
             None => [Cell::badge("unknown", Tone::Plain), Cell::text(show::NOTHING)],
         };
-        let bytes = Cell::number(show::bytes(entry.value_bytes.into()));
-        let (version, left) = (Cell::number(entry.version), Cell::number(show::span(entry.left)));
         vec![
             Cell::name(&entry.key, Page::Key),
             state,
             near_cache,
-            version,
-            bytes,
-            left,
+            Cell::number(entry.version),
+            Cell::number(show::bytes(entry.value_bytes.into())),
+            Cell::number(show::span(entry.left)),
             Cell::action(delete(&entry.key)),
         ]
     };
@@ -156,6 +164,7 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
         [] => "The cache is empty. Try tercet cache put config/colour blue",
         _ => "No key has this prefix.",
     });
+
     (map(&found.rows, &states).missing(unknown), table)
 }
 
@@ -164,7 +173,7 @@ async fn entries(cx: &Sources<'_>, prefix: &[u8]) -> (Card, Card) {
 fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     let mut rows = BTreeMap::<_, Vec<Square>>::new();
     for (entry, (state, mesi)) in entries.iter().zip(states) {
-        let ((symbol, class), what, _) = copies(state, *mesi);
+        let Copies { symbol, class, what, .. } = copies(state, *mesi);
         let title = format!("{}: {what}", show::name(&entry.key));
         let square = Square {
             symbol,
@@ -173,8 +182,11 @@ fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
             title,
             to: Page::Key(entry.key.clone()),
         };
+
+        // The key sorts the row "in no near cache" last.
         rows.entry((state.agent == 0, state.agent)).or_default().push(square);
     }
+
     let row = |((is_nobody, near_cache), squares): ((bool, u64), _)| match is_nobody {
         true => (String::from("in no near cache"), squares),
         false => (format!("{near_cache:016x}"), squares),
@@ -190,28 +202,42 @@ fn map(entries: &[Listed], states: &[(CacheState, Option<MesiState>)]) -> Card {
     )
 }
 
-/// Returns how to display a key's near-cache state: the symbol and CSS class of its square in
-/// `map`, a description, and the description's colour.
-fn copies(
-    entry: &CacheState,
-    mesi: Option<MesiState>,
-) -> ((&'static str, &'static str), String, Tone) {
-    let owned = |symbol, what: &str| ((symbol, "owned"), String::from(what), Tone::Warn);
+/// The display form of a key's near-cache state.
+struct Copies {
+    /// The symbol of the key's square in `map`.
+    symbol: &'static str,
+    /// The CSS class of that square.
+    class: &'static str,
+    /// A description of the state.
+    what: String,
+    /// The description's colour.
+    tone: Tone,
+}
+
+fn copies(entry: &CacheState, mesi: Option<MesiState>) -> Copies {
+    let owned = |symbol, what: &str| Copies {
+        symbol,
+        class: "owned",
+        what: String::from(what),
+        tone: Tone::Warn,
+    };
     match mesi {
         Some(MesiState::Modified) => owned("M", "Modified: its owner has a newer value"),
         Some(MesiState::Exclusive) => owned("E", "Exclusive: owned for write-back"),
         None => owned("?", "Modified or Exclusive: its owner did not say"),
         Some(MesiState::Shared) => {
-            (("S", "shared"), format!("Shared: cached by {}", entry.copies), Tone::Info)
+            let what = format!("Shared: cached by {}", entry.copies);
+            Copies { symbol: "S", class: "shared", what, tone: Tone::Info }
         }
         Some(MesiState::Invalid) => {
-            (("", "none"), String::from("Invalid: only in the cluster"), Tone::Plain)
+            let what = String::from("Invalid: only in the cluster");
+            Copies { symbol: "", class: "none", what, tone: Tone::Plain }
         }
     }
 }
 
 fn state(entry: &CacheState, mesi: Option<MesiState>) -> Cell {
-    let (_, what, tone) = copies(entry, mesi);
+    let Copies { what, tone, .. } = copies(entry, mesi);
     Cell::badge(what, tone)
 }
 
@@ -235,6 +261,7 @@ fn delete(key: &[u8]) -> Option<Action> {
 fn staleness(overview: &Overview) -> Card {
     let lag = overview.nodes.values().flat_map(|details| details.lags.values()).max().copied();
     let wait = overview.led("waited_ms") as f64 * 1e3 / overview.led("drops").max(1) as f64;
+
     let facts = vec![
         ("Invalidations", Cell::count(overview.led("invalidations"))),
         (
@@ -248,6 +275,7 @@ fn staleness(overview: &Overview) -> Card {
         ),
         ("Log entries that the slowest replica lacks", Cell::count(lag.unwrap_or(0))),
     ];
+
     Card::new("Staleness", Content::Facts(facts))
         .note("A write waits until all cached entries are invalidated. Only follower reads can see a replica's lag.")
         .command("cache stats")
@@ -255,15 +283,16 @@ fn staleness(overview: &Overview) -> Card {
 }
 
 async fn namespaces(cx: &Sources<'_>) -> Card {
-    let row = |it: &Namespace| {
-        let prefix = Page::Cache([&it.name[..], b"/"].concat());
+    let row = |Namespace { name, policy, hits, misses, .. }: &Namespace| {
+        let prefix = Page::Cache([&name[..], b"/"].concat());
         vec![
-            Cell::of_kind("name", show::name(&it.name)).href(prefix.href()),
-            Cell::text(show::term(it.policy.sharing)),
-            Cell::number(show::millis(it.policy.ttl_ms.into())),
-            Cell::number(show::percent(it.hits as f64, (it.hits + it.misses) as f64)),
+            Cell::of_kind("name", show::name(name)).href(prefix.href()),
+            Cell::text(show::term(policy.sharing)),
+            Cell::number(show::millis(policy.ttl_ms.into())),
+            Cell::number(show::percent(*hits as f64, (hits + misses) as f64)),
         ]
     };
+
     let card = match cx.ask(async |client| client.cache().namespaces().list().await).await {
         Err(why) => Card::failed("Namespaces", why),
         Ok(all) => Card::table(

@@ -40,12 +40,12 @@ pub async fn sheet(cx: &Sources<'_>, listing: &Listing) -> Sheet {
         search: listing.field("Name, address, principal, lock or queue"),
         ..Sheet::default()
     };
+
     let connections = cx.ask_for_list(async |client| {
         let mut all = Vec::new();
         for shard in cx.overview.led_shards() {
-            all.extend(
-                client.connected(shard, CONNECTIONS_LISTED_MAX.saturating_sub(all.len())).await?,
-            );
+            let room = CONNECTIONS_LISTED_MAX.saturating_sub(all.len());
+            all.extend(client.connected(shard, room).await?);
         }
         Ok(all)
     });
@@ -81,12 +81,14 @@ pub fn link(owner: u64) -> Cell {
 
 fn by_client(connections: Vec<Connected>) -> Vec<(Identity, Holdings)> {
     let mut clients = BTreeMap::<Identity, Holdings>::new();
-    for it in connections {
-        let holdings = clients.entry([it.name, it.address, it.principal]).or_default();
+    for Connected { name, address, principal, owner, locks, queues, .. } in connections {
+        let holdings = clients.entry([name, address, principal]).or_default();
         holdings.connections += 1;
-        holdings.owners.extend(Some(it.owner).filter(|owner| *owner > 0));
-        holdings.locks.extend(it.locks);
-        holdings.queues.extend(it.queues.iter().map(|name| queue_of(name)));
+        if owner > 0 {
+            holdings.owners.insert(owner);
+        }
+        holdings.locks.extend(locks);
+        holdings.queues.extend(queues.iter().map(|name| queue_of(name)));
     }
     clients.into_iter().collect()
 }
@@ -96,6 +98,7 @@ fn queue_of(name: &[u8]) -> (Vec<u8>, Option<Vec<u8>>) {
     if let Some(address) = Address::parse(name) {
         return (address.topic.to_vec(), Some(address.subscription.to_vec()));
     }
+
     let digits = name.iter().rev().take_while(|it| it.is_ascii_digit()).count();
     let topic = name[..name.len() - digits].strip_suffix(b"#").filter(|_| digits > 0);
     (topic.unwrap_or(name).to_vec(), None)
@@ -115,8 +118,8 @@ fn is_found(listing: &Listing, identity: &Identity, holdings: &Holdings) -> bool
 fn sort(clients: &mut [(Identity, Holdings)], column: &str) {
     match column {
         "Name" => {}
-        "Address" => clients.sort_by(|(a, _), (b, _)| a[1].cmp(&b[1])),
-        "Principal" => clients.sort_by(|(a, _), (b, _)| a[2].cmp(&b[2])),
+        "Address" => clients.sort_by(|([_, a, _], _), ([_, b, _], _)| a.cmp(b)),
+        "Principal" => clients.sort_by(|([_, _, a], _), ([_, _, b], _)| a.cmp(b)),
         "Connections" => clients.sort_by_key(|(_, it)| Reverse(it.connections)),
         _ => clients.sort_by_key(|(_, it)| it.locks.is_empty() && it.queues.is_empty()),
     }
@@ -129,6 +132,7 @@ fn row(([name, address, principal], holdings): &(Identity, Holdings)) -> Vec<Cel
         let page = Page::of_queue(queue, subscription.as_deref());
         Cell::of_kind("name", page.title()).href(page.href())
     });
+
     vec![
         Cell::of_kind("name", show::name(name))
             .note(only_owner.map(|it| format!("{it:016x}")).unwrap_or_default()),

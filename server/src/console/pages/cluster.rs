@@ -15,23 +15,26 @@ const LAG_SHOWN_MIN: u64 = 100;
 
 pub fn sheet(overview: &Overview) -> Sheet {
     let view = &overview.view;
+    let up = view.nodes.iter().filter(|node| node.error.is_none()).count();
+    let healthy = view.groups(|it| it.group > 0 && it.state() == State::Settled).len();
+    let level = show::or_nothing(view.level.map(|level| level.to_string()));
+    let shards_note = match &overview.growth.split {
+        Some(split) => format!("splitting to {} shards", split.target),
+        None => format!("{healthy} with all replicas in place"),
+    };
+
     let of_all = |label, some: usize, all: usize| {
         let tone = if some < all { Tone::Bad } else { Tone::Plain };
         Tile::new(label, format!("{some} of {all}")).tone(tone)
     };
-    let up = view.nodes.iter().filter(|node| node.error.is_none()).count();
-    let healthy = view.groups(|it| it.group > 0 && it.state() == State::Settled).len();
-    let level = show::or_nothing(view.level.map(|level| level.to_string()));
     let requests = |label, counted| Tile::series(label, &overview.rates(counted), show::rate);
+
     Sheet {
         lead: format!("Cluster {}, as reported by all nodes.", view.cluster),
         tiles: vec![
             of_all("Nodes up", up, view.nodes.len()).note(format!("at feature level {level}")),
             of_all("Shards with a leader", overview.led_shards().len(), view.groups.len() - 1)
-                .note(match &overview.growth.split {
-                    Some(split) => format!("splitting to {} shards", split.target),
-                    None => format!("{healthy} with all replicas in place"),
-                }),
+                .note(shards_note),
             requests("Lock requests", Counted::LockRequests),
             requests("Queue requests", Counted::QueueRequests),
             requests("Cache requests", Counted::CacheRequests),
@@ -44,6 +47,7 @@ pub fn sheet(overview: &Overview) -> Sheet {
 fn nodes(overview: &Overview) -> Card {
     let row = |node: &Node| {
         let details = overview.nodes.get(&node.id);
+
         let this = if node.id == overview.facts.node.0 { " (this node)" } else { "" };
         let place = match overview.growth.zones.get(&node.id) {
             Some(zone) => format!("{}, zone {zone}", node.address),
@@ -53,12 +57,14 @@ fn nodes(overview: &Overview) -> Card {
         if let Some(details) = details.filter(|it| !it.http.is_empty()) {
             name = name.href(format!("{}://{}/console/node", details.scheme, details.http));
         }
+
         let state = match (&node.error, details.and_then(|it| it.unready.as_ref())) {
             (Some(_), _) => Cell::badge("down", Tone::Bad),
             (_, Some(why)) => Cell::badge("not ready", Tone::Warn).note(why),
             _ if node.standing.as_deref() == Some("drained") => Cell::badge("drained", Tone::Info),
             _ => Cell::badge("up", Tone::Good),
         };
+
         let number = |text: Option<String>| Cell::number(show::or_nothing(text));
         let leads = overview.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len();
         vec![
@@ -78,6 +84,7 @@ fn nodes(overview: &Overview) -> Card {
                 .note(node.level_max.map(|it| format!("up to level {it}")).unwrap_or_default()),
         ]
     };
+
     let columns = "Node,State,Phi,Round trip,Leads,Clients,CPU,Memory,WAL,Queue files,Disk free,Uptime,Version";
     Card::table("Nodes", &columns.split(',').collect::<Vec<_>>(), overview.view.nodes.iter().map(row))
         .note("Phi is the failure detector's suspicion level. At 8 a node counts as down. CPU is in percent of one core.")
@@ -87,22 +94,23 @@ fn nodes(overview: &Overview) -> Card {
 /// Renders the replica map, with a row for each node and a column for each shard.
 fn map(overview: &Overview) -> Card {
     let mut groups: Vec<&Group> = overview.view.groups.iter().collect();
-    let more = (groups.len() > ROWS_MAX).then(|| {
+    let mut more = None;
+    if groups.len() > ROWS_MAX {
         groups.sort_by_key(|group| Reverse(group.state()));
         groups.truncate(ROWS_MAX);
-        format!("Only {ROWS_MAX} shards are shown, unhealthy ones first.")
-    });
+        more = Some(format!("Only {ROWS_MAX} shards are shown, unhealthy ones first."));
+    }
+
     let title = |group: &&Group| match group.group {
         0 => String::from("Meta"),
         group => format!("Shard {}", group - 1),
     };
     let row = |node: &Node| {
         let name = Cell::text(format!("Node {}", node.id));
-        [name]
-            .into_iter()
-            .chain(groups.iter().map(|group| replica(overview, group, node)))
-            .collect()
+        let replicas = groups.iter().map(|group| replica(overview, group, node));
+        [name].into_iter().chain(replicas).collect()
     };
+
     let columns = groups.iter().map(title).collect();
     let table = Table { columns, rows: overview.view.nodes.iter().map(row).collect() };
     Card::new("Leaders and replicas", Content::Map(table))
@@ -112,8 +120,6 @@ fn map(overview: &Overview) -> Card {
 }
 
 fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
-    let leader = group.leader.and_then(|leader| overview.nodes.get(&leader));
-    let lag = leader.and_then(|details| details.lags.get(&(group.group, node.id)).copied());
     let is_wanted = group.wanted.as_ref().is_some_and(|wanted| wanted.contains(&node.id));
     let cell = match group.member(node.id) {
         None if overview.growth.observers(group.group).contains(&node.id) => {
@@ -129,6 +135,9 @@ fn replica(overview: &Overview, group: &Group, node: &Node) -> Cell {
         Some(_) if group.leader.is_none() => Cell::of_kind("unled", "no leader"),
         Some(_) => Cell::of_kind("follower", "").with(Some(transfer(group.group, node.id))),
     };
+
+    let leader = group.leader.and_then(|leader| overview.nodes.get(&leader));
+    let lag = leader.and_then(|details| details.lags.get(&(group.group, node.id)).copied());
     let lag = lag.filter(|lag| *lag >= LAG_SHOWN_MIN);
     cell.note(lag.map(|lag| format!("{} behind", show::count(lag))).unwrap_or_default())
 }
@@ -155,6 +164,7 @@ fn moves(overview: &Overview) -> Card {
             [overview::groups(&[group.group]), format_ranges(&voters), format_ranges(&wanted)];
         cells.map(Cell::text).into()
     };
+
     let moving = overview.view.groups.iter().filter(|it| it.leader.is_some() && !it.is_placed());
     Card::table("Moves", &["Shard", "Current nodes", "Target nodes"], moving.map(row))
         .or_empty("No replica is moving. Replicas move when a node is added or removed.")

@@ -15,6 +15,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
     let seen = cx.ask(async |client| client.locks().show(name).await);
     let history = cx.ask(async |client| client.locks().history(name).await);
     let (seen, history) = zip(seen, history).await;
+
     let command = |verb: &str| format!("lock {verb} {}", show::argument(name));
     let shard = cx.overview.layout.shard(name);
     let mut sheet = Sheet {
@@ -23,6 +24,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
         links: vec![Link::new("Wait-for graph", Page::Graph)],
         ..Sheet::default()
     };
+
     match seen {
         Err(why) => sheet.cards.push(Card::failed("Holders", why)),
         Ok(seen) => {
@@ -36,6 +38,7 @@ pub async fn sheet(cx: &Sources<'_>, name: &[u8]) -> Sheet {
             }
         }
     }
+
     let history =
         history.map_or_else(|why| Card::failed("History", why), |history| history_card(&history));
     sheet.cards.push(history.command(command("history")));
@@ -63,17 +66,18 @@ fn tiles(seen: &LockInfo, history: Option<&History>) -> Vec<Tile> {
 
 fn holders(name: &[u8], seen: &LockInfo) -> Card {
     let row = |party: &Party| {
+        let expires =
+            party.left.map_or(String::from("with its session"), |left| show::span(Some(left)));
         vec![
             client(party),
             Cell::badge(party_mode(party), Tone::Plain),
             Cell::number(party.number),
             Cell::number(show::span(party.since)),
-            Cell::number(
-                party.left.map_or(String::from("with its session"), |it| show::span(Some(it))),
-            ),
+            Cell::number(expires),
             Cell::action(revoke(name, party.number)),
         ]
     };
+
     let columns = ["Client", "Mode", "Fence", "Held for", "Expires", "Action"];
     let value =
         (!seen.value.is_empty()).then(|| format!("Stored value: {}", show::value(&seen.value)));
@@ -107,6 +111,7 @@ fn wait_queue(seen: &LockInfo) -> Card {
             left,
         ]
     };
+
     let columns = ["Client", "Mode", "Position", "Waiting for", "Times out in"];
     Card::table("Waiters", &columns, (1..).zip(&seen.line).map(row))
         .missing(more(seen.waiters, &seen.line))
@@ -141,11 +146,12 @@ fn steps(why: &Explanation) -> Card {
         }
         Finding::Earlier(name) => vec![lock(name), Cell::text("is explained above")],
         Finding::TooFar(name) => vec![lock(name), Cell::text("is beyond the search depth")],
-        Finding::Circle(it) => {
-            vec![Cell::badge("deadlock cycle", Tone::Bad), Cell::text(it.description())]
+        Finding::Circle(cycle) => {
+            vec![Cell::badge("deadlock cycle", Tone::Bad), Cell::text(cycle.description())]
         }
         Finding::CircleGone => vec![Cell::text("which was in a cycle that has ended")],
     };
+
     let steps = why.steps.iter().map(|step| (step.depth, words(&step.found)));
     Card::new(WHY, Content::Steps(steps.collect()))
 }
@@ -171,6 +177,7 @@ fn history_card(history: &History) -> Card {
             Cell::number(show::ago(stay.ended)),
         ]
     };
+
     let reaches = history.reaches.map(|it| format!("The history starts {}.", show::ago(it)));
     Card::table(
         "History",

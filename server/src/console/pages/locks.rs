@@ -41,6 +41,7 @@ pub async fn graph(cx: &Sources<'_>) -> Sheet {
     let (graph, broken) = zip(graph, broken(cx)).await;
     let mut cards = graph.map_or_else(|why| vec![Card::failed(WAITS, why)], |it| waits(&it));
     cards.push(broken);
+
     Sheet {
         lead: String::from("Each lock is read separately, so the graph is not a snapshot."),
         links: vec![Link::new("All locks", Page::Locks(Listing::default()))],
@@ -100,6 +101,7 @@ async fn held(cx: &Sources<'_>, listing: &Listing) -> Card {
             Cell::alarm(lock.waiters, Tone::Warn),
         ]
     };
+
     let command = match prefix {
         [] => String::from("lock ls"),
         _ => format!("lock ls --prefix={}", show::argument(prefix).trim_start_matches("-- ")),
@@ -119,6 +121,7 @@ async fn busiest(cx: &Sources<'_>) -> Card {
     let mut found = cx.each_shard(|client| client.locks().busiest()).await;
     found.rows.sort_by(|a, b| b.rate().total_cmp(&a.rate()));
     let most = found.rows.first().map_or(1.0, Activity::rate);
+
     let row = |busy: &Activity| {
         let name = match busy.is_cut {
             true => Cell::name(&busy.name, |it| Page::Locks(Listing::of_prefix(&it)))
@@ -128,6 +131,7 @@ async fn busiest(cx: &Sources<'_>) -> Card {
         let grants = Cell::number(show::rate(busy.rate())).meter(busy.rate(), most);
         vec![name, grants, Cell::number(show::span(busy.wait()))]
     };
+
     let rows = found.rows.iter().take(SECONDARY_ROWS_MAX).map(row);
     Card::table("Busiest", &["Lock", "Grants", "Mean wait"], rows)
         .missing(found.missing)
@@ -139,6 +143,7 @@ async fn busiest(cx: &Sources<'_>) -> Card {
 async fn broken(cx: &Sources<'_>) -> Card {
     let mut found = cx.each_shard(|client| client.locks().deadlocks()).await;
     found.rows.sort_by_key(|deadlock| deadlock.ended);
+
     let row = |deadlock: &Deadlock| {
         let Detail::Circle { length, members } = &deadlock.circle else { return None };
         let (refused, others) = members.split_first()?;
@@ -149,6 +154,7 @@ async fn broken(cx: &Sources<'_>) -> Card {
             Cell::number(show::ago(deadlock.ended)),
         ])
     };
+
     let rows = found.rows.iter().take(SECONDARY_ROWS_MAX).filter_map(row);
     Card::table("Deadlocks broken", &["Refused at", "Members", "When"], rows)
         .missing(found.missing)
@@ -159,6 +165,7 @@ async fn broken(cx: &Sources<'_>) -> Card {
 /// Renders the wait-for graph as a diagram of clients and as a table of waits.
 fn waits(graph: &Graph) -> Vec<Card> {
     let clients = graph.clone().by_client();
+
     let row = |(waits, holds, lock): (&Party, &Party, &[u8])| {
         let whole = |party: &Party| Party { transaction: 0, ..party.clone() };
         let is_of_clients =
@@ -171,6 +178,7 @@ fn waits(graph: &Graph) -> Vec<Card> {
         let since = Cell::number(show::span(waits.since));
         vec![Cell::name(lock, Page::Lock), client(waits), client(holds), state, since]
     };
+
     let table = Card::table(
         WAITS,
         &["Lock", "Waiter", "Holder", "State", "Waiting for"],
@@ -179,6 +187,7 @@ fn waits(graph: &Graph) -> Vec<Card> {
     .missing(graph.is_cut.then(|| format!("Only {WAITS_MAX} waits are included.")))
     .or_empty("No client is waiting for a held lock.")
     .command("lock graph");
+
     let picture = match clients.parties().len() {
         0 => return vec![table],
         1..=DRAWN_MAX => Card::new("Clients", Content::Picture(Picture::of(&clients))),

@@ -43,6 +43,7 @@ pub async fn sheet(cx: &Sources<'_>, at: &MessageAt) -> Sheet {
     let payload = Card::new("Payload", Content::Text(show::text(&message.payload)))
         .note(show::bytes(message.payload.len() as f64))
         .command(command);
+
     Sheet {
         lead: format!(
             "A {} whose push returned the id {}.",
@@ -69,11 +70,13 @@ fn headers(message: &NewMessage) -> Card {
     let row = |name: String, value: &[u8]| {
         vec![Cell::of_kind("name", name), Cell::of_kind("name", show::name(value))]
     };
+
     let labels = [("(group)", &message.group), ("(tag)", &message.tag)];
     let labels = labels
         .into_iter()
         .filter(|(_, value)| !value.is_empty())
         .map(|(name, value)| row(name.into(), value));
+
     let headers = message.headers.iter().map(|(name, value)| row(show::name(name), value));
     Card::whole_table("Headers", &["Name", "Value"], labels.chain(headers).collect())
         .or_empty("It has none.")
@@ -81,13 +84,12 @@ fn headers(message: &NewMessage) -> Card {
 }
 
 fn failures(message: &NewMessage) -> Card {
-    let rows = message.history.iter().map(|it| {
+    let rows = message.history.iter().map(|failure| {
+        let consumer = (failure.consumer > 0).then(|| format!("{:016x}", failure.consumer));
         vec![
-            Cell::badge(show::term(it.event), Tone::Bad),
-            Cell::number(show::millis(it.after_ms)),
-            Cell::code(show::or_nothing(
-                (it.consumer > 0).then(|| format!("{:016x}", it.consumer)),
-            )),
+            Cell::badge(show::term(failure.event), Tone::Bad),
+            Cell::number(show::millis(failure.after_ms)),
+            Cell::code(show::or_nothing(consumer)),
         ]
     });
     Card::table("Last failures", &["Cause", "After the push", "Client"], rows)

@@ -57,13 +57,16 @@ impl Renderer {
         history: &History,
         page: Page,
     ) -> Renderer {
-        let (rates, value) = Default::default();
         let depths = match &page {
             Page::Queue(name) => queue::Depths(history.depths_of(name, None)),
-            Page::Subscription(name, it) => queue::Depths(history.depths_of(name, Some(it))),
+            Page::Subscription(name, subscription) => {
+                queue::Depths(history.depths_of(name, Some(subscription)))
+            }
             _ => queue::Depths::default(),
         };
-        Renderer { gateway, settings, page, rates, depths, value }
+
+        let rates = queues::Rates::default();
+        Renderer { gateway, settings, page, rates, depths, value: cache::Value::default() }
     }
 
     pub async fn render(&mut self, overview: &Overview) -> Sheet {
@@ -75,12 +78,12 @@ impl Renderer {
             Page::Graph => locks::graph(&cx).await,
             Page::Queues(listing) => queues::list(&cx, listing, &mut self.rates).await,
             Page::Queue(name) => {
-                let it = queue::Shown { name, subscription: None };
-                queue::sheet(&cx, it, &mut self.rates, &mut self.depths).await
+                let shown = queue::Shown { name, subscription: None };
+                queue::sheet(&cx, shown, &mut self.rates, &mut self.depths).await
             }
             Page::Subscription(name, subscription) => {
-                let it = queue::Shown { name, subscription: Some(subscription) };
-                queue::sheet(&cx, it, &mut self.rates, &mut self.depths).await
+                let shown = queue::Shown { name, subscription: Some(subscription) };
+                queue::sheet(&cx, shown, &mut self.rates, &mut self.depths).await
             }
             Page::Message(at) => message::sheet(&cx, at).await,
             Page::Clients(listing) => clients::sheet(&cx, listing).await,
@@ -116,6 +119,7 @@ impl Sources<'_> {
             let client = self.gateway.client().await.map_err(|why| why.to_string())?;
             ask(client).await.map_err(|why| why.to_string())
         };
+
         let too_late = async {
             sleep(limit).await;
             let leaderless = self.leaderless().map(|it| format!(" {it}")).unwrap_or_default();
@@ -145,13 +149,16 @@ impl Sources<'_> {
                     if pages == LIST_PAGES_MAX || rows.len() >= rows_max {
                         return Ok(false);
                     }
+
                     let (some, more) = page(list).await?;
                     rows.extend(some);
-                    (rest, pages) = (more, pages + 1);
+                    rest = more;
+                    pages += 1;
                 }
             }
             Ok(true)
         });
+
         let cut = "The list is incomplete. Search by a longer prefix, or use the command.";
         let missing = match is_whole.await {
             Ok(is_whole) => {
@@ -165,7 +172,8 @@ impl Sources<'_> {
     /// Collects the rows of each shard that has a leader. `ask` returns one pending query per
     /// shard, in shard order.
     async fn each_shard<T>(&self, ask: impl FnOnce(Client) -> Vec<Pending<Vec<T>>>) -> Found<T> {
-        let (mut rows, led) = (Vec::new(), self.overview.led_shards());
+        let mut rows = Vec::new();
+        let led = self.overview.led_shards();
         let asked = self.ask(async |client| {
             let asked = (0..).zip(ask(client));
             for (_, details) in asked.filter(|(shard, _)| led.binary_search(shard).is_ok()) {
@@ -173,6 +181,7 @@ impl Sources<'_> {
             }
             Ok(())
         });
+
         let missing = asked.await.err().or_else(|| self.leaderless()).into_iter().collect();
         Found { rows, missing }
     }

@@ -8,15 +8,19 @@ use crate::telemetry::logs;
 
 pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
     let facts = &overview.facts;
-    let (state, tone, why) = match overview.nodes.get(&facts.node.0).map(|details| &details.unready)
-    {
+    let details = overview.nodes.get(&facts.node.0);
+    let (state, tone, why) = match details.map(|details| &details.unready) {
         Some(None) => ("ready", Tone::Good, "according to /readyz"),
         Some(Some(why)) => ("not ready", Tone::Warn, &why[..]),
         None => ("unreachable", Tone::Bad, "at its advertised address"),
     };
+
     let pinned = if facts.cpus.is_some() { "pinned" } else { "not pinned" };
-    let memory = overview.nodes.get(&facts.node.0).and_then(|details| details.memory_bytes);
+    let writer_why =
+        facts.writer_why.split_once(" writer: ").map_or(&*facts.writer_why, |(_, why)| why);
+    let memory = details.and_then(|details| details.memory_bytes);
     let cpu = overview.cpu_percent(facts.node.0);
+
     Sheet {
         lead: format!(
             "Node {}, version {}. Clients and nodes reach it at {}.",
@@ -31,9 +35,7 @@ pub fn sheet(overview: &Overview, configured: &Configured) -> Sheet {
             Tile::count("Engines", facts.engines)
                 .note(format!("threads: {}, {pinned}", facts.threads)),
             Tile::new("I/O backend", facts.io.into()).note(facts.io_why.as_str()),
-            Tile::new("WAL writer", facts.writer.into()).note(
-                facts.writer_why.split_once(" writer: ").map_or(&*facts.writer_why, |it| it.1),
-            ),
+            Tile::new("WAL writer", facts.writer.into()).note(writer_why),
             Tile::new("Memory", show::or_nothing(memory.map(|it| show::bytes(it as f64))))
                 .note(format!("CPU {} % of one core", show::or_nothing(cpu.map(show::number)))),
         ],
@@ -60,7 +62,9 @@ fn configuration(configured: &Configured, overview: &Overview) -> Card {
         };
         vec![Cell::code(&setting.key), value, source]
     };
-    Card::table("Configuration", &["Setting", "Value in effect", "Source"], configured.settings.iter().map(row)).note(
+
+    let rows = configured.settings.iter().map(row);
+    Card::table("Configuration", &["Setting", "Value in effect", "Source"], rows).note(
         "A flag overrides the environment, which overrides a file. Cluster settings override all three.",
     )
 }
@@ -77,6 +81,7 @@ fn log() -> Card {
         let time = time.get(.."2000-01-01T00:00:00.000".len()).unwrap_or(time).replace('T', " ");
         [Cell::text(time), Cell::text(level).tone(tone), Cell::text(what)]
     };
+
     let content = match &logs::tail()[..] {
         [] => Content::Empty("Nothing has been logged. The log setting selects the level."),
         lines => Content::Log(lines.iter().rev().map(line).collect()),

@@ -23,27 +23,32 @@ pub fn sheet(overview: &Overview) -> Sheet {
         distributions: now.distributions.since(&before.distributions),
     };
     let slices: Vec<Slice> = overview.spans(RATE_OVER).map(slice).collect();
+
+    // Until there are two samples, show the totals since the node started.
+    let last = overview.spans(PERCENTILES_OVER).last().map(slice).unwrap_or_else(|| Slice {
+        at: Instant::now(),
+        seconds: overview.facts.started.elapsed().as_secs_f64(),
+        distributions: overview.history[0].distributions.clone(),
+    });
+
     let series = |of: &dyn Fn(&Slice) -> Option<f64>| -> Vec<(Instant, f64)> {
         slices.iter().filter_map(|slice| Some((slice.at, of(slice)?))).collect()
     };
-    let latency = |percent| series(&|it| it.distributions.all_requests().percentile(percent));
-    let sync = |percent| series(&|it| it.distributions.sync_us.percentile(percent));
+    let latency = |percent| series(&|slice| slice.distributions.all_requests().percentile(percent));
+    let sync = |percent| series(&|slice| slice.distributions.sync_us.percentile(percent));
+    let rate = |of: fn(&Distributions) -> Distribution| {
+        series(&|slice| Some(of(&slice.distributions).count() as f64 / slice.seconds))
+    };
+
     let chart = |title, [p99, p50]: [Vec<_>; 2]| {
         let chart = Chart::new(&[("p50", &p50), ("p99", &p99)], show::micros);
         Card::new(title, Content::Chart(chart)).half()
-    };
-    // Until there are two samples, show the totals since the node started.
-    let last = overview.spans(PERCENTILES_OVER).last().map(slice).unwrap_or_else(|| {
-        let (at, seconds) = (Instant::now(), overview.facts.started.elapsed().as_secs_f64());
-        Slice { at, seconds, distributions: overview.history[0].distributions.clone() }
-    });
-    let rate = |of: fn(&Distributions) -> Distribution| {
-        series(&|it| Some(of(&it.distributions).count() as f64 / it.seconds))
     };
     let percentile = |label, of: &Distribution, percent| {
         let within = format!("in the last {:.0} s", last.seconds.max(1.0));
         Tile::new(label, show::or_nothing(of.percentile(percent).map(show::micros))).note(within)
     };
+
     Sheet {
         lead: format!(
             "Requests answered by node {}. Percentiles are accurate to a factor of 2.",
@@ -72,6 +77,7 @@ fn kinds(last: &Slice) -> Card {
         last.distributions.requests.iter().filter(|(_, it)| it.count() > 0).collect();
     kinds.sort_by_key(|(_, distribution)| Reverse(distribution.count()));
     let most = kinds.first().map_or(1, |(_, distribution)| distribution.count()) as f64;
+
     let row = |(kind, distribution): (&&str, &Distribution)| {
         let count = distribution.count() as f64;
         let rate = Cell::number(show::rate(count / last.seconds)).meter(count, most);
@@ -80,6 +86,7 @@ fn kinds(last: &Slice) -> Card {
         let times = times.map(|time| Cell::number(show::or_nothing(time.map(show::micros))));
         [Cell::code(*kind), rate].into_iter().chain(times).collect()
     };
+
     let columns = ["Kind", "Rate", "Mean", "p50", "p90", "p99", "p99.9"];
     Card::table("Requests by kind", &columns, kinds.into_iter().map(row))
         .or_empty("This node has answered no request recently. Most requests go to the leader of their shard.")

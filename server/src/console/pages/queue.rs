@@ -27,6 +27,7 @@ impl Depths {
     fn card(&mut self, total: &QueueState<'_>) -> Card {
         thin(&mut self.0, Instant::now(), |(at, _)| *at);
         self.0.push_back((Instant::now(), [total.ready, total.in_flight]));
+
         let series = |nth: usize| self.0.iter().map(|(at, it)| (*at, it[nth] as f64)).collect();
         let [ready, in_flight]: [Vec<_>; 2] = [0, 1].map(series);
         let chart = Chart::new(&[("Ready", &ready), ("In flight", &in_flight)], show::number);
@@ -44,7 +45,10 @@ pub struct Shown<'a> {
 impl Shown<'_> {
     pub fn handle(self, client: &client::Client) -> Topic {
         let topic = client.topic(self.name).without_creating();
-        self.subscription.into_iter().fold(topic, |topic, it| topic.subscription(it))
+        match self.subscription {
+            Some(subscription) => topic.subscription(subscription),
+            None => topic,
+        }
     }
 
     /// The arguments that name it in a `tercet queue` command.
@@ -71,39 +75,44 @@ impl Shown<'_> {
 
 pub async fn sheet(
     cx: &Sources<'_>,
-    it: Shown<'_>,
+    of: Shown<'_>,
     rates: &mut Rates,
     depths: &mut Depths,
 ) -> Sheet {
-    let (name, kind) = (it.name, it.subscription.map_or("Queue", |_| "Subscription"));
+    let name = of.name;
+    let kind = if of.subscription.is_some() { "Subscription" } else { "Queue" };
     let mut sheet = Sheet { kind: Some(kind), ..Sheet::default() };
-    let stats = match cx.ask(async |client| it.handle(&client).stats().await).await {
+
+    let stats = match cx.ask(async |client| of.handle(&client).stats().await).await {
         Ok(stats) => stats,
-        Err(why) => return Sheet { cards: without_stats(cx, it, why).await, ..sheet },
+        Err(why) => return Sheet { cards: without_stats(cx, of, why).await, ..sheet },
     };
-    let is_topic = stats.total.version > 0 && it.subscription.is_none();
+    let is_topic = stats.total.version > 0 && of.subscription.is_none();
     let subscribed = match is_topic {
-        true => cx.ask(async |client| it.handle(&client).subscriptions().await).await,
+        true => cx.ask(async |client| of.handle(&client).subscriptions().await).await,
         false => Ok(Vec::new()),
     };
     let summary = Summary::of(&stats, subscribed.as_deref().unwrap_or_default());
     let total = &summary.total;
 
     let [pushed, acked] = rates.of(cx, std::slice::from_ref(&summary)).remove(0);
-    let command = |verb| format!("queue {verb} {}", it.arguments());
     let lists =
-        zip(messages(cx, it, &stats, SubQueue::Dead), messages(cx, it, &stats, SubQueue::Live));
-    let ((dead, live), consumers) = zip(lists, consumers(cx, it, &stats)).await;
+        zip(messages(cx, of, &stats, SubQueue::Dead), messages(cx, of, &stats, SubQueue::Live));
+    let ((dead, live), consumers) = zip(lists, consumers(cx, of, &stats)).await;
 
-    sheet.lead = lead(it, &summary);
-    let is_paused = |it: &SubscriptionStats| it.stats.total.policy.paused;
-    let mut paused: Vec<_> = subscribed.iter().flatten().map(is_paused).collect();
-    paused.extend(paused.is_empty().then_some(total.policy.paused));
-    let scoped = |action| for_all(it.narrow(action), &summary);
-    sheet.actions = actions(name, total, &paused).into_iter().map(scoped).collect();
-    sheet.actions.extend(push(name).filter(|_| it.subscription.is_none()));
+    sheet.lead = lead(of, &summary);
     sheet.tiles = tiles(total, [pushed, acked]);
 
+    let is_paused = |it: &SubscriptionStats| it.stats.total.policy.paused;
+    let mut paused: Vec<_> = subscribed.iter().flatten().map(is_paused).collect();
+    if paused.is_empty() {
+        paused.push(total.policy.paused);
+    }
+    let scoped = |action| for_all(of.narrow(action), &summary);
+    sheet.actions = actions(name, total, &paused).into_iter().map(scoped).collect();
+    sheet.actions.extend(push(name).filter(|_| of.subscription.is_none()));
+
+    let command = |verb| format!("queue {verb} {}", of.arguments());
     sheet.cards = vec![
         depths.card(total),
         consumers.command(command("stats")).half(),
@@ -114,7 +123,7 @@ pub async fn sheet(
     ];
     if is_topic {
         let place = if summary.subscriptions > 0 { 0 } else { sheet.cards.len() };
-        sheet.cards.insert(place, subscriptions(it, subscribed).command(command("subscriptions")));
+        sheet.cards.insert(place, subscriptions(of, subscribed).command(command("subscriptions")));
         sheet.cards.push(schedules(cx, name).await.command(command("schedule ls")));
     }
     sheet
@@ -145,10 +154,10 @@ fn live_count(state: &QueueState<'_>) -> u64 {
     state.ready + state.in_flight + state.delayed
 }
 
-fn lead(it: Shown<'_>, summary: &Summary) -> String {
+fn lead(of: Shown<'_>, summary: &Summary) -> String {
     let lead = match (summary.own.version, summary.total.halt) {
-        (_, Halt::No) if it.subscription.is_some() => "A subscription that is delivering messages.",
-        _ if it.subscription.is_some() => {
+        (_, Halt::No) if of.subscription.is_some() => "A subscription that is delivering messages.",
+        _ if of.subscription.is_some() => {
             "A subscription that is paused, halted or loading: it delivers nothing."
         }
         _ if summary.subscriptions > 0 => {
@@ -161,6 +170,7 @@ fn lead(it: Shown<'_>, summary: &Summary) -> String {
         (_, Halt::Breaker) => "A topic halted by its circuit breaker: too many deliveries failed.",
         (_, Halt::DeadFull) => "A halted topic: its dead letters are at their limit.",
     };
+
     let unread = " Nobody reads that one. Delete it, or it will fill up and stop the producers.";
     format!("{lead}{}", if summary.is_default_unread() { unread } else { "" })
 }
@@ -183,10 +193,12 @@ fn actions(name: &[u8], total: &QueueState<'_>, paused: &[bool]) -> Vec<Action> 
     let pause = action(name, "Pause", pause).filter(|_| is_topic && paused.contains(&false));
     let resume =
         action(name, "Resume", "Delivery resumes.").filter(|_| is_topic && paused.contains(&true));
+
     let purge =
         "All messages are permanently removed, including those in flight. Dead letters are kept.";
     let purge = action(name, "Purge", purge).map(|it| Action { care: Care::Destroys, ..it });
     let has_messages = live_count(total) > 0;
+
     let all = [redrive(name, total), pause, resume, purge.filter(|_| has_messages)];
     all.into_iter().flatten().collect()
 }
@@ -197,27 +209,28 @@ fn push(name: &[u8]) -> Option<Action> {
 }
 
 fn subscriptions(topic: Shown<'_>, subscribed: Result<Vec<SubscriptionStats>, String>) -> Card {
-    let row = |it: &SubscriptionStats| {
-        let (total, page) =
-            (&it.stats.total, Page::Subscription(topic.name.into(), it.name.clone()));
-        let filter: Vec<_> = it.filter.iter().map(ToString::to_string).collect();
-        let owner = if it.is_temporary { "ends with its session" } else { "" };
+    let row = |subscription: &SubscriptionStats| {
+        let total = &subscription.stats.total;
+        let page = Page::Subscription(topic.name.into(), subscription.name.clone());
+        let filter: Vec<_> = subscription.filter.iter().map(ToString::to_string).collect();
+        let owner = if subscription.is_temporary { "ends with its session" } else { "" };
         vec![
-            Cell::of_kind("name", show::name(&it.name)).href(page.href()).note(owner),
+            Cell::of_kind("name", show::name(&subscription.name)).href(page.href()).note(owner),
             state(total),
             Cell::code(filter.join(" ")),
             Cell::count(total.ready),
             Cell::count(total.in_flight),
             Cell::alarm(total.dead, Tone::Bad),
-            Cell::alarm(it.dropped, Tone::Warn),
-            Cell::alarm(it.refused, Tone::Bad),
+            Cell::alarm(subscription.dropped, Tone::Warn),
+            Cell::alarm(subscription.refused, Tone::Bad),
         ]
     };
+
     let columns = ["Name", "State", "Filter", "Ready", "In flight", "Dead", "Dropped", "Refused"];
     match subscribed {
         Ok(mut all) => {
-            all.sort_by_key(|it| {
-                let total = &it.stats.total;
+            all.sort_by_key(|subscription| {
+                let total = &subscription.stats.total;
                 Reverse((total.halt != Halt::No, total.dead, total.ready + total.in_flight))
             });
             Card::table("Subscriptions", &columns, all.iter().map(row))
@@ -239,28 +252,14 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
         ),
         _ => ("Messages", "There are none.", live_count),
     };
+
+    // Divide the rows evenly among the non-empty partitions, with at least one for each.
     let partitions = stats.partitions.iter().filter(|it| count(it) > 0).count();
     let each = (MESSAGE_ROWS / partitions.max(1)).max(1);
     let wanted = stats.partitions.iter().map(|it| each.min(count(it) as usize)).sum::<usize>();
-    let row = |message: &NewMessage| {
-        let state = match message.history.last().filter(|_| sub_queue == SubQueue::Dead) {
-            Some(last) => Cell::badge(show::term(last.event), Tone::Bad),
-            None => Cell::badge(show::term(message.stage), Tone::Plain),
-        };
-        let at = MessageAt {
-            queue: of.name.into(),
-            subscription: of.subscription.map(Vec::from),
-            id: message.id,
-        };
-        vec![
-            Cell::of_kind("name", show::value(&message.payload)).note(show::name(&message.group)),
-            state,
-            Cell::number(message.id).href(Page::Message(at).href()),
-            Cell::count(message.failures),
-            Cell::number(show::span(Some(message.age))),
-        ]
-    };
-    let (mut rows, mut bytes) = (Vec::new(), 0);
+
+    let mut rows = Vec::new();
+    let mut bytes = 0;
     let is_whole = cx.ask(async |client| {
         // Each call reads the next partition that has messages. A reply with large messages has
         // fewer than were asked for.
@@ -273,13 +272,15 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
             if bytes >= MESSAGES_BYTES_MAX {
                 return Ok(false);
             }
+
             let batch = reader.next(each as u32).await?;
             let Some(first) = batch.first() else { break };
+
             let of_partition = shown.entry(first.id.partition).or_default();
             let added = batch.len().min(each - *of_partition);
             *of_partition += added;
             bytes += batch.iter().map(|it| it.payload.len()).sum::<usize>();
-            rows.extend(batch[..added].iter().map(row));
+            rows.extend(batch[..added].iter().map(|message| message_row(of, sub_queue, message)));
         }
         Ok(true)
     });
@@ -288,10 +289,32 @@ async fn messages(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats, sub_queue: Sub
         Ok(false) => Some(String::from("The messages are large, so some are omitted.")),
         Err(why) => Some(why),
     };
+
     Card::whole_table(title, &["Payload", "State", "Id", "Failures", "Age"], rows)
         .missing(missing)
         .or_empty(empty)
         .note(format!("Up to {each} from each partition. An id opens the whole message."))
+}
+
+fn message_row(of: Shown<'_>, sub_queue: SubQueue, message: &NewMessage) -> Vec<Cell> {
+    // The last failure of a dead letter is the reason that it was dead-lettered.
+    let state = match message.history.last().filter(|_| sub_queue == SubQueue::Dead) {
+        Some(last) => Cell::badge(show::term(last.event), Tone::Bad),
+        None => Cell::badge(show::term(message.stage), Tone::Plain),
+    };
+    let at = MessageAt {
+        queue: of.name.into(),
+        subscription: of.subscription.map(Vec::from),
+        id: message.id,
+    };
+
+    vec![
+        Cell::of_kind("name", show::value(&message.payload)).note(show::name(&message.group)),
+        state,
+        Cell::number(message.id).href(Page::Message(at).href()),
+        Cell::count(message.failures),
+        Cell::number(show::span(Some(message.age))),
+    ]
 }
 
 async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
@@ -301,6 +324,7 @@ async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
         Err(why) => return Card::failed("Consumers", why),
     };
     all.sort_by_key(|(_, share)| Reverse(share.messages));
+
     let row = |(owner, share): &(u64, Breakdown)| {
         let oldest = Cell::number(show::span(Some(share.oldest)));
         vec![super::clients::link(*owner), Cell::count(share.messages), oldest]
@@ -311,17 +335,18 @@ async fn consumers(cx: &Sources<'_>, of: Shown<'_>, stats: &Stats) -> Card {
 }
 
 async fn schedules(cx: &Sources<'_>, name: &[u8]) -> Card {
-    let row = |it: &Scheduled| {
-        let next = it.next.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
+    let row = |Scheduled { label, schedule, next, pushed, skipped }: &Scheduled| {
+        let next = next.map(|at| at.duration_since(SystemTime::now()).unwrap_or_default());
         vec![
-            Cell::of_kind("name", show::name(&it.label)),
-            Cell::code(show::name(it.schedule.when.as_bytes()))
-                .note(show::name(it.schedule.zone.as_bytes())),
+            Cell::of_kind("name", show::name(label)),
+            Cell::code(show::name(schedule.when.as_bytes()))
+                .note(show::name(schedule.zone.as_bytes())),
             Cell::number(show::span(next)),
-            Cell::count(it.pushed),
-            Cell::alarm(it.skipped, Tone::Warn),
+            Cell::count(*pushed),
+            Cell::alarm(*skipped, Tone::Warn),
         ]
     };
+
     let columns = ["Name", "When", "Next tick in", "Sent", "Skipped"];
     match cx.ask(async |client| client.topic(name).without_creating().schedules().await).await {
         Ok(all) => Card::table("Schedules", &columns, all.iter().map(row))
@@ -341,14 +366,17 @@ fn partitions(stats: &Stats) -> Card {
             Cell::number(show::millis(part.oldest_ms)),
         ]
     };
+
     let columns = ["Partition", "State", "Ready", "In flight", "Dead", "Oldest"];
     Card::whole_table("Partitions", &columns, (0..).zip(&stats.partitions).map(row).collect())
         .half()
 }
 
 fn policy(total: &QueueState<'_>) -> Card {
-    let (policy, time) = (&total.policy, |ms: u32| show::millis(ms.into()));
+    let policy = &total.policy;
+    let time = |ms: u32| show::millis(ms.into());
     let limit = |limit: u64| show::or_nothing((limit > 0).then(|| show::count(limit)));
+
     let facts = [
         ("Failures before dead-lettering", limit(policy.deliveries_max.into())),
         ("First backoff", time(policy.backoff_ms)),

@@ -31,10 +31,17 @@ const LIST: List<'static> = List {
     page: Page::Queues,
 };
 
-/// Each topic's sample from the page's previous rendering, by topic name: the time, the number of
-/// partitions with those of its subscriptions, and the counters.
+/// Each topic's sample from the page's previous rendering, by topic name.
 #[derive(Default)]
-pub struct Rates(BTreeMap<Vec<u8>, (Instant, u64, Totals)>);
+pub struct Rates(BTreeMap<Vec<u8>, Sample>);
+
+/// A topic's counters at one time.
+struct Sample {
+    at: Instant,
+    /// The number of partitions, including those of the topic's subscriptions.
+    partitions: u64,
+    totals: Totals,
+}
 
 impl Rates {
     /// Returns each topic's push and ack rates per second, from the growth of its counters since
@@ -45,20 +52,28 @@ impl Rates {
     /// replica counts from its own start, so their difference would be meaningless.
     pub fn of(&mut self, cx: &Sources<'_>, all: &[Summary]) -> Vec<[String; 2]> {
         let changed = cx.overview.changes.front().map(|(at, _)| *at);
-        let partitions_of =
-            |it: &Summary| u64::from(it.own.policy.partitions) * u64::from(it.subscriptions + 1);
-        let now = all
-            .iter()
-            .map(|it| (it.name.clone(), (Instant::now(), partitions_of(it), it.total.totals)));
+        let partitions_of = |summary: &Summary| {
+            u64::from(summary.own.policy.partitions) * u64::from(summary.subscriptions + 1)
+        };
+
+        let sample = |summary: &Summary| Sample {
+            at: Instant::now(),
+            partitions: partitions_of(summary),
+            totals: summary.total.totals,
+        };
+        let now = all.iter().map(|summary| (summary.name.clone(), sample(summary)));
         let before = std::mem::replace(&mut self.0, now.collect());
+
         let rate = |summary: &Summary, count: fn(&Totals) -> u64| {
-            let (at, partitions, totals) = before.get(&summary.name)?;
+            let Sample { at, partitions, totals } = before.get(&summary.name)?;
             let is_alike = changed < Some(*at) && *partitions == partitions_of(summary);
             let more =
                 count(&summary.total.totals).checked_sub(count(totals)).filter(|_| is_alike)?;
             Some(show::rate(more as f64 / at.elapsed().as_secs_f64()))
         };
-        let both = |it| [rate(it, |it| it.pushed), rate(it, |it| it.acked)].map(show::or_nothing);
+        let both = |summary| {
+            [rate(summary, |it| it.pushed), rate(summary, |it| it.acked)].map(show::or_nothing)
+        };
         all.iter().map(both).collect()
     }
 }
@@ -66,8 +81,8 @@ impl Rates {
 pub async fn list(cx: &Sources<'_>, listing: &Listing, rates: &mut Rates) -> Sheet {
     let overview = cx.overview;
     let prefix = listing.prefix();
-    let all = cx.ask_for_list(async |it| {
-        it.topics().summaries_in(prefix, overview.led_shards(), NAMES_LISTED_MAX).await
+    let all = cx.ask_for_list(async |client| {
+        client.topics().summaries_in(prefix, overview.led_shards(), NAMES_LISTED_MAX).await
     });
     let card = match all.await {
         Ok(all) => table(cx, listing, all, rates),
@@ -77,6 +92,7 @@ pub async fn list(cx: &Sources<'_>, listing: &Listing, rates: &mut Rates) -> She
         [] => "There are no queues. A push creates one: try tercet queue push mail hello",
         _ => "No queue matches.",
     });
+
     Sheet {
         lead: String::from("Ready, in-flight, delayed and dead-lettered messages."),
         search: listing.field("Part of a name, or ^prefix"),
@@ -117,6 +133,7 @@ fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut
         show::count(NAMES_LISTED_MAX as u64)
     );
     let cut = (all.len() >= NAMES_LISTED_MAX).then_some(cut);
+
     all.retain(|it| listing.finds(&it.name));
     sort(&mut all, &listing.sort);
 
@@ -141,6 +158,7 @@ fn table(cx: &Sources<'_>, listing: &Listing, mut all: Vec<Summary>, rates: &mut
             Cell::action(redrive(&summary.name, total).map(|it| for_all(it, summary))),
         ]
     };
+
     let rows = shown.iter().zip(rates.of(cx, shown)).map(row).collect();
     listing.table(&LIST, rows, all.len()).missing(cx.leaderless().into_iter().chain(cut))
 }
@@ -151,6 +169,7 @@ fn kind(summary: &Summary) -> String {
         (_, 1) => String::from("topic"),
         (_, partitions) => format!("topic, {partitions} partitions"),
     };
+
     match summary.subscriptions {
         0 => {}
         1 => kind += ", 1 named subscription",

@@ -36,6 +36,7 @@ impl Conflicts {
             let paths = source.canonicalize().ok().zip(self.preferred.as_ref());
             paths.is_some_and(|(source, preferred)| source.starts_with(preferred))
         };
+
         match sources.map(is_preferred) {
             [true, false] => Some(0),
             [false, true] => Some(1),
@@ -66,6 +67,7 @@ impl Survivor {
         let Some((added, earlier)) = others.split_last() else { return };
         for group in (0..=added.head.shards).map(GroupId) {
             let Some(theirs) = added.last(group).map(history_of_file) else { continue };
+
             let own = groups.get(&group).map(|it| (None, data_dir.as_path(), it.history()));
             let files = earlier.iter().enumerate().filter_map(|(at, file)| {
                 Some((Some(at), file.path.as_path(), history_of_file(file.last(group)?)))
@@ -74,8 +76,12 @@ impl Survivor {
             for (source, path, history) in own.into_iter().chain(files) {
                 let is_ahead = source.is_none() && conflicts.ahead.contains(&group);
                 let has_forked =
-                    history.conflicts_with(&theirs) || is_ahead && history.last < theirs.last;
-                if has_forked && let Some(chosen) = conflicts.choose(group, [path, &added.path]) {
+                    history.conflicts_with(&theirs) || (is_ahead && history.last < theirs.last);
+                if !has_forked {
+                    continue;
+                }
+
+                if let Some(chosen) = conflicts.choose(group, [path, &added.path]) {
                     let loser = if chosen == 0 { Some(earlier.len()) } else { source };
                     conflicts.rejected.insert((loser, group));
                 }

@@ -38,6 +38,7 @@ pub(super) fn list(dir: &DataDir, manifest: &Manifest) -> Result<Vec<Directory>,
             all.push(Directory { path, engine, is_set_aside: true });
         }
     }
+
     all.sort_by_key(|it| (it.is_set_aside, it.path.clone()));
     Ok(all)
 }

@@ -51,7 +51,9 @@ impl Survivor {
             layout = layout.max(head.layout().unwrap_or(layout));
         }
         self.layout = layout;
-        let (node, config) = (self.manifest.node, self.machine());
+
+        let node = self.manifest.node;
+        let config = self.machine();
         for group in (1..=layout.count()).map(GroupId) {
             let empty = |out: &mut Vec<u8>| Machine::new(config).snapshot_whole(out);
             self.groups
@@ -69,20 +71,25 @@ impl Survivor {
     /// node's state precedes those of the other survivors.
     pub(super) fn candidates(&self, group: GroupId) -> Result<Vec<Loaded<'_>>, RecoverError> {
         let parent = |group: &GroupId| {
-            let (shard, initial_shards) = (group.shard()?, self.manifest.shards);
+            let shard = group.shard()?;
+            let initial_shards = self.manifest.shards;
+            // The number of shards before the doubling that created `shard`. An initial shard has no parent.
             let created_at = initial_shards << (shard / initial_shards).checked_ilog2()?;
             Some(GroupId::of_shard(shard - created_at))
         };
+        let lineage = std::iter::successors(Some(group), parent);
+
         let mut found = Vec::new();
-        for candidate in
-            std::iter::successors(Some(group), parent).flat_map(|it| self.states_of(it))
-        {
+        for candidate in lineage.flat_map(|it| self.states_of(it)) {
             let snapshot = self.snapshot(candidate)?;
-            let range = match group.shard().filter(|_| candidate.group != group) {
-                Some(shard) => self.head(candidate.group, &snapshot)?.range().map(|it| (it, shard)),
-                None => None,
+            let has_all_names = match group.shard() {
+                Some(shard) if candidate.group != group => {
+                    let range = self.head(candidate.group, &snapshot)?.range();
+                    range.is_none_or(|range| range.leads_to(shard))
+                }
+                _ => true,
             };
-            if range.is_none_or(|(range, shard)| range.leads_to(shard)) {
+            if has_all_names {
                 found.push((candidate, snapshot));
             }
         }
@@ -99,11 +106,9 @@ impl Survivor {
 
     fn states_of(&self, group: GroupId) -> impl Iterator<Item = Candidate> {
         let own = self.groups.get(&group).map(|kept| (None, (kept.index_term, kept.index)));
-        let others = self
-            .others
-            .iter()
-            .enumerate()
-            .filter_map(move |(at, it)| Some((Some(at), it.last(group)?)));
+        let others = self.others.iter().enumerate();
+        let others = others.filter_map(move |(at, other)| Some((Some(at), other.last(group)?)));
+
         let all = own.into_iter().chain(others);
         let usable =
             all.filter(move |(other, _)| !self.conflicts.rejected.contains(&(*other, group)));

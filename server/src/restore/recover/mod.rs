@@ -151,9 +151,17 @@ pub struct Survivor {
     written_us: u64,
 }
 
-/// The result of a dry run of the recovery. For each group it has the outcome of merging the
-/// survivors' data, the state that was chosen, and the size of the group's page files in bytes.
-pub struct Plan(BTreeMap<GroupId, (Merged, Candidate, u64)>);
+/// The result of a dry run of the recovery, for each group.
+pub struct Plan(BTreeMap<GroupId, GroupPlan>);
+
+struct GroupPlan {
+    /// The outcome of merging the survivors' data.
+    merged: Merged,
+    /// The state that was chosen.
+    taken: Candidate,
+    /// The total size of the group's page files.
+    page_bytes: u64,
+}
 
 /// Runs `tercetd recover`, and passes the text of its report to `print`.
 ///
@@ -172,6 +180,7 @@ pub fn recover(
     }
     let target = target(&arguments.file)
         .map_err(|why| RecoverError::Io { what: format!("writing {:?}", arguments.file), why })?;
+
     let dir = DataDir::take_to_read(data_dir, CODEC)?;
     let manifest = dir.read_any()?.filter(Manifest::has_cluster).ok_or_else(nothing)?;
     let config = make_config(&manifest);
@@ -179,18 +188,21 @@ pub fn recover(
     if !arguments.others_are_gone {
         survivor.check_lost(&survivor.ask(security))?;
     }
+
     for file in &arguments.with {
         survivor.add(file)?;
     }
     if survivor.groups.is_empty() && survivor.others.is_empty() {
         return Err(nothing());
     }
+
     let plan = survivor.plan()?;
     print(&survivor.table(&plan));
     survivor.conflicts.check()?;
     if !arguments.accept_loss {
         return Err(RecoverError::Unconfirmed);
     }
+
     let bytes = survivor.write(&plan, &target)?;
     let file = arguments.file.display();
     print(&format!(
@@ -223,6 +235,7 @@ impl Survivor {
             conflicts: Conflicts::new(preferred)?,
             written_us: 0,
         };
+
         for source in directories::list(dir, &survivor.manifest)? {
             survivor.read(&source, config)?;
         }
@@ -239,7 +252,8 @@ impl Survivor {
         self.conflicts.ahead.extend(source.groups_in_conflict()?);
 
         engine.salvage(&mut |kept| {
-            if self.is_best(&kept, &source.path) {
+            let is_best = self.is_best(&kept, &source.path);
+            if is_best {
                 self.sources.insert(kept.group, source.path.clone());
                 self.groups.insert(kept.group, kept);
             }
@@ -256,6 +270,7 @@ impl Survivor {
         {
             return chosen == 1;
         }
+
         let rank = |it: &Salvaged| (!it.members.is_empty(), it.index_term, it.index);
         rank(best) < rank(kept)
     }
@@ -267,6 +282,7 @@ impl Survivor {
             Some(nodes) => nodes.nodes().map(|node| (node.node, node.address.clone())).collect(),
             None => manifest.initial_members.iter().map(|f| (f.node, f.address.clone())).collect(),
         };
+
         std::thread::scope(|scope| {
             let others = others.iter().filter(|(node, _)| *node != manifest.node);
             let asked = others.map(|(node, address)| {
@@ -275,7 +291,15 @@ impl Survivor {
             });
             // Start all probes before waiting for any, so that they run concurrently.
             let asked: Vec<_> = asked.collect();
-            asked.into_iter().filter_map(|(node, it)| it.join().ok()?.then_some(node)).collect()
+
+            let mut answering = BTreeSet::new();
+            for (node, probe) in asked {
+                let is_member = probe.join().unwrap_or(false);
+                if is_member {
+                    answering.insert(node);
+                }
+            }
+            answering
         })
     }
 
@@ -290,10 +314,13 @@ impl Survivor {
         };
         let groups = self.kept().filter(goes_on);
         let groups: Vec<u32> = groups.map(|kept| kept.group.0).collect();
+
         // A damaged node that is alone does not start, even if it is the only voter.
-        if groups.is_empty() || answer.is_empty() && !self.damage.is_empty() {
+        let is_damaged_and_alone = answer.is_empty() && !self.damage.is_empty();
+        if groups.is_empty() || is_damaged_and_alone {
             return Ok(());
         }
+
         let answer: Vec<u32> = answer.iter().map(|node| node.0).collect();
         let answer = if answer.is_empty() {
             String::from("this node is their only voter")
@@ -311,17 +338,19 @@ impl Survivor {
     /// another cluster.
     pub fn add(&mut self, file: &Path) -> Result<(), RecoverError> {
         let other = OtherSurvivor::open(file)?;
-        let (head, cluster) = (other.head, ClusterId(other.head.cluster));
-        let is_ours = (cluster, head.cache_bytes_max)
-            == (self.manifest.cluster, self.manifest.cache_bytes_max);
-        let Some(layout) =
-            Layout::with_count(self.manifest.shards, head.shards).filter(|_| is_ours)
-        else {
+        let head = other.head;
+        let cluster = ClusterId(head.cluster);
+        let is_ours = cluster == self.manifest.cluster
+            && head.cache_bytes_max == self.manifest.cache_bytes_max;
+        let layout = Layout::with_count(self.manifest.shards, head.shards);
+        let Some(layout) = layout.filter(|_| is_ours) else {
             return Err(RecoverError::OtherCluster { file: file.to_owned(), cluster });
         };
+
         self.written_us = self.written_us.min(head.taken_us);
         self.others.push(other);
         self.compare_last_file();
+
         self.layout = self.layout.max(layout);
         self.follow_splits()
     }
@@ -333,12 +362,14 @@ impl Survivor {
     /// [`RecoverError::With`] if another survivor's file is unusable. [`RecoverError::Io`] if a
     /// file operation fails.
     pub fn plan(&self) -> Result<Plan, RecoverError> {
-        let plan = |kept: &Salvaged| {
-            let mut bytes = 0;
-            let (merged, taken) = self.merge(kept.group, &mut |file| bytes += file.len() as u64)?;
-            Ok((kept.group, (merged, taken, bytes)))
-        };
-        self.kept().map(plan).collect::<Result<_, _>>().map(Plan)
+        let mut groups = BTreeMap::new();
+        for kept in self.kept() {
+            let mut page_bytes = 0;
+            let (merged, taken) =
+                self.merge(kept.group, &mut |file| page_bytes += file.len() as u64)?;
+            groups.insert(kept.group, GroupPlan { merged, taken, page_bytes });
+        }
+        Ok(Plan(groups))
     }
 
     /// Merges the survivors' data for a group, and passes each page file to `each`. Returns the
@@ -351,20 +382,37 @@ impl Survivor {
         let candidates = self.candidates(group)?;
         let all: Vec<_> = candidates
             .iter()
-            .map(|(it, snapshot)| SurvivorState { group: it.group, last: it.last, snapshot })
+            .map(|(state, snapshot)| SurvivorState {
+                group: state.group,
+                last: state.last,
+                snapshot,
+            })
             .collect();
+
+        // `load` cannot return an error, so it keeps the error here and reports the page as missing.
         let mut failure = None;
         let mut load = |from: usize, page| {
-            let Candidate { other, group, .. } = candidates[from].0;
+            let (Candidate { other, group, .. }, _) = candidates[from];
             let file = match other {
                 None => self.page(&self.groups[&group], page),
                 Some(other) => self.others[other].page(group, page).map_err(RecoverError::With),
             };
-            file.map_err(|error| failure = Some(error)).ok()?
+            match file {
+                Ok(file) => file,
+                Err(error) => {
+                    failure = Some(error);
+                    None
+                }
+            }
         };
+
         let merged = merge(group, self.machine(), &all, &mut load, each);
-        let merged = failure.map_or(merged.map_err(|why| unreadable(group, why)), Err)?;
-        let taken = candidates[merged.newest].0;
+        if let Some(error) = failure {
+            return Err(error);
+        }
+
+        let merged = merged.map_err(|why| unreadable(group, why))?;
+        let (taken, _) = candidates[merged.newest];
         Ok((merged, taken))
     }
 
@@ -373,6 +421,7 @@ impl Survivor {
         if let Some(file) = kept.sealed.get(&page) {
             return Ok(Some(file.clone()));
         }
+
         let Some(dir) = self.sources.get(&kept.group) else { return Ok(None) };
         match pages::load(dir, kept.group, page) {
             Ok(file) => Ok(Some(file)),
@@ -389,15 +438,17 @@ impl Survivor {
         let Manifest { node, cluster, .. } = &self.manifest;
         let mut out = format!("cluster {cluster}, as stored on node {node}:\n\n");
         out.push_str("group  shard  term      index     of term   known committed  voters\n");
+
         let mut gone = Vec::new();
         for kept @ Salvaged { group, .. } in self.kept() {
             let shard = group.shard().map_or(String::from("-"), |shard| shard.to_string());
-            let taken = plan.0[group].1;
+            let taken = plan.0[group].taken;
             if taken.other.is_none() && self.groups[&taken.group].members.is_empty() {
                 gone.push(group.0);
                 let _ = writeln!(out, "{group:<5}  {shard:<5}  no replica on this node");
                 continue;
             }
+
             let voters = kept.members.iter().filter(|m| m.suffrage == Suffrage::Voter);
             let voters: Vec<String> = voters.map(|member| member.node.to_string()).collect();
             let commit = match taken.other {
@@ -407,16 +458,19 @@ impl Survivor {
                 }
                 None => format!("{:<15}  {}", kept.commit, voters.join(", ")),
             };
+
             let (of, index) = taken.last;
             let term = kept.term.max(of);
             let _ =
                 writeln!(out, "{group:<5}  {shard:<5}  {term:<8}  {index:<8}  {of:<8}  {commit}");
         }
+
         out.push_str(
             "\nWrites that other nodes acknowledged after `index` are lost. Entries after `known committed` are kept, although\n\
              they may never have been acknowledged. If several nodes survive, prefer the one with the higher `of term`, then\n\
              the higher `index`; --with makes this choice for each group.\n",
         );
+
         if gone.contains(&0) {
             out.push_str(
                 "Group 0 is the meta shard. It stores the list of nodes, which a restore resets anyway.\n",
@@ -430,6 +484,7 @@ impl Survivor {
                 list(&gone)
             );
         }
+
         out + &self.describe_damage() + &plan.of_messages()
     }
 
@@ -455,14 +510,17 @@ impl Survivor {
         let mut new = file.as_os_str().to_owned();
         new.push(".tmp");
         let new = PathBuf::from(new);
+
         // Remove any temporary file of an earlier run. If that fails, the open below reports the
         // error.
         let _ = std::fs::remove_file(&new);
         let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
         let mut out = options.open(&new).map_err(failed)?;
+
         let bytes = self.write_to(plan, &mut out, &failed)?;
         out.sync_all().map_err(failed)?;
+
         std::fs::rename(&new, file).map_err(failed)?;
         let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty());
         sync_dir(parent.unwrap_or(".".as_ref())).map_err(failed)?;
@@ -484,15 +542,18 @@ impl Survivor {
             cache_bytes_max: self.manifest.cache_bytes_max,
             taken_us: self.written_us,
         };
-        let level = plan.0.values().map(|(merged, ..)| merged.level).max().unwrap_or_default();
+        let level = plan.0.values().map(|it| it.merged.level).max().unwrap_or_default();
         let mut flush = |out: &mut Vec<u8>| file.write_all(&std::mem::take(out));
         let mut out = Vec::new();
         let mut writer = Writer::begin_version(&head, version_of_level(level.0), &mut out);
-        for (group, (planned, taken, page_bytes)) in &plan.0 {
-            let ((term, index), snapshot) = (taken.last, self.snapshot(*taken)?);
+
+        for (group, GroupPlan { merged: planned, taken, page_bytes }) in &plan.0 {
+            let (term, index) = taken.last;
+            let snapshot = self.snapshot(*taken)?;
             let length = page_bytes + snapshot.len() as u64;
             let section = Section { group: group.0, index: index.0, term: term.0, length };
             writer.section(&section, &mut out);
+
             let mut written = Ok(());
             let (merged, _) = self.merge(*group, &mut |page| {
                 if written.is_ok() {
@@ -507,10 +568,12 @@ impl Survivor {
                 );
                 return Err(failed(io::Error::other(why)));
             }
+
             writer.bytes(&snapshot, &mut out);
             writer.end_section(&mut out);
             flush(&mut out).map_err(failed)?;
         }
+
         let before = writer.at();
         writer.finish(&mut out);
         let bytes = before + out.len() as u64;
@@ -523,13 +586,15 @@ impl Plan {
     /// Reports which messages came from other survivors, and which are lost.
     fn of_messages(&self) -> String {
         let mut out = String::new();
-        for (group, (Merged { borrowed, incomplete, lost, .. }, ..)) in &self.0 {
+        for (group, plan) in &self.0 {
+            let Merged { borrowed, incomplete, lost, .. } = &plan.merged;
             if *borrowed > 0 {
                 let _ = writeln!(
                     out,
                     "Group {group}: {borrowed} messages in missing or damaged pages are taken from another survivor."
                 );
             }
+
             if !lost.is_empty() {
                 let pages: Vec<String> = incomplete.iter().map(u64::to_string).collect();
                 let pages = pages.join(", ");
@@ -537,7 +602,9 @@ impl Plan {
                     out,
                     "LOST: group {group} has no intact copy of pages {pages}. A restore omits:"
                 );
-                lost.iter().for_each(|messages| _ = writeln!(out, "  {messages}"));
+                for messages in lost {
+                    let _ = writeln!(out, "  {messages}");
+                }
                 out.push_str(
                     "Another survivor's file or a backup may have them: pass it with --with.\n",
                 );

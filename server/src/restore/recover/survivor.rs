@@ -33,7 +33,8 @@ struct GroupIndex {
 
 impl OtherSurvivor {
     pub(super) fn open(path: &Path) -> Result<OtherSurvivor, RestoreError> {
-        let (mut head, mut sections) = (None, Vec::new());
+        let mut head = None;
+        let mut sections = Vec::new();
         restore::read(path, &[], &mut |part| {
             match part {
                 Part::Head(it) => head = Some(it),
@@ -42,10 +43,12 @@ impl OtherSurvivor {
             }
             Ok(())
         })?;
+
         let file = File::open(path)
             .map_err(|why| RestoreError::Unreadable { file: path.to_owned(), why })?;
         let head = head.expect("a whole backup has a head");
         let mut other = OtherSurvivor { path: path.to_owned(), head, file, groups: Vec::new() };
+
         let mut at = HEAD_BYTES as u64;
         for section in sections {
             let start = at + SECTION_BYTES as u64;
@@ -59,21 +62,27 @@ impl OtherSurvivor {
     /// Indexes the pages of message bodies at the start of a file section. The remainder of the
     /// section is the snapshot.
     fn index(&self, last: (Term, Index), mut rest: Range<u64>) -> Result<GroupIndex, RestoreError> {
-        let mut pages = BTreeMap::new();
         let front = |rest: &Range<u64>, bytes: u64| rest.start..rest.end.min(rest.start + bytes);
-        while let Some(length) = BodyPage::file_bytes(&self.read(&front(&rest, PAGE_FRONT_BYTES))?)
-        {
+        let refused = |why: Corrupt| {
+            let file = self.path.clone();
+            let what = format!("a page of messages: {why}");
+            match why {
+                Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
+                _ => RestoreError::Damaged { file, what },
+            }
+        };
+
+        let mut pages = BTreeMap::new();
+        loop {
+            let first_bytes = self.read(&front(&rest, PAGE_FRONT_BYTES))?;
+            let Some(length) = BodyPage::file_bytes(&first_bytes) else { break };
+
             let range = front(&rest, length as u64);
-            let ((_, page), _) = BodyPage::from_file(&self.read(&range)?).map_err(|why| {
-                let (file, what) = (self.path.clone(), format!("a page of messages: {why}"));
-                match why {
-                    Corrupt::Version { .. } => RestoreError::OtherVersion { file, what },
-                    _ => RestoreError::Damaged { file, what },
-                }
-            })?;
+            let ((_, page), _) = BodyPage::from_file(&self.read(&range)?).map_err(refused)?;
             rest.start = range.end;
             pages.insert(page, range);
         }
+
         Ok(GroupIndex { last, pages, snapshot: rest })
     }
 

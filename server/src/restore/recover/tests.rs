@@ -141,7 +141,7 @@ fn a_state_that_lacks_committed_entries_of_another_wins_only_if_it_is_preferred(
         ours.data_dir.clone_from(&data_dir);
         ours.conflicts = Conflicts::new(preferred).unwrap();
         ours.add(&file).unwrap();
-        let taken = ours.plan().unwrap().0.values().map(|it| it.1.last.1.0).collect::<Vec<_>>();
+        let taken = ours.plan().unwrap().0.values().map(|it| it.taken.last.1.0).collect::<Vec<_>>();
         ours.conflicts.check().map(|()| taken).map_err(|error| error.to_string())
     };
 
@@ -199,7 +199,7 @@ fn each_half_of_a_split_is_recovered_from_the_newest_state_that_has_its_names() 
     let shard = |number| filled(number, 64 << 20);
     let empty = || Machine::new(machine_config(CLUSTER, 64 << 20, random_secret()));
     let taken =
-        |it: &Survivor| Vec::from_iter(it.plan().unwrap().0.values().map(|it| it.1.group.0));
+        |it: &Survivor| Vec::from_iter(it.plan().unwrap().0.values().map(|it| it.taken.group.0));
     let with = |parent, child: Option<_>| {
         split_survivor(
             [(1, (5, 90), parent), (2, (2, 7), shard(1))].into_iter().chain(child).collect(),

@@ -31,6 +31,7 @@ static TAIL: Mutex<VecDeque<String>> = Mutex::new(VecDeque::new());
 pub fn start(config: &Config) {
     let filter = EnvFilter::builder().parse(released::extend(&with_audit(&config.log)));
     let filter = filter.expect("the configuration checked it");
+
     let logs = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(|| stderr::Queued)
@@ -41,7 +42,10 @@ pub fn start(config: &Config) {
         }
         LogFormat::Json => logs.json().flatten_event(true).finish().with(kept()).init(),
     }
-    config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+
+    for warning in &config.warnings {
+        tracing::warn!("{warning}");
+    }
 }
 
 /// Appends `audit=info` to a log filter, so that a quiet log level does not drop audit records. A

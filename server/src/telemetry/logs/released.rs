@@ -42,6 +42,7 @@ pub(super) fn extend(filter: &str) -> String {
     let mut directives: Vec<(&str, &str)> = filter.split(',').map(split).collect();
     // Sort the most specific directives last, because the last directive for a target wins.
     directives.sort_by_key(|(target, _)| target.len());
+
     let mut extended = String::new();
     for (target, rest) in directives {
         for present in present_targets(target) {
@@ -60,7 +61,8 @@ fn present_targets(target: &str) -> Vec<&'static str> {
         return vec!["node", "server"];
     }
     let Some(module) = target.strip_prefix(EDGE) else { return Vec::new() };
-    TARGETS.iter().filter(|(released, _)| released.starts_with(module)).map(|it| it.1).collect()
+    let matching = TARGETS.iter().filter(|(released, _)| released.starts_with(module));
+    matching.map(|(_, present)| *present).collect()
 }
 
 #[cfg(test)]

@@ -16,17 +16,19 @@ impl Exposition {
     /// Chooses OpenMetrics if the `Accept` header gives it a quality value (`q`) at least as high
     /// as that of plain text.
     pub fn accepted<'a>(values: impl Iterator<Item = &'a str>) -> Exposition {
-        let (mut open, mut plain) = (0.0_f32, 0.0_f32);
+        let mut open = 0.0_f32;
+        let mut plain = 0.0_f32;
         for range in values.flat_map(|value| value.split(',')).map(str::to_ascii_lowercase) {
             let mut parts = range.split(';').map(str::trim);
-            let liked = match parts.next() {
+            let best = match parts.next() {
                 Some("application/openmetrics-text") => &mut open,
                 Some("text/plain") => &mut plain,
                 _ => continue,
             };
-            *liked =
-                liked.max(parts.find_map(|it| it.strip_prefix("q=")?.parse().ok()).unwrap_or(1.0));
+            let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse().ok());
+            *best = best.max(quality.unwrap_or(1.0));
         }
+
         if open > 0.0 && open >= plain { Exposition::OpenMetrics } else { Exposition::Text }
     }
 
@@ -44,13 +46,17 @@ impl Exposition {
         if self == Exposition::OpenMetrics {
             return open;
         }
+
         let counters: BTreeSet<&str> = open
             .lines()
             .filter_map(|it| it.strip_prefix("# TYPE ")?.strip_suffix(" counter"))
             .collect();
+
         let mut out = String::with_capacity(open.len());
         for line in open.split_inclusive('\n').filter(|line| *line != "# EOF\n") {
-            match line.strip_prefix("# ").and_then(|it| it.split(' ').nth(1)) {
+            // A line `# HELP name ...` or `# TYPE name ...` describes a family.
+            let family = line.strip_prefix("# ").and_then(|rest| rest.split(' ').nth(1));
+            match family {
                 Some(name) if counters.contains(name) => {
                     out += &line.replacen(name, &format!("{name}_total"), 1)
                 }

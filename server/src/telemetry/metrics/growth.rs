@@ -13,6 +13,7 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     )?;
     let help = "Number of shards after the split in progress, or else the current number";
     out.number("cluster_target_shards", help, gathered.target_shards(facts).into())?;
+
     let groups = || gathered.engines.iter().flat_map(|engine| &engine.groups);
     let label = |group: &GroupStatus| ("group", group.group.to_string());
     let paused = groups().map(|group| {
@@ -20,9 +21,11 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
         ([label(group)], f64::from(u8::from(is_paused)))
     });
     out.gauge("split_paused", "1 while a split pauses the shard's requests", paused)?;
+
     let checked = groups().map(|group| ([label(group)], group.checked.0 as f64));
     let help = "Last log index at which this replica compared a hash of its state; 0 if it has not";
     out.gauge("raft_checked_index", help, checked)?;
+
     let diverged = groups().flat_map(|group| {
         group.members.iter().map(move |member| {
             let differs = f64::from(u8::from(group.diverged.contains(&member.node)));
@@ -35,6 +38,7 @@ pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>)
     let conflicts = groups().map(|it| ([label(it)], f64::from(u8::from(it.conflict.is_some()))));
     let help = "1 if this replica has committed writes that its leader lacks";
     out.gauge("raft_conflict", help, conflicts)?;
+
     let help = "Damaged files, other than message pages, that were found while the node ran";
     out.number("damaged_files", help, gathered.damaged_files as f64)
 }

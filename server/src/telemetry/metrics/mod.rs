@@ -47,6 +47,7 @@ impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut families = Families(encoder);
         self.node(&mut families)?;
+        self.events(&mut families)?;
         resources::encode(&self.facts, &self.gathered, &mut families)?;
         self.cores(&mut families)?;
         self.requests(&mut families)?;
@@ -118,7 +119,9 @@ impl Families<'_> {
                 if open { f64::INFINITY } else { ((1u64 << step) - 1) as f64 / per }
             };
             let counts = histogram.buckets.iter().map(Count::get);
-            let buckets: Vec<_> = counts.enumerate().map(|(s, n)| (bound(s), n)).collect();
+            let buckets: Vec<_> =
+                counts.enumerate().map(|(step, count)| (bound(step), count)).collect();
+
             let count = buckets.iter().map(|(_, n)| n).sum();
             let sum = histogram.sum.get() as f64 / per;
             let mut row = family.encode_family(&labels)?;
@@ -349,7 +352,7 @@ const WAL_GAUGES: [WalNumber; 5] = [
 
 impl Scrape {
     fn node(&self, out: &mut Families<'_>) -> fmt::Result {
-        let (facts, gathered) = (&self.facts, &self.gathered);
+        let Self { facts, gathered, .. } = self;
         let info = [
             ("node", facts.node.to_string()),
             ("cluster", facts.cluster.to_string()),
@@ -361,6 +364,7 @@ impl Scrape {
             "Node id, cluster id, version and WAL write method, as labels; always 1",
             [(info, 1.0)],
         )?;
+
         let uptime = facts.started.elapsed().as_secs_f64();
         out.number("node_uptime_seconds", "Time since the process started", uptime)?;
         let startup = facts.startup.as_secs_f64();
@@ -369,6 +373,7 @@ impl Scrape {
             "Time from process start until the node began serving",
             startup,
         )?;
+
         let ready = gathered.unready(facts).is_none();
         out.number(
             "node_ready",
@@ -381,6 +386,7 @@ impl Scrape {
             "1 while the node is shutting down",
             f64::from(u8::from(stopping)),
         )?;
+
         let anon = self.process.anon_bytes as f64;
         out.number(
             "process_resident_anon_bytes",
@@ -392,9 +398,13 @@ impl Scrape {
             "User and system CPU time of the process",
             self.process.cpu_seconds,
         )?;
+
         let what = "Log lines dropped because standard error was blocked or failed";
-        out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)?;
-        let n = &gathered.notes;
+        out.total("node_log_lines_dropped", what, super::logs::dropped() as f64)
+    }
+
+    fn events(&self, out: &mut Families<'_>) -> fmt::Result {
+        let n = &self.gathered.notes;
         let notes = [
             ("leader_changed", n.leader_changes),
             ("campaign_begun", n.campaigns),
@@ -413,6 +423,7 @@ impl Scrape {
             "Events by kind, such as leader changes, snapshots and expired sessions",
             rows,
         )?;
+
         let spans = [("exported", n.spans_exported), ("dropped", n.spans_dropped)];
         let rows = spans.map(|(state, n)| ([("state", state)], n as f64));
         out.counter("node_spans", "Trace spans by state: exported or dropped", rows)
@@ -421,15 +432,18 @@ impl Scrape {
     fn cores(&self, out: &mut Families<'_>) -> fmt::Result {
         let cores = || self.gathered.counters.iter().enumerate();
         let label = |core: usize| [("core", core.to_string())];
+
         for (name, help, read) in CORE_COUNTERS {
             out.counter(name, help, cores().map(|(n, c)| (label(n), read(c).get() as f64)))?;
         }
+
         let frames = cores().flat_map(|(core, c)| {
             FAMILIES.into_iter().zip(&c.frames_in).map(move |(family, count)| {
                 ([("core", core.to_string()), ("family", family.to_owned())], count.get() as f64)
             })
         });
         out.counter("core_received_frames", "Frames received, by request family", frames)?;
+
         let open = cores().map(|(n, c)| (label(n), c.connections.get() as f64));
         out.gauge("core_connections", "Open client connections", open)?;
         let links = cores().map(|(n, c)| (label(n), c.links_up.get() as f64));
@@ -440,10 +454,12 @@ impl Scrape {
             "Bytes for peers dropped because the connection was down or too slow",
             dropped,
         )?;
+
         let syncs = cores().map(|(n, c)| (label(n), &c.sync_us));
         out.histogram("journal_sync_seconds", "Duration of WAL syncs", 1e6, syncs)?;
         let writes = cores().map(|(n, c)| (label(n), &c.write_bytes));
         out.histogram("journal_write_bytes", "Size of WAL writes", 1.0, writes)?;
+
         let slices = cores().map(|(n, c)| (label(n), &c.snapshot_us));
         let what = "CPU time of each step of creating, installing or freeing a snapshot";
         out.histogram("core_snapshot_slice_seconds", what, 1e6, slices)?;
@@ -473,6 +489,7 @@ impl Scrape {
             let rows = rows.map(|e| ([("engine", e.engine.to_string())], read(e) as f64));
             out.gauge(name, help, rows)?;
         }
+
         let peers = self.gathered.engines.iter().flat_map(|e| e.peers.iter().map(move |t| (e, t)));
         let suspicion = peers.map(|(e, link)| {
             let peer = ("peer", link.node.to_string());
@@ -488,15 +505,18 @@ impl Scrape {
     fn groups(&self, out: &mut Families<'_>) -> fmt::Result {
         let groups = || self.gathered.engines.iter().flat_map(|e| &e.groups);
         let label = |g: &GroupStatus| ("group", g.group.to_string());
+
         for (name, help, read) in GROUP_GAUGES {
             out.gauge(name, help, groups().map(|g| ([label(g)], read(g) as f64)))?;
         }
         for (name, help, read) in GROUP_COUNTERS {
             out.counter(name, help, groups().map(|g| ([label(g)], read(g))))?;
         }
+
         let evictions = groups().map(|g| ([label(g)], g.machine.evictions as f64));
         let what = "Older name of tercet_cache_evictions_total";
         out.gauge("cache_evictions_since_start", what, evictions)?;
+
         let messages = groups().flat_map(|g| {
             let m = &g.machine;
             let rows = [
@@ -509,6 +529,7 @@ impl Scrape {
             rows.map(|(state, n)| ([label(g), ("state", state.to_owned())], n as f64))
         });
         out.gauge("queue_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
+
         let peers = || groups().flat_map(move |g| g.peers.iter().map(move |p| (g, p)));
         let labels = |g: &GroupStatus, node: u32| [label(g), ("peer", node.to_string())];
         let matched = peers().map(|(g, p)| (labels(g, p.node.0), p.match_index.0 as f64));
@@ -517,6 +538,7 @@ impl Scrape {
             "Highest log index known to be durable on a follower; leader only",
             matched,
         )?;
+
         let silent =
             peers().filter_map(|(g, p)| Some((labels(g, p.node.0), p.silent?.as_secs_f64())));
         out.gauge(

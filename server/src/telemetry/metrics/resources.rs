@@ -8,30 +8,36 @@ use std::fmt;
 
 pub(super) fn encode(facts: &Facts, gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     let number = |bytes: Option<u64>| bytes.map_or(f64::NAN, |bytes| bytes as f64);
-    let (memory, dir) = (facts.settings.memory, facts.settings.data_dir.as_deref());
+    let room = gathered.room();
+
+    let memory = facts.settings.memory;
     out.number("memory_budget_bytes", "The value of --memory", number(memory.map(|it| it.0)))?;
-    let (room, uses) = (gathered.room(), gathered.memory_uses());
+    let uses = gathered.memory_uses();
     let help = "Memory by use; other has buffers, scripts and the allocator's spare memory";
     out.gauge(
         "memory_used_bytes",
         help,
         uses.map(|(name, bytes)| ([("use", name)], bytes as f64)),
     )?;
+
     let help = "Memory for keys, queues, locks, sessions and idempotency keys together";
     out.number("memory_state_max_bytes", help, room.state_max as f64)?;
     let help = "1 while the node's lack of memory or disk space makes its shards refuse writes";
     out.number("resource_shortage", help, u8::from(room.shortage != Shortage::NONE).into())?;
-    let groups =
-        gathered.engines.iter().flat_map(|it| &it.groups).filter(|it| it.group.shard().is_some());
-    let limits = groups.flat_map(|it| {
-        let named = ["cache", "queue_memory", "queue_disk"].into_iter().zip(it.machine.limits);
+
+    let groups = gathered.engines.iter().flat_map(|engine| &engine.groups);
+    let shards = groups.filter(|it| it.group.shard().is_some());
+    let limits = shards.flat_map(|shard| {
+        let named = ["cache", "queue_memory", "queue_disk"].into_iter().zip(shard.machine.limits);
         named.map(|(name, bytes)| {
-            ([("group", it.group.to_string()), ("resource", name.into())], bytes as f64)
+            ([("group", shard.group.to_string()), ("resource", name.into())], bytes as f64)
         })
     });
     out.gauge("shard_budget_bytes", "The shard's limits after lending and borrowing", limits)?;
+
     let help = "Free disk space below which the node accepts no more data";
     out.number("disk_reserve_bytes", help, room.disk_reserve() as f64)?;
+    let dir = facts.settings.data_dir.as_deref();
     let size = dir.map(disk_bytes).filter(|size| *size < u64::MAX);
     out.number("disk_size_bytes", "Size of the data directory's file system", number(size))?;
     let help = "Free space in the data directory's file system";

@@ -20,11 +20,14 @@ fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
     let security = &gathered.security;
     let mode = [([("mode", security.mode.to_string())], 1.0)];
     out.gauge("security_info", "The security mode, as a label; always 1", mode)?;
-    let expiries = security.certificates.iter().map(|it| {
-        ([("kind", it.kind.to_owned()), ("name", label(&it.name))], it.expires_unix_ms as f64 / 1e3)
+
+    let expiries = security.certificates.iter().map(|certificate| {
+        let labels = [("kind", certificate.kind.to_owned()), ("name", label(&certificate.name))];
+        (labels, certificate.expires_unix_ms as f64 / 1e3)
     });
     let help = "Unix time at which a certificate in use expires";
     out.gauge("tls_certificate_expiry_timestamp_seconds", help, expiries)?;
+
     for (name, help, number) in [
         (
             "tls_reload_failing",
@@ -58,10 +61,12 @@ fn state(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
 }
 
 fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
-    let (http, cores) = (gathered.security.http, |read| of_cores(gathered, read));
+    let http = gathered.security.http;
+    let cores = |read| of_cores(gathered, read);
     let engines = |read: fn(&AccessStatus) -> u64| -> u64 {
         gathered.engines.iter().map(|engine| read(&engine.access)).sum()
     };
+
     let refused = cores(|it| &it.credentials_refused) + engines(|it| it.credentials_refused);
     for (name, help, wire, http) in [
         (
@@ -101,6 +106,7 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
             [([("port", "wire")], wire as f64), ([("port", "http")], http as f64)],
         )?;
     }
+
     let quotas = [
         ("connections", engines(|it| it.quota_refusals.connections) + http.quota_refusals),
         ("requests", engines(|it| it.quota_refusals.requests)),
@@ -115,6 +121,7 @@ fn counters(gathered: &Gathered, out: &mut Families<'_>) -> fmt::Result {
         "Connections and requests refused at a principal's quota",
         rows,
     )?;
+
     let lost = gathered.security.audit_lost + cores(|it| &it.audit_dropped);
     out.total(
         "audit_records_lost",

@@ -140,24 +140,26 @@ fn states(it: &QueueState<'_>) -> [(&'static str, u64); 5] {
 
 impl TopicScrape {
     fn encode_subscriptions(&self, out: &mut Families<'_>) -> fmt::Result {
-        let labels = |it: &ScrapedSubscription, more: Option<(&'static str, String)>| {
+        let labels = |subscription: &ScrapedSubscription, more: Option<(&'static str, String)>| {
             let own = [
-                ("topic", it.of.name.clone()),
-                ("subscription", it.name.clone()),
-                ("group", it.of.group.to_string()),
+                ("topic", subscription.of.name.clone()),
+                ("subscription", subscription.name.clone()),
+                ("group", subscription.of.group.to_string()),
             ];
             own.into_iter().chain(more).collect::<Vec<_>>()
         };
         let all = || self.subscriptions.iter();
-        let messages = all().flat_map(|it| {
-            states(&it.of.total)
-                .map(|(state, n)| (labels(it, Some(("state", state.into()))), n as f64))
+
+        let messages = all().flat_map(|subscription| {
+            states(&subscription.of.total)
+                .map(|(state, n)| (labels(subscription, Some(("state", state.into()))), n as f64))
         });
         out.gauge(
             "subscription_messages",
             "A subscription's messages by state, as in tercet_topic_messages",
             messages,
         )?;
+
         for (name, help, read) in SUBSCRIPTION_GAUGES {
             out.gauge(name, help, all().map(|it| (labels(it, None), read(it))))?;
         }
@@ -178,25 +180,29 @@ impl Collector for TopicScrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Families(encoder);
         let rows = || {
-            self.found.iter().map(|it| {
-                ([("topic", it.name.clone()), ("group", it.group.to_string())], it.term, &it.total)
+            self.found.iter().map(|topic| {
+                let labels = [("topic", topic.name.clone()), ("group", topic.group.to_string())];
+                (labels, topic.term, &topic.total)
             })
         };
-        let messages = rows().flat_map(|([topic, group], _, it)| {
-            states(it).map(|(state, n)| {
+
+        let messages = rows().flat_map(|([topic, group], _, total)| {
+            states(total).map(|(state, n)| {
                 ([topic.clone(), group.clone(), ("state", state.to_owned())], n as f64)
             })
         });
         out.gauge("topic_messages", "Messages by state: ready, in_flight, delayed, dead (dead-lettered) or kept (retained after an ack)", messages)?;
+
         for (name, help, read) in GAUGES {
-            out.gauge(name, help, rows().map(|(labels, _, it)| (labels, read(it))))?;
+            out.gauge(name, help, rows().map(|(labels, _, total)| (labels, read(total))))?;
         }
         for (name, help, read) in COUNTERS {
-            let counts = rows().map(|([topic, group], term, it)| {
-                ([topic, group, ("term", term.0.to_string())], read(it))
+            let counts = rows().map(|([topic, group], term, total)| {
+                ([topic, group, ("term", term.0.to_string())], read(total))
             });
             out.counter(name, help, counts)?;
         }
+
         self.encode_subscriptions(&mut out)?;
         out.number(
             "topic_scrape_cut",

@@ -72,8 +72,11 @@ impl Exporter {
     /// # Errors
     /// If the thread cannot be spawned.
     pub fn start(collector: Collector, facts: &Facts, tally: Arc<Tally>) -> io::Result<Exporter> {
-        let ((waiting, timings), (ending, ended)) = (bounded(WAITING_MAX), bounded(0));
-        let (encoder, counted) = (spans::Encoder::new(facts), Arc::clone(&tally));
+        let (waiting, timings) = bounded(WAITING_MAX);
+        let (ending, ended) = bounded(0);
+        let encoder = spans::Encoder::new(facts);
+        let counted = Arc::clone(&tally);
+
         std::thread::Builder::new().name("tercet-spans".into()).spawn(move || {
             export(&collector, encoder, &timings, &counted);
             drop(ending);
@@ -84,7 +87,12 @@ impl Exporter {
     /// Exports the spans of an engine's request, if it is traced. Never waits.
     pub fn send(&self, engine: u32, timing: Timing) {
         let spans = spans_of(&timing);
-        if spans > 0 && self.waiting.try_send((engine, timing)).is_err() {
+        if spans == 0 {
+            return;
+        }
+
+        let queued = self.waiting.try_send((engine, timing));
+        if queued.is_err() {
             self.tally.dropped.fetch_add(spans, Ordering::Relaxed);
         }
     }
@@ -108,6 +116,7 @@ fn export(
         let until = Instant::now() + BATCH_WITHIN;
         let others = std::iter::from_fn(|| timings.recv_deadline(until).ok());
         let batch: Vec<_> = [first].into_iter().chain(others).take(BATCH_MAX).collect();
+
         let posted = post::post(collector, &encoder.json(&batch));
         match &posted {
             Err(why) if !was_failing => warn!(
@@ -117,6 +126,7 @@ fn export(
             Ok(()) | Err(_) => {}
         }
         was_failing = posted.is_err();
+
         let spans = batch.iter().map(|(_, timing)| spans_of(timing)).sum();
         let count = if was_failing { &tally.dropped } else { &tally.exported };
         count.fetch_add(spans, Ordering::Relaxed);

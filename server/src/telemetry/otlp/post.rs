@@ -17,12 +17,15 @@ pub(super) fn post(collector: &Collector, json: &[u8]) -> io::Result<()> {
     let mut stream = connect(address)?;
     stream.set_write_timeout(Some(SILENCE_MAX))?;
     stream.set_read_timeout(Some(SILENCE_MAX))?;
+
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: {address}\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         json.len()
     );
     stream.write_all(&[head.as_bytes(), json].concat()).map_err(as_silence)?;
-    let (mut answer, mut line) = (BufReader::new(stream).take(STATUS_LINE_BYTES_MAX), vec![]);
+
+    let mut answer = BufReader::new(stream).take(STATUS_LINE_BYTES_MAX);
+    let mut line = vec![];
     answer.read_until(b'\n', &mut line).map_err(as_silence)?;
     match line.split(|byte| *byte == b' ').nth(1) {
         Some([b'2', _, _]) if line.starts_with(b"HTTP/") => Ok(()),

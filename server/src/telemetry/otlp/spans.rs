@@ -113,6 +113,7 @@ impl Encoder {
         for (engine, timing) in batch {
             self.add(&mut spans, epoch_ns, *engine, timing);
         }
+
         let resource = Resource { attributes: &self.node };
         let scope_spans = [ScopeSpans { scope: Scope { name: "tercetd" }, spans }];
         let document = Document { resource_spans: [ResourceSpans { resource, scope_spans }] };
@@ -135,6 +136,7 @@ impl Encoder {
             attributes: Vec::new(),
             status: None,
         };
+
         let failure = timing.refusal.filter(|code| FAILURES.contains(code));
         let whole = Span {
             kind: SERVER,
@@ -142,6 +144,7 @@ impl Encoder {
             status: failure.map(|code| Status { code: ERROR, message: code.slug() }),
             ..span(timing.facts.message.name, timing.began(), timing.ended)
         };
+
         for (part, begin, end) in timing.parts() {
             let parent_span_id = Some(whole.span_id.clone());
             spans.push(Span { parent_span_id, ..span(part.name(), begin, end) });

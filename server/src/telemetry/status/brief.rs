@@ -18,10 +18,12 @@ impl Report<'_> {
         if indented.len() <= DOCUMENT_BYTES_MAX {
             return indented;
         }
+
         let compact = serde_json::to_vec(&self).expect("it was just serialized");
         if compact.len() <= DOCUMENT_BYTES_MAX {
             return compact;
         }
+
         let groups = std::mem::take(&mut self.groups);
         let mut document = json!(self);
         document["groups"] = groups.iter().map(brief).collect();
@@ -42,13 +44,19 @@ fn brief(row: &GroupRow) -> Value {
     if let Some(leader) = row.conflicts_with {
         out["conflicts_with"] = json!(leader);
     }
+
     if row.role == "follower" && row.leader.is_some() {
         return out;
     }
+
     let members = row.members.iter().map(|it| json!({ "node": it.node, "standing": it.standing }));
     let peers = row.peers.iter().map(|it| json!({ "node": it.node, "there": it.there }));
-    (out["members"], out["peers"]) = (members.collect(), peers.collect());
-    (out["preferred"], out["wanted"]) = (json!(row.preferred), json!(row.wanted));
+    out["members"] = members.collect();
+    out["peers"] = peers.collect();
+    out["preferred"] = json!(row.preferred);
+    out["wanted"] = json!(row.wanted);
+
+    // The remaining fields are omitted while they have their usual values.
     for (key, nodes) in [("observers", &row.observers), ("split_waits_for", &row.split_waits_for)] {
         if !nodes.is_empty() {
             out[key] = json!(nodes);

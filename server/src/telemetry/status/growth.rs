@@ -76,6 +76,7 @@ impl Gathered {
 
 impl GrowthRow {
     pub(super) fn of(facts: &Facts, gathered: &Gathered) -> GrowthRow {
+        // A client may be connected to several engines, so add up its connections.
         let mut clients = BTreeMap::<_, u32>::new();
         for client in gathered.engines.iter().flat_map(|engine| &engine.fixed_clients) {
             *clients.entry((&client.name, &client.address)).or_default() += client.connections;
@@ -85,6 +86,7 @@ impl GrowthRow {
             address: address.clone(),
             connections,
         });
+
         let target = gathered.nodes.target_shards();
         let RespLayout { epoch, wanted, refusal } = gathered.nodes.resp_layout();
         GrowthRow {

@@ -150,6 +150,7 @@ impl Gathered {
             let silent = facts.engines as usize - self.engines.len();
             return Some(format!("{silent} of {} engines did not answer", facts.engines));
         }
+
         let groups = self.engines.iter().flat_map(|e| &e.groups);
         let leaderless = groups.filter(|g| g.leader.is_none()).count();
         if leaderless > 0 {
@@ -158,12 +159,14 @@ impl Gathered {
                 self.unheard(facts.node)
             ));
         }
+
         if self.security.awaits_policy {
             return Some("the node is fetching the current access policy".into());
         }
         if self.engines.iter().any(|engine| engine.should_offload_clients) {
             return Some("no free client connections. Raise ulimit -n, or close clients".into());
         }
+
         // Check for missing replicas too. The leader check above covers only the replicas that
         // exist. A node that lost its disk, or an engine that is being rebuilt, starts with none
         // and would otherwise count as ready.
@@ -180,7 +183,9 @@ impl Gathered {
         for (kind, latency) in self.engines.iter().flat_map(|engine| &engine.latencies) {
             let Some(facts) = wire::Request::facts_of(*kind) else { continue };
             let all = kinds.entry((facts.family.slug(), facts.message.name)).or_default();
-            all.buckets.iter().zip(latency.buckets).for_each(|(step, count)| step.add(count));
+            for (step, count) in all.buckets.iter().zip(latency.buckets) {
+                step.add(count);
+            }
             all.sum.add(latency.sum);
         }
         kinds
@@ -189,7 +194,7 @@ impl Gathered {
     /// True if any engine has a link to `node` and does not suspect it of having failed.
     pub fn hears(&self, node: NodeId) -> bool {
         let mut peers = self.engines.iter().flat_map(|engine| &engine.peers);
-        peers.any(|it| it.node == node && it.linked && it.phi < engine::SUSPECTED)
+        peers.any(|peer| peer.node == node && peer.linked && peer.phi < engine::SUSPECTED)
     }
 
     /// Lists the unreachable peers, as text to append to a message.
@@ -466,7 +471,14 @@ impl<'a> Report<'a> {
     /// Builds the `/status` document from the node's state.
     pub fn new(facts: &'a Facts, gathered: &Gathered) -> Report<'a> {
         let because = gathered.unready(facts);
-        let (engines, process) = (&gathered.engines, Process::now());
+        let engines = &gathered.engines;
+        let process = Process::now();
+
+        let links =
+            engines.iter().flat_map(|e| e.peers.iter().map(|peer| peer_link_row(e.engine, peer)));
+        let groups = engines.iter().flat_map(|e| e.groups.iter().map(|g| group_row(e.engine, g)));
+        let cores = gathered.counters.iter().enumerate().map(|(core, c)| core_row(core, c));
+
         Report {
             node: facts.node.0,
             version: env!("CARGO_PKG_VERSION"),
@@ -502,28 +514,11 @@ impl<'a> Report<'a> {
             level: gathered.nodes.level().0,
             level_max: facts.settings.level_max.unwrap_or(Level::NEWEST.0),
             security: security::SecurityRow::of(gathered),
-            twins: engines
-                .iter()
-                .flat_map(|e| e.peers.iter().map(|peer| peer_link_row(e.engine, peer)))
-                .collect(),
-            groups: engines
-                .iter()
-                .flat_map(|e| e.groups.iter().map(|g| group_row(e.engine, g)))
-                .collect(),
+            twins: links.collect(),
+            groups: groups.collect(),
             journals: engines.iter().map(wal_row).collect(),
-            cores: gathered
-                .counters
-                .iter()
-                .enumerate()
-                .map(|(core, c)| core_row(core, c))
-                .collect(),
-            requests: (gathered.latencies().iter())
-                .map(|(&(family, kind), it)| RequestRow {
-                    family,
-                    kind,
-                    duration_us: histogram_row(it),
-                })
-                .collect(),
+            cores: cores.collect(),
+            requests: request_rows(gathered),
             notes: gathered.notes,
             config: Settings {
                 engines: facts.settings.engines.or(Some(facts.engines)),
@@ -572,6 +567,7 @@ fn group_row(engine: u32, g: &GroupStatus) -> GroupRow {
         },
     };
     let ids = |nodes: &[NodeId]| nodes.iter().map(|node| node.0).collect();
+
     GroupRow {
         group: g.group.0,
         shard: g.group.shard(),
@@ -665,10 +661,9 @@ fn machine_row(m: &MachineStatus) -> MachineRow {
 
 fn wal_row(e: &EngineStatus) -> WalRow {
     let WalStatus { synced, appended, segments_live, segments_free, segment_bytes } = e.wal;
-    let (engine, connections) = (e.engine, e.connections);
     WalRow {
-        engine,
-        connections,
+        engine: e.engine,
+        connections: e.connections,
         reads: match e.reads {
             ReadMode::Lease => "lease",
             ReadMode::ReadIndex => "read-index",
@@ -723,6 +718,16 @@ fn core_row(core: usize, c: &Counters) -> CoreRow {
         sync_us: histogram_row(&c.sync_us),
         batch_frames: histogram_row(&c.batch_frames),
     }
+}
+
+fn request_rows(gathered: &Gathered) -> Vec<RequestRow> {
+    let latencies = gathered.latencies();
+    let rows = latencies.iter().map(|(&(family, kind), histogram)| RequestRow {
+        family,
+        kind,
+        duration_us: histogram_row(histogram),
+    });
+    rows.collect()
 }
 
 fn histogram_row(histogram: &Histogram) -> HistogramRow {

@@ -27,7 +27,8 @@ impl Gathered {
     /// allocator still holds.
     pub fn memory_uses(&self) -> impl Iterator<Item = (&'static str, u64)> {
         let uses = self.room().used.memory_uses();
-        let other = self.room().host.resident.saturating_sub(uses.iter().map(|it| it.1).sum());
+        let attributed = uses.iter().map(|(_, bytes)| bytes).sum();
+        let other = self.room().host.resident.saturating_sub(attributed);
         uses.into_iter().chain([("other", other)])
     }
 }

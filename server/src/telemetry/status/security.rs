@@ -85,18 +85,20 @@ impl SecurityRow {
     pub(super) fn of(gathered: &Gathered) -> SecurityRow {
         let of_engines = gathered.engines.iter().flat_map(|engine| &engine.access.anonymous);
         let mut clients: Vec<_> = of_engines.chain(&gathered.security.anonymous).collect();
+
         // Omit the gateways' own connections, because the HTTP and Redis clients behind them are
         // listed directly.
-        clients.retain(|it| {
-            gathered.security.mode == SecurityMode::Optional
-                && !it.label.name.starts_with(GATEWAY_NAME)
-        });
+        let is_optional = gathered.security.mode == SecurityMode::Optional;
+        clients.retain(|client| is_optional && !client.label.name.starts_with(GATEWAY_NAME));
+
+        // List each client once, with its shortest absence.
         clients.sort_by_key(|it| (&it.label, it.absent_for));
         clients.dedup_by(|later, first| later.label == first.label);
-        let row = |it: &AnonymousClient| AnonymousRow {
-            name: it.label.name.clone(),
-            address: it.label.address.clone(),
-            absent_ms: super::millis(it.absent_for),
+
+        let row = |client: &AnonymousClient| AnonymousRow {
+            name: client.label.name.clone(),
+            address: client.label.address.clone(),
+            absent_ms: super::millis(client.absent_for),
         };
         SecurityRow {
             anonymous_clients: clients.into_iter().map(row).collect(),
