@@ -32,6 +32,7 @@ impl Staged {
         let nanos = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_nanos();
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(format!(".{:08x}{nanos:08x}.tmp", std::process::id()));
+
         let file = File::options().write(true).create_new(true).mode(PRIVATE).open(&temporary)?;
         let staged = Staged { path: path.into(), temporary: temporary.into(), file, unsynced: 0 };
         staged.file.set_permissions(Permissions::from_mode(mode))?;
@@ -41,12 +42,14 @@ impl Staged {
     /// Syncs the file and renames it to its final path. Fails if that path exists.
     pub fn create(self) -> io::Result<()> {
         self.file.sync_all()?;
+
         match renameat_with(CWD, &self.temporary, CWD, &self.path, RenameFlags::NOREPLACE) {
             // NFS does not support `RENAME_NOREPLACE`. Fall back to a hard link, which also fails
             // if the path exists.
             Err(rustix::io::Errno::INVAL) => fs::hard_link(&self.temporary, &self.path)?,
             renamed => renamed?,
         }
+
         self.sync_directory()
     }
 
@@ -69,6 +72,7 @@ impl Write for Staged {
             self.file.sync_data()?;
             self.unsynced = 0;
         }
+
         let written = self.file.write(bytes)?;
         self.unsynced += written;
         Ok(written)
@@ -105,6 +109,7 @@ pub fn replace(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
             fchown(&staged.file, Some(old.uid()), Some(old.gid()))?;
             staged.file.set_permissions(old.permissions())?;
         }
+
         staged.write_all(text.as_bytes())?;
         staged.replace()
     };

@@ -31,6 +31,7 @@ fn main() -> ExitCode {
         // Run the command even if the warning cannot be printed.
         let _unread = output.note(&format!("tercet: warning: {warning}"));
     }
+
     run(args, &output).unwrap_or_else(|failure| output.failure(&failure))
 }
 
@@ -39,6 +40,7 @@ fn run(Args { mut common, command, .. }: Args, output: &Output) -> Done {
     if command.uses_servers() {
         common.resolve().map_err(Failure::Usage)?;
     }
+
     match command {
         Command::Status(status) => status::status(&common, &status, output),
         Command::Top(top) => top::top(&common, top, output),

@@ -24,6 +24,7 @@ static IS_ENDING: AtomicBool = AtomicBool::new(false);
 pub fn close_client(client: &Client) -> Result<(), Failure> {
     let mut signals = Signals::new(not_ignored(&ENDING)?)?;
     let mut open = Some(client.clone());
+
     std::thread::spawn(move || {
         for signal in signals.forever() {
             let Some(client) = open.take() else { end_by(signal) };
@@ -60,6 +61,7 @@ pub fn not_ignored(signals: &[i32]) -> Result<Vec<i32>, Failure> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+
     let is_heeded = |signal: &i32| ignored & (1 << (signal - 1)) == 0;
     Ok(signals.iter().copied().filter(is_heeded).collect())
 }

@@ -28,27 +28,35 @@ const WATCH_PAUSE: Duration = Duration::from_millis(500);
 
 pub fn status(common: &Common, status: &Status, output: &Output) -> Done {
     if let Some(url) = &status.http {
-        let body = fetch_within(url, &common.transport, common.deadline)
-            .map_err(|why| Failure::Other(exit::UNAVAILABLE, format!("{url}: {why}")))?;
-        let document: Value = serde_json::from_str(&body).map_err(|why| {
-            Failure::Other(exit::FAILED, format!("{url} did not return valid JSON: {why}"))
-        })?;
-        let text = serde_json::to_string_pretty(&document).unwrap_or(body);
-        output.result(&document, &text)?;
-        return Ok(ExitCode::SUCCESS);
+        return print_fetched(common, url, output);
     }
     if status.watch {
         return watch(common, output);
     }
+
     let topology = common.transport.topology(&common.servers)?;
     let probes = probe_all(&common.transport, &topology.nodes)?;
     if probes.iter().all(Result::is_err) {
         output.note("tercet: the cluster answers at --servers, but at none of the addresses that its nodes advertise. Check their --advertise or --peers")?;
     }
+
     let view = View::new(&topology, &probes);
     let document = document(&topology.nodes, &view, &probes);
     output.result(&document, &table(&topology.nodes, &view, &probes, status, output))?;
     Ok(ExitCode::from(exit::of_state(view.state())))
+}
+
+/// Prints the status document that a node serves over HTTP.
+fn print_fetched(common: &Common, url: &str, output: &Output) -> Done {
+    let body = fetch_within(url, &common.transport, common.deadline)
+        .map_err(|why| Failure::Other(exit::UNAVAILABLE, format!("{url}: {why}")))?;
+    let document: Value = serde_json::from_str(&body).map_err(|why| {
+        Failure::Other(exit::FAILED, format!("{url} did not return valid JSON: {why}"))
+    })?;
+
+    let text = serde_json::to_string_pretty(&document).unwrap_or(body);
+    output.result(&document, &text)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Prints the cluster's changes until interrupted.
@@ -56,6 +64,7 @@ fn watch(common: &Common, output: &Output) -> Done {
     let begun = Instant::now();
     let mut watch = common.transport.watch(common.servers.clone());
     let mut lost = false;
+
     // The first failure is not retried, because the addresses are probably wrong.
     let mut changes = watch.next(WATCH_WAIT)?;
     loop {
@@ -66,13 +75,15 @@ fn watch(common: &Common, output: &Output) -> Done {
                 json!({ "after_ms": after.as_millis() as u64, "change": change_json(change) });
             output.result(&document, &format!("{seconds:9.3}  {}", change_text(change)))?;
         }
+
         changes = match watch.next(WATCH_WAIT) {
             Ok(changes) => {
                 lost = false;
                 changes
             }
             Err(error) => {
-                if !std::mem::replace(&mut lost, true) {
+                if !lost {
+                    lost = true;
                     let seconds = begun.elapsed().as_secs_f64();
                     output.note(&format!("{seconds:9.3}  no node answers; waiting: {error}"))?;
                 }
@@ -135,6 +146,7 @@ fn change_text(change: &Change) -> String {
 
 fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Value {
     let statuses = statuses(probes);
+
     let node = |((node, probe), status): ((&Node, &Result<Probe, Error>), &Option<Value>)| {
         let seen = view.node(node.id);
         let mut row = json!({
@@ -156,7 +168,9 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
         }
         row
     };
-    let (lost, growth) = (messages_lost(&statuses), Growth::new(&statuses));
+
+    let lost = messages_lost(&statuses);
+    let growth = Growth::new(&statuses);
     let shard = |group: &Group| {
         let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
         json!({
@@ -167,6 +181,7 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
             "messages_lost": lost.get(&group.group).unwrap_or(&0),
         })
     };
+
     let rows = nodes.iter().zip(probes).zip(&statuses);
     json!({
         "cluster": view.cluster,
@@ -182,27 +197,29 @@ fn document(nodes: &[Node], view: &View, probes: &[Result<Probe, Error>]) -> Val
 
 /// Describes where a node's memory is, and warns of a shortage. Older releases report neither.
 fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
-    let (it, mib) = (&status["resources"], |bytes: &Value| bytes.as_u64().unwrap_or(0) >> 20);
-    let mut uses =
-        Vec::from_iter(it["memory_bytes"].as_object()?.iter().filter(|it| mib(it.1) > 0));
+    let resources = &status["resources"];
+    let mib = |bytes: &Value| bytes.as_u64().unwrap_or(0) >> 20;
+
+    // List the largest use first, and "other" last.
+    let uses = resources["memory_bytes"].as_object()?;
+    let mut uses = Vec::from_iter(uses.iter().filter(|(_, bytes)| mib(bytes) > 0));
     uses.sort_by_key(|(name, bytes)| (*name == "other", std::cmp::Reverse(mib(bytes))));
     let uses = uses
         .iter()
         .map(|(name, bytes)| format!("{} {}", name.replace('_', " ").readable(), mib(bytes)));
+
     let mut text = format!(
         "memory of node {node}: {} of {} MiB ({}); disk: {} MiB free, {} reserved\n",
         mib(&status["resident_anon_bytes"]),
-        mib(&it["memory_budget_bytes"]),
+        mib(&resources["memory_budget_bytes"]),
         Vec::from_iter(uses).join(", "),
         mib(&status["disk_free_bytes"]),
-        mib(&it["disk_reserve_bytes"])
+        mib(&resources["disk_reserve_bytes"])
     );
-    if let Some(shortage) = it["shortage"].as_str() {
-        let _ = writeln!(
-            text,
-            "{}",
-            output.paint(&format!("warning: node {node}: {}", shortage.readable()), 33)
-        );
+
+    if let Some(shortage) = resources["shortage"].as_str() {
+        let warning = format!("warning: node {node}: {}", shortage.readable());
+        let _ = writeln!(text, "{}", output.paint(&warning, 33));
     }
     Some(text)
 }
@@ -211,6 +228,7 @@ fn resources(node: u32, status: &Value, output: &Output) -> Option<String> {
 fn scrub(node: u32, status: &Value, output: &Output) -> Option<String> {
     let scrub = &status["scrub"];
     let pass = scrub["last_pass_ms"].as_u64().map(|ms| format!("verified {} s ago", ms / 1000));
+
     let line = match scrub["damaged_files"].as_u64()? {
         0 => format!("files of node {node}: {}", pass?),
         damaged => {
@@ -233,72 +251,101 @@ fn table(
     output: &Output,
 ) -> String {
     let mut out = format!("cluster {}, {} shards\n", view.cluster, view.groups.len() - 1);
-    let width = nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
-    let head = "state  phi     peer rtt  client rtt  engines  security  leads shards";
-    let _ = writeln!(out, "node  {:<width$}  {head}", "address");
-    let ms = |us: Option<f64>| us.map_or(String::from("-"), |us| format!("{:.2} ms", us / 1e3));
     let statuses = statuses(probes);
-    for ((node, probe), status) in nodes.iter().zip(probes).zip(&statuses) {
-        let security = status.as_ref().map_or("-", security_mode).readable();
-        let state = match probe {
-            Ok(_) => output.paint("up   ", 32),
-            Err(_) => output.paint("down ", 31),
-        };
-        let here = ms(probe.as_ref().ok().map(|probe| probe.round_trip.as_secs_f64() * 1e6));
-        let seen = view.node(node.id);
-        let between = ms(seen.and_then(|seen| seen.round_trip_us));
-        let phi = show_phi(seen.and_then(|seen| seen.phi));
-        let leads = format_ranges(&led_by(node.id, view));
-        let (id, address, engines) = (node.id, &node.address, node.engines);
-        let _ = writeln!(
-            out,
-            "{id:<4}  {address:<width$}  {state}  {phi:<4}  {between:>10}  {here:>10}  {engines:>7}  {security:<8}  {leads}"
-        );
-    }
+    out.push_str(&node_table(nodes, view, probes, &statuses, output));
+
     for (node, status) in nodes.iter().zip(&statuses) {
         let Some(status) = status else { continue };
-        out.extend(resources(node.id, status, output));
-        out.extend(scrub(node.id, status, output));
-        if let Some(count @ 1..) = status["notes"]["replicas_diverged"].as_u64() {
-            let text = format!(
-                "warning: node {}: {count} replicas have diverged since its start. Check its hardware",
-                node.id
-            );
-            let _ = writeln!(out, "{}", output.paint(&text, 33));
-        }
-        // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the
-        // backend of every node.
-        if status["io"] == "epoll" {
-            let why = status["io_why"].as_str().unwrap_or_default().readable();
-            let _ = writeln!(out, "node {} uses epoll: {why}", node.id);
-        }
-        if let Some(warning) = status["security"]["warning"].as_str() {
-            let text = format!("warning: node {}: {}", node.id, warning.readable());
-            let _ = writeln!(out, "{}", output.paint(&text, 33));
-        }
+        out.push_str(&node_notes(node.id, status, output));
     }
+
     out.push_str(&anonymous_clients(&statuses));
     out.push_str(&table::problems(view, output));
     out.push_str(&table::notices(view, &Growth::new(&statuses), output));
     out.push_str(&page_problems(view, probes, output));
+
     if status.shards {
-        for group in view.groups.iter().skip(1) {
-            let leader = group.leader.map_or(String::from("-"), |leader| leader.to_string());
-            let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
-            let (shard, state) = (group.group - 1, state_name(group.state()));
-            let _ = writeln!(
-                out,
-                "shard {shard:<4} leader {leader:<4} {state:<11} replicas {replicas:?}"
-            );
-        }
+        out.extend(view.groups.iter().skip(1).map(shard_line));
     }
+
     out.truncate(out.trim_end().len());
     out
+}
+
+/// Returns a heading, and one line for each node.
+fn node_table(
+    nodes: &[Node],
+    view: &View,
+    probes: &[Result<Probe, Error>],
+    statuses: &[Option<Value>],
+    output: &Output,
+) -> String {
+    let width = nodes.iter().map(|n| n.address.len()).max().unwrap_or(0).max(7);
+    let head = "state  phi     peer rtt  client rtt  engines  security  leads shards";
+    let mut out = format!("node  {:<width$}  {head}\n", "address");
+
+    let ms = |us: Option<f64>| us.map_or(String::from("-"), |us| format!("{:.2} ms", us / 1e3));
+    for ((node, probe), status) in nodes.iter().zip(probes).zip(statuses) {
+        let Node { id, address, engines, .. } = node;
+        let state = match probe {
+            Ok(_) => output.paint("up   ", 32),
+            Err(_) => output.paint("down ", 31),
+        };
+
+        let seen = view.node(node.id);
+        let phi = show_phi(seen.and_then(|seen| seen.phi));
+        let peer_rtt = ms(seen.and_then(|seen| seen.round_trip_us));
+        let client_rtt = ms(probe.as_ref().ok().map(|probe| probe.round_trip.as_secs_f64() * 1e6));
+
+        let security = status.as_ref().map_or("-", security_mode).readable();
+        let leads = format_ranges(&led_by(node.id, view));
+        let _ = writeln!(
+            out,
+            "{id:<4}  {address:<width$}  {state}  {phi:<4}  {peer_rtt:>10}  {client_rtt:>10}  {engines:>7}  {security:<8}  {leads}"
+        );
+    }
+    out
+}
+
+/// Returns the lines about one node that follow the table: its resources, files and warnings.
+fn node_notes(node: u32, status: &Value, output: &Output) -> String {
+    let mut out = String::new();
+    out.extend(resources(node, status, output));
+    out.extend(scrub(node, status, output));
+
+    if let Some(count @ 1..) = status["notes"]["replicas_diverged"].as_u64() {
+        let text = format!(
+            "warning: node {node}: {count} replicas have diverged since its start. Check its hardware"
+        );
+        let _ = writeln!(out, "{}", output.paint(&text, 33));
+    }
+
+    // Mention only epoll, because io_uring is the normal I/O backend. `--json` reports the
+    // backend of every node.
+    if status["io"] == "epoll" {
+        let why = status["io_why"].as_str().unwrap_or_default().readable();
+        let _ = writeln!(out, "node {node} uses epoll: {why}");
+    }
+
+    if let Some(warning) = status["security"]["warning"].as_str() {
+        let text = format!("warning: node {node}: {}", warning.readable());
+        let _ = writeln!(out, "{}", output.paint(&text, 33));
+    }
+    out
+}
+
+fn shard_line(group: &Group) -> String {
+    let shard = group.group - 1;
+    let leader = group.leader.map_or(String::from("-"), |leader| leader.to_string());
+    let state = state_name(group.state());
+    let replicas: Vec<u32> = group.members.iter().map(|member| member.node).collect();
+    format!("shard {shard:<4} leader {leader:<4} {state:<11} replicas {replicas:?}\n")
 }
 
 /// Returns one line for each recent anonymous client. Such clients would be refused if security
 /// were required.
 fn anonymous_clients(statuses: &[Option<Value>]) -> String {
+    // Several nodes can report the same client. Keep the most recent sighting.
     let lists = statuses.iter().flatten().map(|it| &it["security"]["anonymous_clients"]);
     let mut clients = BTreeMap::new();
     for client in lists.filter_map(Value::as_array).flatten() {
@@ -307,6 +354,7 @@ fn anonymous_clients(statuses: &[Option<Value>]) -> String {
         let absent_ms = clients.entry(label).or_insert(u64::MAX);
         *absent_ms = client["absent_ms"].as_u64().unwrap_or(0).min(*absent_ms);
     }
+
     let mut out = String::new();
     for ([name, address], absent_ms) in clients {
         let seen = match absent_ms {
@@ -332,6 +380,7 @@ fn page_problems(view: &View, probes: &[Result<Probe, Error>], output: &Output) 
     let lost = messages_lost(&statuses(probes)).into_iter().map(|(group, count)| {
         (group, format!("{count} messages were lost with damaged pages. They are listed in the log of the node that led the shard at the time"))
     });
+
     let line = |(group, what): (u32, String)| {
         output.paint(&format!("shard {}: {what}", group.saturating_sub(1)), 31) + "\n"
     };
@@ -346,9 +395,11 @@ fn led_by(node: u32, view: &View) -> Vec<u32> {
 /// Runs [`fetch`] on another thread, so that the deadline also covers name resolution and
 /// connecting.
 fn fetch_within(url: &str, transport: &Transport, deadline: Duration) -> Result<String, String> {
-    let (url, (sender, receiver)) = (url.to_owned(), std::sync::mpsc::sync_channel(1));
+    let url = url.to_owned();
     let transport = transport.clone();
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || sender.send(fetch(&url, &transport)));
+
     let late =
         |_| format!("no response within {deadline:?}. Check the address, or raise --deadline");
     receiver.recv_timeout(deadline).map_err(late)?
@@ -363,9 +414,11 @@ fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
         Some(_) => return Err(String::from("unsupported URL scheme. Use http:// or https://")),
         None => (transport.tls_parts(), url),
     };
+
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let path = if path.is_empty() { "status" } else { path };
     let host = wire::text::address(host, wire::text::HTTP_PORT)?;
+
     let socket = TcpStream::connect(&host).map_err(|e| e.to_string())?;
     let mut head = format!("GET /{path} HTTP/1.0\r\nHost: {host}\r\nAccept: application/json\r\n");
     let answer = match secure {
@@ -381,9 +434,15 @@ fn fetch(url: &str, transport: &Transport) -> Result<String, String> {
         }
     };
     let answer = answer.map_err(|e| e.to_string())?;
-    let answer = String::from_utf8_lossy(&answer);
+
+    body_of(&String::from_utf8_lossy(&answer))
+}
+
+/// Returns the body of a successful HTTP response, or a description of the failure.
+fn body_of(answer: &str) -> Result<String, String> {
     let (head, body) = answer.split_once("\r\n\r\n").ok_or("the response is not HTTP")?;
     let line = head.lines().next().unwrap_or_default();
+
     match line.split(' ').nth(1) {
         Some("200") => Ok(String::from(body)),
         _ => {

@@ -182,12 +182,14 @@ pub struct Permissions(pub Vec<Permission>);
 /// Parses `VERB[,VERB...][=PREFIX]`.
 fn permissions(text: &str) -> Result<Permissions, String> {
     let (verbs, prefix) = text.split_at(text.find('=').unwrap_or(text.len()));
+
     // Reject a verb after the prefix. Otherwise `a=x,b=y` would silently allow verb `a` on the
     // prefix `x,b=y`.
     let is_verb = |part: &str| part.split('=').next().is_some_and(|it| it.parse::<Verb>().is_ok());
     if prefix.split(',').skip(1).any(is_verb) {
         return Err(String::from("a verb follows the prefix. Give each prefix its own --allow"));
     }
+
     let each = verbs.split(',').map(|verb| format!("{verb}{prefix}").parse());
     each.collect::<Result<_, _>>().map(Permissions)
 }

@@ -238,7 +238,8 @@ pub struct Rounds {
 impl Rounds {
     /// Yields round numbers from 1, sleeping until each round is due.
     pub fn each(&self) -> impl Iterator<Item = u64> + use<> {
-        let (every, mut last) = (self.every, Instant::now());
+        let every = self.every;
+        let mut last = Instant::now();
         (1..=self.count.unwrap_or(u64::MAX)).inspect(move |_| {
             std::thread::sleep(every.saturating_sub(last.elapsed()));
             last = Instant::now();
@@ -272,6 +273,7 @@ pub fn aliased_choice<T: Clone + Send + Sync + 'static>(
         let aliases = aliases.iter().filter(|(_, of)| of == name).map(|(alias, _)| alias);
         PossibleValue::new(name).aliases(aliases)
     });
+
     PossibleValuesParser::new(values.clone()).map(move |given| {
         let found = (0..).zip(values.clone()).find(|(_, value)| value.matches(&given, false));
         found.and_then(|(number, _)| of_number(number)).expect("clap accepted the value")

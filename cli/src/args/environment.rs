@@ -15,8 +15,10 @@ impl Args {
         let command = without_empty_variables(Args::command().version(commit::version!()));
         let matches = command.try_get_matches().unwrap_or_else(|error| with_variable(error).exit());
         let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+
         args.warnings.extend(cut_grace(&args.command, &matches));
         args.warnings.extend(cut_note(&args.command));
+
         args.common.source = match matches.value_source("servers") {
             Some(ValueSource::CommandLine) => Source::CommandLine,
             Some(ValueSource::EnvVariable) => Source::Environment,
@@ -40,7 +42,9 @@ fn without_empty_variables(command: clap::Command) -> clap::Command {
 /// capped. The default `--grace` is capped without a warning.
 fn cut_grace(command: &Command, matches: &ArgMatches) -> Option<String> {
     let Command::Lock(Lock::Run { grace, ttl, .. }) = command else { return None };
-    let source = matches.subcommand()?.1.subcommand()?.1.value_source("grace");
+    let (_, lock) = matches.subcommand()?;
+    let (_, run) = lock.subcommand()?;
+    let source = run.value_source("grace");
     let most = grace_max(*ttl);
     (source == Some(ValueSource::CommandLine) && *grace > most).then(|| {
         format!("--grace {grace:?} is cut to {most:.1?}, a third of --ttl. Raise --ttl to get more")

@@ -39,6 +39,7 @@ impl Common {
             let before_parameters = text.split('?').next().unwrap_or_default();
             !text.trim_start().starts_with('@') && before_parameters.contains('@')
         };
+
         match self.source == Source::CommandLine && self.given.iter().any(has_token) {
             true => Err(String::from(
                 "--servers contains a token, which other users can read in the process list. Put the connection string in a file and pass --servers @FILE, or set TERCET_SERVERS",
@@ -57,6 +58,7 @@ impl Common {
         if given.iter().any(|text| wire::text::items(text).next().is_none()) {
             return Err(self.invalid("the list is empty. Name at least one node as HOST:PORT"));
         }
+
         ConnectionString::parse(&given.join(",")).map_err(|error| self.invalid(reason(error)))
     }
 

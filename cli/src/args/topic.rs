@@ -357,10 +357,20 @@ pub struct PolicyChange {
 impl Filter {
     /// Converts this filter into a selection of messages in the sub-queue `side`.
     pub fn of(self, side: SubQueue) -> Selection {
-        let which = self.id.into_iter().fold(Selection::of(side), Selection::id);
-        let which = self.group.into_iter().fold(which, Selection::group);
-        let which = self.tag.into_iter().fold(which, Selection::tag);
-        self.state.into_iter().fold(which, Selection::stage)
+        let mut which = Selection::of(side);
+        if let Some(id) = self.id {
+            which = which.id(id);
+        }
+        if let Some(group) = self.group {
+            which = which.group(group);
+        }
+        if let Some(tag) = self.tag {
+            which = which.tag(tag);
+        }
+        if let Some(state) = self.state {
+            which = which.stage(state);
+        }
+        which
     }
 }
 

@@ -69,6 +69,7 @@ pub fn add_principal(
     allow: Vec<Permission>,
 ) -> Result<(), Failure> {
     policy.add_principal(name).map_err(refused)?;
+
     let mut roles = roles.to_vec();
     if !allow.is_empty() {
         if policy.role(name).is_some() {
@@ -79,6 +80,7 @@ pub fn add_principal(
         policy.set_role(name, allow);
         roles.push(name.into());
     }
+
     set_roles(policy, name, &roles)
 }
 
@@ -103,12 +105,14 @@ pub fn remove_principal(policy: &mut Policy, name: &str) -> Result<(), Failure> 
 
 pub fn remove_role(policy: &mut Policy, name: &str) -> Result<(), Failure> {
     policy.role(name).ok_or_else(|| not_found("role", name))?;
+
     let holders = holders(policy, name).join(", ");
     if !holders.is_empty() {
         return Err(refused(format!(
             "the role {name} is assigned to {holders}. Change that first with `tercet auth principal set`"
         )));
     }
+
     policy.roles.retain(|it| it.name != name);
     Ok(())
 }
@@ -140,6 +144,7 @@ pub fn revoke_initial(policy: &mut Policy, hash: TokenHash) -> Result<(), Failur
             "no other principal has cluster:admin. Add one with `tercet auth principal add NAME --allow cluster:admin`, and create its token",
         )));
     }
+
     if !policy.revoked_initial.contains(&hash) {
         policy.revoked_initial.push(hash);
     }
@@ -155,6 +160,7 @@ pub fn prune_tokens(policy: &mut Policy, unix_ms: u64) {
                 .tokens
                 .retain(|it| it.expires_unix_ms == 0 || it.expires_unix_ms > expired_by);
         }
+
         if policy.to_bytes().len() <= POLICY_BYTES_MAX {
             return;
         }

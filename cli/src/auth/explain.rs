@@ -15,9 +15,7 @@ pub fn explain(
     verb: Verb,
     name: &[u8],
 ) -> Result<(bool, Shown), Failure> {
-    let asked = (verb, name);
-    let (verb, name) = &deciding(policy, principal, verb, name);
-    let (verb, name) = (*verb, &name[..]);
+    let (deciding_verb, deciding_name) = deciding(policy, principal, verb, name);
     let (id, why) = match principal {
         ADMIN => (PrincipalId::ADMIN, String::from("the built-in administrator may do everything")),
         ANONYMOUS => (
@@ -26,10 +24,14 @@ pub fn explain(
                 "a client without a credential may do everything except read or change the policy, but a node that requires security refuses it",
             ),
         ),
-        _ => edit::find(policy, principal).map(|it| (it.id, reason(policy, it, verb, name)))?,
+        _ => {
+            let found = edit::find(policy, principal)?;
+            (found.id, reason(policy, found, deciding_verb, &deciding_name))
+        }
     };
-    let allowed = policy.rights(id).allows(verb, name);
-    let (verb, name) = asked;
+    let allowed = policy.rights(id).allows(deciding_verb, &deciding_name);
+
+    // The answer repeats the verb and the name of the question, not the deciding ones.
     let object = match name {
         [] if verb.takes_prefix() => String::from(" on all names"),
         [] => String::new(),
@@ -39,6 +41,7 @@ pub fn explain(
         true => format!("yes: {principal} has {verb}{object}, because {why}"),
         false => format!("no: {principal} lacks {verb}{object}, because {why}"),
     };
+
     let document = json!({
         "principal": principal,
         "verb": verb.slug(),
@@ -61,10 +64,11 @@ fn deciding(policy: &Policy, principal: &str, verb: Verb, name: &[u8]) -> (Verb,
         Verb::LockInspect => rules::LOCK_LISTED,
         verb => verb.into(),
     };
-    let is_of_queues = rules::QUEUE_VISIBLE.intersects(verb.into());
-    let names =
-        std::iter::once(name.to_vec()).chain(queue_of_subscription(name).filter(|_| is_of_queues));
     let verbs = || std::iter::once(verb).chain(including.iter());
+
+    let is_of_queues = rules::QUEUE_VISIBLE.intersects(verb.into());
+    let queue = queue_of_subscription(name).filter(|_| is_of_queues);
+    let names = std::iter::once(name.to_vec()).chain(queue);
 
     let rights = edit::find(policy, principal).map(|it| policy.rights(it.id)).unwrap_or_default();
     let mut candidates = names.flat_map(|name| verbs().map(move |verb| (verb, name.clone())));
@@ -88,9 +92,11 @@ fn reason(policy: &Policy, principal: &Principal, verb: Verb, name: &[u8]) -> St
             grants.map(|(role, permission)| format!("role {} allows {permission}", role.name));
         each.collect::<Vec<_>>().join(", ")
     };
+
     let deciding = those(&|it| it.allows(verb, name));
     let same_verb = those(&|it| it.verb == verb);
     let same_name = those(&|it| it.verb.takes_prefix() && it.allows(it.verb, name));
+
     if !deciding.is_empty() {
         deciding
     } else if !same_verb.is_empty() {

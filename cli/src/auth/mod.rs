@@ -42,6 +42,7 @@ fn can(common: &Common, principal: &str, verb: Verb, name: Option<&[u8]>, output
     if name.is_some() && !verb.takes_prefix() {
         return Err(Failure::Usage(format!("{verb} applies to the whole cluster. Omit the name")));
     }
+
     let who = common.auth().who()?;
     // Only administrators may read the full policy. If the caller asks about its own rights, use
     // `who.policy` instead: it is the part of the policy that concerns the caller, and needs no
@@ -50,6 +51,7 @@ fn can(common: &Common, principal: &str, verb: Verb, name: Option<&[u8]>, output
         true => who.policy,
         false => common.auth().policy()?,
     };
+
     let (allowed, shown) = explain::explain(&policy, principal, verb, name.unwrap_or_default())?;
     print(shown, output)?;
     Ok(ExitCode::from(if allowed { 0 } else { exit::FAILED }))
@@ -61,10 +63,8 @@ fn principal(common: &Common, command: &Principal, output: &Output) -> Done {
             let policy = change(common, |it| edit::add_principal(it, name, role, flatten(allow)))?;
             let (document, text) = show::principal(&policy, edit::find(&policy, name)?);
             let word = wire::text::shell_word(name.as_bytes());
-            (
-                document,
-                format!("added {text}\ncreate a token with: tercet auth token create {word}"),
-            )
+            let next = format!("create a token with: tercet auth token create {word}");
+            (document, format!("added {text}\n{next}"))
         }
         Principal::Set { name, role } => {
             let policy = change(common, |it| edit::set_roles(it, name, role))?;
@@ -73,11 +73,8 @@ fn principal(common: &Common, command: &Principal, output: &Output) -> Done {
         Principal::List => {
             let policy = common.auth().policy()?;
             let rows = policy.principals.iter().map(|it| show::principal_row(&policy, it));
-            return list(
-                rows.collect(),
-                "there are no principals except the built-in admin",
-                output,
-            );
+            let none = "there are no principals except the built-in admin";
+            return list(rows.collect(), none, output);
         }
         Principal::Show { name } => {
             let policy = common.auth().policy()?;
@@ -88,6 +85,7 @@ fn principal(common: &Common, command: &Principal, output: &Output) -> Done {
             (json!({ "principal": name, "removed": true }), format!("removed principal {name}"))
         }
     };
+
     print(shown, output)
 }
 
@@ -110,21 +108,22 @@ fn role(common: &Common, command: &Role, output: &Output) -> Done {
             (json!({ "role": name, "removed": true }), format!("removed role {name}"))
         }
     };
+
     print(shown, output)
 }
 
 fn quota(common: &Common, limits: &Quota, output: &Output) -> Done {
     let Quota { principal, connections, requests, bytes, locks, waiters } = limits;
-    let is_change = bytes.is_some() || [connections, requests, locks, waiters] != [&None; 4];
+    let counts = [connections, requests, locks, waiters];
+    let is_change = bytes.is_some() || counts.iter().any(|it| it.is_some());
     let policy = match is_change {
         true => change(common, |it| edit::set_quota(it, limits))?,
         false => common.auth().policy()?,
     };
-    let (document, text) = show::quota(edit::find(&policy, principal)?.quota);
-    print(
-        (json!({ "principal": principal, "quota": document }), format!("{principal}: {text}")),
-        output,
-    )
+
+    let (quota, text) = show::quota(edit::find(&policy, principal)?.quota);
+    let document = json!({ "principal": principal, "quota": quota });
+    print((document, format!("{principal}: {text}")), output)
 }
 
 /// Applies `edit` to the cluster's policy, and returns the edited policy. If another client changes

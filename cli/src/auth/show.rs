@@ -20,6 +20,7 @@ pub fn identity(policy: &Policy, id: PrincipalId) -> Shown {
     if let Some(own) = policy.principal(id) {
         return without_tokens(policy, own);
     }
+
     let name = policy.name_of(id).unwrap_or_default();
     let rights = match id {
         PrincipalId::ADMIN => "everything",
@@ -31,8 +32,8 @@ pub fn identity(policy: &Policy, id: PrincipalId) -> Shown {
 
 pub fn principal(policy: &Policy, principal: &Principal) -> Shown {
     let (mut document, mut text) = without_tokens(policy, principal);
-    let tokens = principal.tokens.iter().map(|it| token(&principal.name, it).0);
-    document["tokens"] = tokens.collect();
+    let tokens = principal.tokens.iter().map(|it| token(&principal.name, it));
+    document["tokens"] = tokens.map(|(document, _)| document).collect();
     for token in &principal.tokens {
         let _ = write!(text, "\n  token {}: {}", token.hash, expiry(token));
     }
@@ -44,20 +45,24 @@ fn without_tokens(policy: &Policy, principal: &Principal) -> Shown {
     for role in principal.roles.iter().filter_map(|name| policy.role(name)) {
         let _ = write!(text, "\n  role {}: {}", role.name, permissions(role));
     }
+
     let (limits, limits_text) = quota(principal.quota);
+    let granted = policy.grants(principal).map(|(_, granted)| permission(granted));
     let document = json!({
         "principal": principal.name,
         "built_in": false,
         "roles": principal.roles,
-        "permissions": policy.grants(principal).map(|it| permission(it.1)).collect::<Value>(),
+        "permissions": granted.collect::<Value>(),
         "quota": limits,
     });
     (document, format!("{text}\n  quota: {limits_text}"))
 }
 
-pub fn principal_row(policy: &Policy, it: &Principal) -> Shown {
-    let (roles, tokens) = (or_none(it.roles.join(", ")), it.tokens.len());
-    (principal(policy, it).0, format!("{:<24} tokens: {tokens:<3} roles: {roles}", it.name))
+pub fn principal_row(policy: &Policy, listed: &Principal) -> Shown {
+    let (document, _) = principal(policy, listed);
+    let roles = or_none(listed.roles.join(", "));
+    let tokens = listed.tokens.len();
+    (document, format!("{:<24} tokens: {tokens:<3} roles: {roles}", listed.name))
 }
 
 pub fn role(policy: &Policy, role: &Role) -> Shown {
@@ -94,10 +99,12 @@ pub fn quota(quota: Quota) -> Shown {
         ("locks", "locks", quota.locks.into()),
         ("waiters", "waiters", quota.waiters.into()),
     ];
-    let set =
-        limits.iter().filter(|it| it.2 != 0).map(|(_, unit, limit)| format!("{limit} {unit}"));
     let document = limits.iter().map(|(key, _, limit)| (*key, *limit)).collect();
-    (document, or_none(set.collect::<Vec<_>>().join(", ")))
+
+    // A limit of 0 means unlimited, and the text omits it.
+    let set = limits.iter().filter(|(_, _, limit)| *limit != 0);
+    let texts: Vec<_> = set.map(|(_, unit, limit)| format!("{limit} {unit}")).collect();
+    (document, or_none(texts.join(", ")))
 }
 
 fn permission(permission: &Permission) -> Value {

@@ -24,6 +24,7 @@ pub fn token(common: &Common, command: &Command, output: &Output) -> Done {
                 Some(name) => std::slice::from_ref(edit::find(&policy, name)?),
                 None => &policy.principals,
             };
+
             let rows = principals.iter().flat_map(|principal| {
                 principal.tokens.iter().map(|token| show::token(&principal.name, token))
             });
@@ -44,10 +45,12 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
         let why = "creating a token needs an administrator's connection string. Pass --servers @admin.tercet";
         return Err(Failure::Usage(why.into()));
     };
+
     let secret = tls::new_token();
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let expires_unix_ms = lifetime.map_or(0, |it| show::unix_ms().saturating_add(millis(it)));
     let token = Token { hash: hash(&secret), expires_unix_ms };
+
     let written = change(common, |policy| {
         let tokens = &mut edit::find_mut(policy, principal)?.tokens;
         // Do not add the token twice: an earlier attempt may have been applied although its reply
@@ -58,11 +61,15 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
         Ok(())
     })?;
     let lagging = await_policy(common, written.version + 1);
+
     let (mut document, _) = show::token(principal, &token);
     let connection = connection.with_token(secret.clone()).reveal();
     document["token"] = json!(secret);
     document["connection_string"] = json!(connection);
-    if let Err(failure) = output.result(&document, &connection).and_then(|()| output.sync()) {
+
+    // The secret is stored nowhere else, so a token that could not be printed is revoked.
+    let printed = output.result(&document, &connection).and_then(|()| output.sync());
+    if let Err(failure) = printed {
         let id = token.hash.to_string();
         let rest = match revoke(common, &id) {
             Ok(_) => String::from("The token was revoked"),
@@ -70,7 +77,9 @@ fn create(common: &Common, principal: &str, lifetime: Option<Duration>, output: 
         };
         return Err(Failure::Other(failure.status(), format!("{failure}. {rest}")));
     }
-    let (id, expiry) = (token.hash, show::expiry(&token));
+
+    let id = token.hash;
+    let expiry = show::expiry(&token);
     output.note(&format!("token {id} of {principal} {expiry}. It cannot be shown again"))?;
     for node in lagging {
         output.note(&format!("node {node} does not know the token yet. Check `tercet status`"))?;
@@ -84,13 +93,17 @@ fn await_policy(common: &Common, version: u64) -> Vec<u32> {
     // Ignore errors: the token's hash is already stored, so the caller must go on to print the
     // token.
     let Ok(topology) = common.transport.topology(&common.servers) else { return Vec::new() };
-    let (mut nodes, until) = (topology.nodes, Instant::now() + SPREAD_WITHIN);
+
+    let mut nodes = topology.nodes;
+    let until = Instant::now() + SPREAD_WITHIN;
     loop {
         let answers = statuses(&common.transport.probe_all(&nodes));
         let behind = nodes.into_iter().zip(answers).filter_map(|(node, status)| {
-            (status?["security"]["policy_version"].as_u64()? < version).then_some(node)
+            let enforced = status?["security"]["policy_version"].as_u64()?;
+            (enforced < version).then_some(node)
         });
         nodes = behind.collect();
+
         if nodes.is_empty() || Instant::now() >= until {
             return nodes.iter().map(|node| node.id).collect();
         }
@@ -105,6 +118,7 @@ fn revoke(common: &Common, id: &str) -> Result<String, Failure> {
         let why = "a token ID has 12 hexadecimal digits. See `tercet auth token list`";
         return Err(Failure::Usage(why.into()));
     }
+
     change(common, |policy| edit::revoke(policy, id))?;
     Ok(id.to_ascii_lowercase())
 }
@@ -113,11 +127,12 @@ fn revoke(common: &Common, id: &str) -> Result<String, Failure> {
 /// records the token's full hash, which only its holder can compute.
 fn revoke_initial(common: &Common) -> Result<String, Failure> {
     let is_admin = common.auth().who()?.principal == PrincipalId::ADMIN;
-    let Some(secret) = common.connection.as_ref().and_then(|it| it.token()).filter(|_| is_admin)
-    else {
+    let token = common.connection.as_ref().and_then(|it| it.token());
+    let Some(secret) = token.filter(|_| is_admin) else {
         let why = "--initial needs the connection string from `tercet init`. If that is lost, run `tercet init --reset-admin`";
         return Err(Failure::Usage(why.into()));
     };
+
     change(common, |policy| edit::revoke_initial(policy, hash(secret)))?;
     Ok(hash(secret).to_string())
 }

@@ -36,18 +36,22 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
         (0..near_caches).map(|_| client.near_cache(NEAR_BYTES_MAX)).collect::<Result<_, _>>()?;
     let readers =
         Readers { cache: client.cache(), near, ttl: rounds.every.saturating_add(TTL_MARGIN) };
+
+    // Find a test key for each shard. The keys contain a number from this session, so that
+    // concurrent checks write different keys.
     let layout = client.layout();
     let own = wire::cache::near_cache_number(client.session());
-    let mut judges: Vec<_> = (0..layout.count())
+    let mut checkers: Vec<_> = (0..layout.count())
         .map(|shard| {
             let mut keys = (0_u64..).map(|number| format!("tercet-check/{own:016x}/{number}"));
             let key = keys.find(|key| layout.shard(key.as_bytes()) == shard);
             KeyChecker::new(key.expect("keys fall into all shards"))
         })
         .collect();
+
     for number in rounds.each() {
         let mut round = Round { number, ..Round::default() };
-        for checker in &mut judges {
+        for checker in &mut checkers {
             match readers.check_key(checker, &mut round) {
                 Ok(()) => checker.was_checked = true,
                 Err(Stop::Stale(what)) => {
@@ -64,7 +68,8 @@ pub fn check(common: &Common, rounds: &Rounds, near_caches: u8, output: &Output)
         round.print(output)?;
     }
     client.close();
-    match judges.iter().filter(|checker| !checker.was_checked).count() {
+
+    match checkers.iter().filter(|checker| !checker.was_checked).count() {
         0 => Ok(ExitCode::SUCCESS),
         some => Err(Failure::Other(exit::UNAVAILABLE, format!("{some} shards were never checked"))),
     }
@@ -93,18 +98,25 @@ struct Readers {
 impl Readers {
     /// Writes a test key, and reads it back through every read path.
     fn check_key(&self, checker: &mut KeyChecker, round: &mut Round) -> Result<(), Stop> {
-        let (key, value, begun) = (checker.key.clone(), round.number.to_string(), Instant::now());
+        let key = checker.key.clone();
+        let value = round.number.to_string();
+
+        let begun = Instant::now();
         round.copies += self.near.iter().filter_map(|near| near.get_cached(&key)).count();
         let version = self.cache.put(&key, value.clone()).ttl(self.ttl).wait()?;
         let written = Instant::now();
+
         // Send all reads before awaiting any, because a value may be stale only briefly.
         let copies: Vec<_> = self.near.iter().map(|near| near.get_cached(&key)).collect();
         let ask = |at_least| {
             [(); REPLICA_READS].map(|()| self.cache.read([&key], Freshness::AtLeast(at_least)))
         };
-        let (replicas, leader) = (ask(version), self.cache.get(&key));
+        let replicas = ask(version);
+        let leader = self.cache.get(&key);
+
         checker.on_written(Entry { version, value: value.into() });
         round.write_max = round.write_max.max(written - begun);
+
         let mut on_read = |who: &str, entry| {
             round.reads += 1;
             checker.on_read(who, entry)
@@ -117,20 +129,26 @@ impl Readers {
         for read in replicas {
             on_read("a replica", read.wait()?.pop().flatten())?;
         }
+
+        // Measure the replicas' lag, with reads that accept any version.
         while written.elapsed() < LAG_MAX {
             let lag = written.elapsed();
             let entries = ask(1).into_iter().map(|it| it.wait()).collect::<Result<Vec<_>, _>>()?;
-            if entries
-                .iter()
-                .flatten()
-                .all(|it| it.as_ref().is_some_and(|it| it.version >= version))
-            {
+            let is_current =
+                |entry: &Option<Entry>| entry.as_ref().is_some_and(|it| it.version >= version);
+            if entries.iter().flatten().all(is_current) {
                 break;
             }
+
             round.lag_max = round.lag_max.max(lag);
             std::thread::sleep(LAG_STEP.max(lag / 4));
         }
-        self.near.iter().try_for_each(|near| on_read(&name(near), near.get(&key)?))
+
+        // These reads also fill the near caches for the next round.
+        for near in &self.near {
+            on_read(&name(near), near.get(&key)?)?;
+        }
+        Ok(())
     }
 }
 
@@ -146,8 +164,13 @@ struct KeyChecker {
 
 impl KeyChecker {
     fn new(key: String) -> KeyChecker {
-        let (events, begun) = (VecDeque::new(), Instant::now());
-        KeyChecker { key, written: None, events, begun, was_checked: false }
+        KeyChecker {
+            key,
+            written: None,
+            events: VecDeque::new(),
+            begun: Instant::now(),
+            was_checked: false,
+        }
     }
 
     fn on_written(&mut self, entry: Entry) {
@@ -159,6 +182,7 @@ impl KeyChecker {
     fn on_read(&mut self, who: &str, entry: Option<Entry>) -> Result<(), Stop> {
         let event = format!("{who} showed {}", entry.as_ref().map_or("no entry".into(), shown));
         self.note(&event);
+
         let entry = entry.ok_or(Stop::Gone)?;
         match &self.written {
             // Accept a version above the last acknowledged one: it comes from an unacknowledged
@@ -189,6 +213,7 @@ fn report_stale_read(cache: &Cache, checker: &KeyChecker, what: String, output: 
         Ok((entry, mesi)) => explain(key.as_bytes(), &entry, mesi),
         Err(error) => (Value::Null, error.to_string()),
     };
+
     let document = json!({ "key": key, "stale": what, "events": events, "why": why });
     let text: String = events.iter().map(|event| format!("{event}\n")).collect();
     // The exit status must report the stale read even if printing fails.
@@ -220,6 +245,7 @@ impl Round {
             "lag_us_max": lag_max.as_micros(),
             "unchecked": unchecked,
         });
+
         let mut text = format!(
             "round {number}: {reads} reads, none stale; {copies} near-cache entries invalidated; \
             slowest write {write_max:.1?}; replica lag {lag_max:.1?}"

@@ -12,7 +12,7 @@ use crate::args::{Cache, Common};
 use crate::output::{Failure, Output, add_bytes, argument, exit, name};
 use client::cache::{Change, ChangeKind, Listed};
 use client::{Entry, Freshness};
-use serde_json::{Map, json};
+use serde_json::{Map, Value, json};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
@@ -27,6 +27,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
         Cache::Put { key, value, ttl, if_version, if_absent } => {
             let value = argument(&value)?;
             let client = common.connect()?;
+
             let mut put = client.cache().put(key.as_bytes(), value);
             if let Some(ttl) = ttl {
                 put = put.ttl(ttl);
@@ -37,12 +38,14 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             if if_absent {
                 put = put.if_absent();
             }
+
             let version = put.wait()?;
             client.close();
             written(&key, version, output)
         }
         Cache::Append { key, value } => {
-            let (value, client) = (argument(&value)?, common.connect()?);
+            let value = argument(&value)?;
+            let client = common.connect()?;
             let version = client.cache().append(key.as_bytes(), value).wait()?;
             client.close();
             written(&key, version, output)
@@ -55,6 +58,7 @@ pub fn cache(common: &Common, command: Cache, output: &Output) -> Done {
             }
             let deleted = delete.wait()?;
             client.close();
+
             let version = deleted.ok_or_else(|| absent(&key))?;
             let document =
                 json!({ "key": name(key.as_bytes()), "version": version, "deleted": true });
@@ -98,27 +102,31 @@ fn written(key: &OsStr, version: u64, output: &Output) -> Done {
 /// Lists entries, printing each page as it arrives.
 fn list(common: &Common, prefix: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
+
     let mut rest = Some(client.cache().list().prefix(prefix.as_bytes()));
     while let Some(list) = rest {
         let page = list.page().wait()?;
-        output.rows(page.lines.iter().map(|entry| {
-            let left_ms =
-                entry.left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-            let document = json!({
-                "key": name(&entry.key),
-                "version": entry.version,
-                "value_bytes": entry.value_bytes,
-                "left_ms": left_ms,
-            });
-            let left = entry.left.map_or_else(|| String::from("-"), |left| format!("{left:.0?}"));
-            let Listed { key, version, value_bytes, .. } = entry;
-            let key = key.readable();
-            (document, format!("{version:>10} {value_bytes:>8} {left:>8}  {key}"))
-        }))?;
+        output.rows(page.lines.iter().map(entry_row))?;
         rest = page.rest;
     }
+
     client.close();
     Ok(ExitCode::SUCCESS)
+}
+
+fn entry_row(entry: &Listed) -> (Value, String) {
+    let Listed { key, version, value_bytes, left, .. } = entry;
+    let left_ms = left.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
+    let document = json!({
+        "key": name(key),
+        "version": version,
+        "value_bytes": value_bytes,
+        "left_ms": left_ms,
+    });
+
+    let left = left.map_or_else(|| String::from("-"), |left| format!("{left:.0?}"));
+    let key = key.readable();
+    (document, format!("{version:>10} {value_bytes:>8} {left:>8}  {key}"))
 }
 
 /// Prints changes until interrupted.
@@ -135,6 +143,7 @@ fn watch(common: &Common, prefix: &OsStr, resume: watch::Resume, output: &Output
         if became == ChangeKind::Written {
             add_bytes(&mut document, "value", &value);
         }
+
         let key = key.readable();
         let event = if became == ChangeKind::Passed { "superseded" } else { &word };
         let text = format!("{event:<10} {key}  {}", value.readable());
@@ -150,12 +159,14 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
         ([key], Freshness::Linearizable) => vec![client.cache().get(key.as_bytes()).wait()?],
         _ => client.cache().read(keys.iter().map(|key| key.as_bytes()), freshness).wait()?,
     };
+
     for (key, entry) in keys.iter().zip(&entries) {
         let Some(Entry { version, value }) = entry else { continue };
         let mut document = Map::new();
         document.insert(String::from("key"), name(key.as_bytes()));
         document.insert(String::from("version"), json!(version));
         add_bytes(&mut document, "value", value);
+
         if keys.len() == 1 {
             output.bytes(&document.into(), value, "")?;
         } else {
@@ -163,8 +174,11 @@ fn get(common: &Common, keys: &[OsString], freshness: Freshness, output: &Output
             output.result(&document.into(), &text)?;
         }
     }
-    let missing = entries.iter().position(Option::is_none);
-    missing.map_or(Ok(ExitCode::SUCCESS), |place| Err(absent(&keys[place])))
+
+    match entries.iter().position(Option::is_none) {
+        Some(place) => Err(absent(&keys[place])),
+        None => Ok(ExitCode::SUCCESS),
+    }
 }
 
 fn absent(key: &OsStr) -> Failure {

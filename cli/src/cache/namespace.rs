@@ -14,14 +14,16 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
     let client = common.connect()?;
     let namespaces = client.cache().namespaces();
     let all = namespaces.list_with_on_full().wait()?;
+
     let rows = match command {
         args::Namespace::Ls => all.iter().map(listed).collect(),
         args::Namespace::Set { name, change } => {
             let before = all.iter().find(|(it, _)| it.name == name.as_bytes());
             let (policy, was) =
                 before.map_or((Policy::DEFAULT, OnFull::Evict), |(it, was)| (it.policy, *was));
-            let (policy, on_full) =
-                (changed(policy, &change), change.eviction.map_or(was, |it| it.1));
+            let policy = changed(policy, &change);
+            let on_full = change.eviction.map_or(was, |(_, on_full)| on_full);
+
             match (was, on_full) {
                 // Unlike `set_with`, `set` also works below feature level 14.
                 (OnFull::Evict, OnFull::Evict) => namespaces.set(name.as_bytes(), policy).wait()?,
@@ -30,6 +32,7 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
             vec![shown(name.as_bytes(), policy, on_full)]
         }
     };
+
     client.close();
     output.rows(rows.into_iter())?;
     Ok(ExitCode::SUCCESS)
@@ -38,8 +41,11 @@ pub fn namespace(common: &Common, command: args::Namespace, output: &Output) -> 
 fn listed((namespace, on_full): &(Namespace, OnFull)) -> (Value, String) {
     let &Namespace { policy, shards_apart, bytes, hits, misses, .. } = namespace;
     let (mut document, mut text) = shown(&namespace.name, policy, *on_full);
-    (document["hits"], document["misses"]) = (json!(hits), json!(misses));
-    (document["bytes"], document["shards_apart"]) = (json!(bytes), json!(shards_apart));
+    document["hits"] = json!(hits);
+    document["misses"] = json!(misses);
+    document["bytes"] = json!(bytes);
+    document["shards_apart"] = json!(shards_apart);
+
     if policy.bytes_max > 0 || bytes > 0 {
         text += &format!("; {bytes} bytes used in total");
     }
@@ -55,7 +61,7 @@ fn changed(before: Policy, change: &PolicyChange) -> Policy {
         ttl_ms: change.ttl.unwrap_or(before.ttl_ms),
         jitter_ms: change.jitter.unwrap_or(before.jitter_ms),
         sharing: change.sharing.unwrap_or(before.sharing),
-        eviction: change.eviction.map_or(before.eviction, |it| it.0),
+        eviction: change.eviction.map_or(before.eviction, |(eviction, _)| eviction),
     }
 }
 
@@ -81,14 +87,18 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
         "budget_bytes": policy.bytes_max,
         "eviction": eviction,
     });
+
     let sharing = match policy.sharing {
         NearCacheMode::Uncopied => "no near caching",
         other => json_name(other),
     };
     let mut text = format!("{}: {sharing}", namespace.readable());
     for (what, ms) in [("ttl", policy.ttl_ms), ("jitter", policy.jitter_ms)] {
-        text.extend((ms > 0).then(|| format!(", {what} {:?}", Duration::from_millis(ms.into()))));
+        if ms > 0 {
+            text += &format!(", {what} {:?}", Duration::from_millis(ms.into()));
+        }
     }
+
     if policy.bytes_max > 0 {
         let eviction = if on_full == OnFull::Refuse { "no eviction" } else { eviction };
         text += &format!(", {eviction} within {} bytes per shard", policy.bytes_max);
@@ -98,5 +108,6 @@ fn shown(namespace: &[u8], policy: Policy, on_full: OnFull) -> (Value, String) {
         // Unlike other namespaces, a Redis database does not evict by default.
         text += &format!(", {eviction}");
     }
+
     (document, text)
 }

@@ -43,24 +43,30 @@ type Replicas = BTreeMap<(u64, u32), Value>;
 pub fn stats(common: &Common, output: &Output) -> Done {
     let topology = common.transport.topology(&common.servers)?;
     let replicas = replicas(&common.transport, &topology.nodes)?;
-    let row = |(shard, leader)| {
-        let mut row = json!({ "shard": shard });
-        for column in TABLES.concat() {
-            let all = replicas.range((shard, 0)..=(shard, u32::MAX));
-            let counted = all.filter(|((_, node), _)| *node == leader || is_summed(column));
-            row[column] = json!(counted.map(|(_, it)| number(it, column)).sum::<u64>());
-        }
-        row["other_policy_gain"] = other_policy_gain(&replicas[&(shard, leader)]);
-        with_hit_percent(row)
-    };
+
+    let row = |(shard, leader)| shard_row(&replicas, shard, leader);
     let rows: Vec<Value> = leaders(&replicas).into_iter().map(row).collect();
     let text = TABLES.map(|columns| table("shard", columns, &rows)).join("\n\n");
     output.result(&json!({ "shards": rows }), &text)?;
-    if let unled @ 1.. = topology.placement.len().saturating_sub(rows.len()) {
+
+    let unled = topology.placement.len().saturating_sub(rows.len());
+    if unled > 0 {
         let what = format!("{unled} shards have no reachable leader. Check `tercet status`");
         return Err(Failure::Other(exit::UNAVAILABLE, what));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+fn shard_row(replicas: &Replicas, shard: u64, leader: u32) -> Value {
+    let mut row = json!({ "shard": shard });
+    for column in TABLES.concat() {
+        let all = replicas.range((shard, 0)..=(shard, u32::MAX));
+        let counted = all.filter(|((_, node), _)| *node == leader || is_summed(column));
+        row[column] = json!(counted.map(|(_, it)| number(it, column)).sum::<u64>());
+    }
+
+    row["other_policy_gain"] = other_policy_gain(&replicas[&(shard, leader)]);
+    with_hit_percent(row)
 }
 
 /// Samples the cache counters at each interval, and prints their per-second rates.
@@ -71,9 +77,11 @@ pub fn top(common: &Common, rounds: &Rounds, output: &Output) -> Done {
         let now = Sample::take(common, &client)?;
         let (mut all, mut rows) = now.rates_since(&before);
         let document = json!({ "all": all, "namespaces": rows });
+
         all["namespace"] = json!("(total per second)");
         rows.insert(0, all);
         output.result(&document, &(table("namespace", &RATES, &rows) + "\n"))?;
+
         before = now;
     }
     Ok(ExitCode::SUCCESS)
@@ -91,13 +99,17 @@ impl Sample {
         // Listing namespaces fails if a shard has no leader, or below feature level 11. Ignore the
         // error, so that the cluster-wide rates are still shown.
         let namespaces = client.cache().namespaces().list().wait().unwrap_or_default();
-        let nodes = match client.topology().0 {
+
+        let (nodes, _) = client.topology();
+        let nodes = match nodes {
             // The only node of a cluster may be unreachable at its advertised address, so look it
             // up through `--servers`.
             lone if lone.len() == 1 => common.transport.topology(&common.servers)?.nodes,
             nodes => nodes,
         };
-        let (at, replicas) = (Instant::now(), replicas(&client.transport(), &nodes)?);
+
+        let at = Instant::now();
+        let replicas = replicas(&client.transport(), &nodes)?;
         if replicas.is_empty() {
             return Err(Failure::Other(exit::UNAVAILABLE, String::from("no node answers")));
         }
@@ -108,15 +120,18 @@ impl Sample {
     fn rates_since(&self, before: &Sample) -> (Value, Vec<Value>) {
         let seconds = (self.at - before.at).as_secs_f64();
         let rate = |more: u64| tenths(more as f64 / seconds);
-        let (mut all, led) = (json!({}), leaders(&self.replicas));
+        let led = leaders(&self.replicas);
+
+        let mut all = json!({});
         for column in RATES {
             let more = self.replicas.iter().filter_map(|(&(shard, node), now)| {
                 let then = number(before.replicas.get(&(shard, node))?, column);
-                let counts = is_summed(column) || led.get(&shard) == Some(&node);
-                number(now, column).checked_sub(then).filter(|_| counts)
+                let is_counted = is_summed(column) || led.get(&shard) == Some(&node);
+                number(now, column).checked_sub(then).filter(|_| is_counted)
             });
             all[column] = rate(more.sum());
         }
+
         // A namespace's counters are summed over the current shard leaders. If a leader has
         // changed, the two samples are not comparable, so omit the namespace rows.
         let same_leaders = led == leaders(&before.replicas);
@@ -128,15 +143,20 @@ impl Sample {
                 "misses": rate(now.misses.checked_sub(then.misses)?),
             })))
         });
+
         (with_hit_percent(all), rows.collect())
     }
 }
 
 fn replicas(transport: &Transport, nodes: &[Node]) -> Result<Replicas, Failure> {
+    let statuses = statuses(&probe_all(transport, nodes)?);
+
     let mut replicas = Replicas::new();
-    for (node, status) in nodes.iter().zip(statuses(&probe_all(transport, nodes)?)) {
+    for (node, status) in nodes.iter().zip(statuses) {
         for group in status.iter().filter_map(|status| status["groups"].as_array()).flatten() {
-            replicas.extend(group["shard"].as_u64().map(|shard| ((shard, node.id), group.clone())));
+            if let Some(shard) = group["shard"].as_u64() {
+                replicas.insert((shard, node.id), group.clone());
+            }
         }
     }
     Ok(replicas)
@@ -201,9 +221,12 @@ fn table(first: &str, columns: &[&str], rows: &[Value]) -> String {
             Value::String(text) => text.readable(),
             other => other.to_string(),
         }));
+
         let width = cells.iter().map(String::len).max().unwrap_or_default();
         let width = if column == first { width } else { width.max(8) + 2 };
-        lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("{cell:>width$}"));
+        for (line, cell) in lines.iter_mut().zip(cells) {
+            *line += &format!("{cell:>width$}");
+        }
     }
     lines.join("\n")
 }

@@ -33,11 +33,13 @@ pub fn follow(
 ) -> Done {
     let mut file = resume.position_file.map(PositionFile::open).transpose()?;
     let from = resume.from.or_else(|| file.as_ref()?.saved.clone());
+
     let client = common.connect()?;
     let mut watch = match &from {
         Some(position) => client.cache().watch_from(prefix.as_bytes(), position).wait()?,
         None => client.cache().watch(prefix.as_bytes()).wait()?,
     };
+
     let mut complained_at: Option<Instant> = None;
     loop {
         // Save the position only after printing, so that the next run may repeat a change but never
@@ -45,6 +47,7 @@ pub fn follow(
         if let Some(file) = &mut file {
             file.update(&watch)?;
         }
+
         match watch.next_within(SAVE_EVERY) {
             Ok(Some(change)) => print(change, &watch)?,
             Ok(None) => {}
@@ -80,9 +83,10 @@ impl PositionFile {
             Err(error) => Err(error),
         };
         let text = text.map_err(|error| failure(&path, error))?;
+
         let saved = Some(text.trim()).filter(|text| !text.is_empty()).map(str::parse).transpose();
-        let other = "the file contains no valid position. Use another file, or delete it to watch from now on";
-        let saved = saved.map_err(|_| failure(&path, other))?;
+        let invalid = "the file contains no valid position. Use another file, or delete it to watch from now on";
+        let saved = saved.map_err(|_| failure(&path, invalid))?;
         Ok(PositionFile { path, saved, updated_at: None })
     }
 
@@ -92,6 +96,7 @@ impl PositionFile {
             return Ok(());
         }
         self.updated_at = Some(Instant::now());
+
         let position = watch.position();
         if self.saved.as_ref() != Some(&position) {
             self.replace(&position).map_err(|error| failure(&self.path, error))?;

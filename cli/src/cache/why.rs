@@ -24,7 +24,9 @@ pub fn why(common: &Common, key: &OsStr, output: &Output) -> Done {
 /// Describes a key's coherence state, as JSON and as text.
 pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Value, String) {
     let &CacheState { version, left_ms, owned_ms, copies, .. } = entry;
-    let (near_cache, left) = (format!("{:016x}", entry.agent), Duration::from_millis(left_ms));
+    let near_cache = format!("{:016x}", entry.agent);
+    let left = Duration::from_millis(left_ms);
+
     let is = match (version, left_ms) {
         (0, _) => String::from("is not in the cache"),
         (_, 0) => format!("has version {version}"),
@@ -41,6 +43,7 @@ pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Valu
         }
         _ => ("owned", describe_owner(&near_cache, mesi)),
     };
+
     let document = json!({
         "key": name(key),
         "version": (version > 0).then_some(version),
@@ -55,8 +58,11 @@ pub fn explain(key: &[u8], entry: &CacheState, mesi: Option<MesiState>) -> (Valu
         "restless": entry.restless > 0,
         "sharing": json_name(entry.sharing),
     });
-    let (key, copy, write) = (key.readable(), describe_caching(entry), describe_write(entry));
-    (document, format!("\"{key}\" {is}.\n{who}.\n{copy}.\nA write {write}."))
+
+    let key = key.readable();
+    let caching = describe_caching(entry);
+    let write = describe_write(entry);
+    (document, format!("\"{key}\" {is}.\n{who}.\n{caching}.\nA write {write}."))
 }
 
 fn describe_owner(near_cache: &str, mesi: Option<MesiState>) -> String {

@@ -4,7 +4,7 @@
 use super::{Candidate, Outcome, Tool, candidate, check_member};
 use crate::output::{Failure, exit};
 use client::admin::{JoinMode, NodeIdentity, Reachability, Topology};
-use client::survey::{self, Group};
+use client::survey::{self, Group, View};
 use client::text::format_ranges;
 use serde_json::json;
 use std::net::ToSocketAddrs;
@@ -20,6 +20,7 @@ impl Tool<'_> {
     ) -> Result<Outcome, Failure> {
         let refuse =
             |why: String| Err(Failure::Other(exit::FAILED, format!("nothing was done: {why}")));
+
         // Do not check that `view` shows an available cluster. It is built by probing the nodes at
         // their registered addresses, so a node that has moved appears to be down until this
         // command registers its new address.
@@ -30,6 +31,7 @@ impl Tool<'_> {
                 "node {id} is drained. Finish with: tercet cluster remove-node {id}"
             ));
         }
+
         let candidate = candidate(self.transport, address, &self.topology()?, &view)?;
         if candidate.node != id {
             return refuse(format!("node {} is at {address}, not node {id}", candidate.node));
@@ -40,30 +42,12 @@ impl Tool<'_> {
                 wire::text::shell_word(address.as_bytes())
             ));
         }
+
         self.servers.push(address.to_owned());
         self.join(&candidate, address, JoinMode::New)?;
+
         let what = format!("node {id} is registered at {address}");
-        self.watch(
-            &what,
-            timeout,
-            |_| Duration::ZERO,
-            |view, _| {
-                let node =
-                    view.node(id).filter(|node| node.address == address && node.error.is_none());
-                node.ok_or(format!("node {id} does not answer there yet"))?;
-                // Ignore leaderless shards: they may be waiting for other nodes whose addresses
-                // have also changed.
-                let unreached =
-                    view.groups(|it: &Group| it.leader.is_some() && it.missing.contains(&id));
-                match unreached.is_empty() {
-                    true => Ok(()),
-                    false => Err(format!(
-                        "groups {} cannot reach node {id} yet",
-                        format_ranges(&unreached)
-                    )),
-                }
-            },
-        )?;
+        self.watch(&what, timeout, |_| Duration::ZERO, |view, _| is_reached(view, id, address))?;
         Ok(Outcome {
             document: json!({ "node": id, "address": address }),
             text: format!("node {id} is at {address}"),
@@ -80,6 +64,7 @@ impl Tool<'_> {
     ) -> Result<(), Failure> {
         let [member] = &topology.nodes[..] else { return Ok(()) };
         let advertised = self.transport.advertised_nodes(&self.servers)?.swap_remove(0).address;
+
         let is_loopback = |address: &str| {
             address.to_socket_addrs().is_ok_and(|mut all| all.all(|it| it.ip().is_loopback()))
         };
@@ -89,6 +74,7 @@ impl Tool<'_> {
         if member.address == advertised && (!is_local || is_loopback(joiner)) {
             return Ok(());
         }
+
         let text = format!(
             "nothing was done: node {0} advertises {advertised}, which other nodes and clients cannot reach. Restart it with --advertise HOST:PORT, then run `tercet cluster move-node {0} HOST:PORT`",
             member.id
@@ -106,6 +92,7 @@ impl Tool<'_> {
     ) -> Result<(), Failure> {
         let mut others = self.topology()?.nodes;
         others.retain(|node| node.id != candidate.node);
+
         let mut misses = Vec::new();
         for (node, met) in others.iter().zip(self.transport.reach(&others, address)) {
             let id = node.id;
@@ -126,6 +113,7 @@ impl Tool<'_> {
                 ))?,
             }
         }
+
         if misses.is_empty() {
             return Ok(());
         }
@@ -138,6 +126,21 @@ impl Tool<'_> {
     }
 }
 
+/// Succeeds if node `id` responds at `address`, and no shard's leader misses it. The error
+/// describes the remaining work.
+fn is_reached(view: &View, id: u32, address: &str) -> Result<(), String> {
+    let node = view.node(id).filter(|node| node.address == address && node.error.is_none());
+    node.ok_or(format!("node {id} does not answer there yet"))?;
+
+    // Ignore leaderless shards: they may be waiting for other nodes whose addresses have also
+    // changed.
+    let unreached =
+        view.groups(|group: &Group| group.leader.is_some() && group.missing.contains(&id));
+    match unreached.is_empty() {
+        true => Ok(()),
+        false => Err(format!("groups {} cannot reach node {id} yet", format_ranges(&unreached))),
+    }
+}
 impl Candidate {
     /// True if `met`, the identity that a probe reported, matches this candidate. The incarnation
     /// and the cluster ID are compared only if the probe reported them.

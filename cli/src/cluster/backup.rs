@@ -39,7 +39,9 @@ pub struct Job<'a> {
 impl Job<'_> {
     /// Writes the backup to a file or a pipe.
     pub fn take(&self, file: &Path, output: &Output) -> Result<Outcome, Failure> {
-        let (begun, Common { servers, transport, .. }) = (Instant::now(), self.common);
+        let begun = Instant::now();
+        let Common { servers, transport, .. } = self.common;
+
         let mut shown_at: Option<Instant> = None;
         let mut show_progress = |text: String| {
             if shown_at.is_none_or(|at| at.elapsed() >= PROGRESS_EVERY) {
@@ -47,6 +49,7 @@ impl Job<'_> {
                 output.progress(&text);
             }
         };
+
         let taken = match self.encrypted() {
             Some(encrypted) => encrypted.take(file, &mut |bytes| show_progress(mebibytes(bytes))),
             None => transport
@@ -56,6 +59,7 @@ impl Job<'_> {
                 .map_err(Failure::from),
         };
         output.progress("");
+
         Ok(self.outcome(file, &taken?, begun))
     }
 
@@ -65,13 +69,16 @@ impl Job<'_> {
             let why = "cannot write a binary backup to a terminal. Redirect standard output, or specify a file";
             return Err(Failure::Usage(why.into()));
         }
+
         let Common { servers, transport, .. } = self.common;
-        let (begun, mut out) = (Instant::now(), standard_output()?);
+        let begun = Instant::now();
+        let mut out = standard_output()?;
         let taken = match self.encrypted() {
             Some(encrypted) => encrypted.write(&mut out, &mut |_| {})?,
             None => transport.stream_backup(servers, &mut |it| out.write_all(it), self.timeout)?,
         };
         output.sync()?;
+
         let outcome = self.outcome(path, &taken, begun);
         match output.json {
             true => output.report(&outcome.document),
@@ -86,10 +93,13 @@ impl Job<'_> {
     }
 
     fn outcome(&self, file: &Path, taken: &Summary, begun: Instant) -> Outcome {
-        let (seconds, encrypted) = (begun.elapsed().as_secs_f64(), !self.recipients.is_empty());
+        let seconds = begun.elapsed().as_secs_f64();
+        let encrypted = !self.recipients.is_empty();
+
         let mut outcome = outcome(file, taken, "contains");
         outcome.document["seconds"] = json!(seconds);
         outcome.document["encrypted"] = json!(encrypted);
+
         let how = if encrypted { "taken and encrypted" } else { "taken" };
         outcome.text = format!("{}, {how} in {seconds:.1} s", outcome.text);
         outcome
@@ -117,16 +127,22 @@ pub fn verify(file: &Path, identities: &[PathBuf]) -> Result<Outcome, Failure> {
     let path = if is_dash(file) { Path::new("/dev/stdin") } else { file };
     let summary = encryption::verify(path, identities)?;
     let mut outcome = outcome(file, &summary, "is complete and contains");
+
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let age = now.saturating_sub(Duration::from_micros(summary.head.taken_us)).as_secs();
-    let (days, hours, minutes) = (age / 86_400, age / 3600 % 24, age / 60 % 60);
+    let days = age / 86_400;
+    let hours = age / 3600 % 24;
+    let minutes = age / 60 % 60;
     outcome.text = format!("{}, taken {days} d {hours} h {minutes} min ago", outcome.text);
     Ok(outcome)
 }
 
 fn outcome(file: &Path, summary: &Summary, verb: &str) -> Outcome {
-    let (head, bytes) = (&summary.head, summary.bytes);
-    let (cluster, groups) = (hex(&head.cluster), head.shards + 1);
+    let head = &summary.head;
+    let bytes = summary.bytes;
+    let cluster = hex(&head.cluster);
+    let groups = head.shards + 1;
+
     let document = json!({
         "file": file.to_string_lossy(),
         "bytes": bytes,
@@ -136,6 +152,7 @@ fn outcome(file: &Path, summary: &Summary, verb: &str) -> Outcome {
         "cache_bytes_max": head.cache_bytes_max,
         "taken_unix_us": head.taken_us,
     });
+
     let file = if is_dash(file) { "the stream".into() } else { file.to_string_lossy() };
     let size = mebibytes(bytes);
     let text = format!("{file} {verb} {} shards of cluster {cluster}, {size}", head.shards);
@@ -144,11 +161,15 @@ fn outcome(file: &Path, summary: &Summary, verb: &str) -> Outcome {
 
 fn line(progress: Progress) -> String {
     let Progress { group, groups, bytes, total } = progress;
+
     let width = 20;
     let done = usize::try_from((u64::from(group) * width) / u64::from(groups)).unwrap_or(0);
     let width = width as usize;
-    let (full, empty) = ("#".repeat(done), ".".repeat(width - done));
-    let (bytes, total) = (mebibytes(bytes), mebibytes(total));
+    let full = "#".repeat(done);
+    let empty = ".".repeat(width - done);
+
+    let bytes = mebibytes(bytes);
+    let total = mebibytes(total);
     format!("[{full}{empty}] {group} of {groups} shards done, next: {bytes} of {total}")
 }
 

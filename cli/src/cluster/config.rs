@@ -26,10 +26,12 @@ impl Tool<'_> {
         let invalid = |why| Failure::Usage(format!("invalid {}: {why}", kebab_case(setting)));
         let change = parse(setting, value).map_err(invalid)?;
         check_meta_majority(&self.view()?)?;
+
         let planned = Planned::Configure(std::slice::from_ref(&change));
         if dry_run {
             return self.dry_run(planned);
         }
+
         // The cluster itself refuses what a node cannot afford.
         self.check_cost(planned)?;
         self.explained(
@@ -38,6 +40,7 @@ impl Tool<'_> {
         if change == Change::Replicas(1) {
             self.output.note("warning: with 1 replica, a lost disk loses its shards' data")?;
         }
+
         let changed = match setting {
             Setting::CacheTotal | Setting::CacheSize => {
                 &[Setting::CacheTotal, Setting::CacheSize][..]
@@ -62,9 +65,11 @@ fn parse(setting: Setting, value: &str) -> Result<Change, String> {
 }
 
 fn list(state: &State, settings: &[Setting]) -> Outcome {
-    let (mut document, mut lines) = (json!({}), Vec::new());
+    let mut document = json!({});
+    let mut lines = Vec::new();
     for setting in settings {
-        let (name, (value, text)) = (kebab_case(setting), value_of(*setting, state));
+        let name = kebab_case(setting);
+        let (value, text) = value_of(*setting, state);
         lines.push(format!("{name:<11}  {}", if text.is_empty() { "-" } else { &text }));
         document[name] = value;
     }
@@ -76,6 +81,7 @@ fn value_of(setting: Setting, state: &State) -> (Value, String) {
     let settings = &state.settings;
     let number = |number: u32| (json!(number), number.to_string());
     let size = |bytes: u64| (json!(bytes), format_size(bytes));
+
     match setting {
         Setting::CacheTotal => size(settings.cache_total_bytes),
         Setting::CacheSize => {

@@ -47,6 +47,7 @@ impl Encrypted<'_> {
             let mut out = open_in_place(path, self.timeout).map_err(failed)?;
             return self.write(&mut out, progress);
         }
+
         let mut tries = 1;
         loop {
             let mut staged = Staged::new(&files::followed(path), PRIVATE).map_err(failed)?;
@@ -81,6 +82,7 @@ impl Encrypted<'_> {
         let encryptor =
             Encryptor::with_recipients(recipients).expect("there is an X25519 recipient");
         let mut cipher = encryptor.wrap_output(out).map_err(backup::Failure::Stream)?;
+
         let mut checker = Checker::default();
         let put = &mut |bytes: &[u8]| {
             checker.feed(bytes).map_err(|why| io::Error::other(why.to_string()))?;
@@ -88,8 +90,11 @@ impl Encrypted<'_> {
             cipher.write_all(bytes)
         };
         self.common.transport.stream_backup(&self.common.servers, put, self.timeout)?;
-        let summary = checker.finish().map_err(|why| io::Error::other(why.to_string()));
-        summary.and_then(|it| cipher.finish().map(|_| it)).map_err(backup::Failure::Stream)
+
+        let checked = checker.finish().map_err(|why| io::Error::other(why.to_string()));
+        let summary = checked.map_err(backup::Failure::Stream)?;
+        cipher.finish().map_err(backup::Failure::Stream)?;
+        Ok(summary)
     }
 }
 
@@ -101,8 +106,12 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
         let why = "it is a directory, a socket or a block device. Name a file or a pipe";
         return Err(io::Error::other(why));
     }
-    let (path, (sender, receiver)) = (path.to_owned(), std::sync::mpsc::sync_channel(1));
+
+    // Opening a pipe blocks until it has a reader, so open it on another thread.
+    let path = path.to_owned();
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     std::thread::spawn(move || sender.send(File::options().write(true).open(path)));
+
     let late = |_| io::Error::other("nobody reads this pipe. Start its reader");
     receiver.recv_timeout(timeout).map_err(late)?
 }
@@ -112,18 +121,23 @@ fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
 pub fn verify(path: &Path, identity_files: &[PathBuf]) -> Result<Summary, Failure> {
     let refused = |why: String| Failure::Other(exit::FAILED, format!("{}: {why}", path.display()));
     let identities = identities(identity_files)?;
+
+    // The file may be a pipe, so put the first bytes back with `chain` instead of seeking.
     let mut file = File::open(path).map_err(|why| failed(path, &why))?;
     let mut start = Vec::new();
     let read = (&mut file).take(MAGIC.len() as u64).read_to_end(&mut start);
     read.map_err(|why| failed(path, &why))?;
     let input = BufReader::new(start.as_slice().chain(file));
-    match (start == MAGIC, identity_files.is_empty()) {
-        (false, true) => check(input, path),
-        (false, false) => Err(refused("the file is not encrypted. Omit --identity".into())),
-        (true, true) => {
+
+    let is_encrypted = start == MAGIC;
+    let has_identity = !identity_files.is_empty();
+    match (is_encrypted, has_identity) {
+        (false, false) => check(input, path),
+        (false, true) => Err(refused("the file is not encrypted. Omit --identity".into())),
+        (true, false) => {
             Err(refused("the backup is encrypted. Pass its key as --identity FILE".into()))
         }
-        (true, false) => {
+        (true, true) => {
             let identities = identities.iter().map(|it| it.as_ref() as &dyn Identity);
             let plain = Decryptor::new_buffered(input).and_then(|it| it.decrypt(identities));
             check(plain.map_err(|why| refused(format!("cannot decrypt the backup: {why}")))?, path)
@@ -145,7 +159,9 @@ fn identities(files: &[PathBuf]) -> Result<Vec<Box<dyn Identity>>, Failure> {
 
 fn check(mut input: impl Read, path: &Path) -> Result<Summary, Failure> {
     let damaged = |why| Failure::from(backup::Failure::Damaged { file: path.into(), why });
-    let (mut checker, mut piece) = (Checker::default(), vec![0; 1 << 20]);
+
+    let mut checker = Checker::default();
+    let mut piece = vec![0; 1 << 20];
     loop {
         match input.read(&mut piece) {
             Ok(0) => return checker.finish().map_err(damaged),

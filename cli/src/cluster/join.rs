@@ -37,25 +37,30 @@ impl Tool<'_> {
     /// resulting placement gives it no replica of a data shard.
     pub(super) fn warn_if_idle(&mut self, id: u32) -> Result<Option<String>, Failure> {
         let since = Instant::now();
+
         // Skip the check if `state` fails, because older releases do not report their placement.
         while let Ok(state) = self.state() {
             if state.nodes.iter().any(|node| node.id == id && node.is_announced) {
                 if !plan::is_idle(&state, id) {
                     return Ok(None);
                 }
-                let (shards, nodes) = (state.target_shards, state.nodes.len());
+
+                let shards = state.target_shards;
+                let nodes = state.nodes.len();
                 let text = format!(
                     "node {id} gets no replica of a data shard, because the cluster has only {shards} shards for {nodes} nodes. See `tercet cluster plan`"
                 );
                 self.output.note(&format!("warning: {text}"))?;
                 return Ok(Some(text));
             }
+
             if let Some(why) = self.check_cost(Planned::Join(id))? {
                 let text = format!(
                     "node {id} is added, but gets no replicas: {why}. Restart it with more room, or run `tercet cluster remove-node {id}`"
                 );
                 return Err(Failure::Other(exit::FAILED, text));
             }
+
             if since.elapsed() >= ANNOUNCED_WITHIN {
                 let text = format!(
                     "node {id} is added, but has not announced itself after {ANNOUNCED_WITHIN:?}. Read its log, and run the same again to continue"
@@ -76,17 +81,19 @@ impl Tool<'_> {
         joiner: u32,
         address: &str,
     ) -> Result<(), Failure> {
-        for (node, status) in
-            members.nodes.iter().zip(statuses(&self.transport.probe_all(&members.nodes)))
-        {
+        let statuses = statuses(&self.transport.probe_all(&members.nodes));
+        for (node, status) in members.nodes.iter().zip(statuses) {
             let peers = status.as_ref().and_then(|status| status["config"]["peers"].as_str());
             if node.id == joiner || peers.is_none_or(|peers| peers.contains(',')) {
                 continue;
             }
+
+            // List the member itself, the new node, and as many other members as fit.
             let others = members.nodes.iter().filter(|it| it.id != node.id && it.id != joiner);
             let mut rows = vec![(node.id, node.address.as_str()), (joiner, address)];
             rows.extend(others.map(|it| (it.id, it.address.as_str())).take(PEERS_MAX - rows.len()));
             rows.sort_unstable();
+
             let rows: Vec<String> = rows.iter().map(|(id, at)| format!("{id}={at}")).collect();
             self.output.note(&format!(
                 "node {} has no other node in its --peers, so after losing its disk it would try to bootstrap a second cluster. Add this to its configuration; no restart is needed: --peers '{}'",

@@ -25,6 +25,7 @@ impl Tool<'_> {
             let text = format!("shard {shard} is being created by a split. Run the command again");
             return Err(Failure::Other(exit::UNAVAILABLE, text));
         };
+
         let voters = sorted(group.member_ids(MemberKind::Voters));
         let learners = sorted(group.member_ids(MemberKind::Learners));
         let non_voting = sorted(growth.observers(group.group).to_vec());
@@ -39,6 +40,7 @@ impl Tool<'_> {
             Some(leader) => write!(text, "\nleader      node {} at {}", leader.id, leader.address),
             None => write!(text, "\nleader      none"),
         };
+
         for (label, nodes) in
             [("voters", &voters), ("learners", &learners), ("non-voting", &non_voting)]
         {

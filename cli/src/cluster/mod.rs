@@ -57,6 +57,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
         cluster: None,
         resume: String::from("run the same again"),
     };
+
     let done = match command {
         Cluster::Status => return tool.status(),
         Cluster::Locate { name } => tool.locate(name.as_encoded_bytes())?,
@@ -97,6 +98,7 @@ pub fn cluster(common: &Common, command: &Cluster, output: &Output) -> Done {
             }
         }
     };
+
     output.result(&done.document, &done.text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -152,6 +154,7 @@ impl Tool<'_> {
             Some(cluster) => self.transport.topology_of(cluster, &mut self.servers)?,
         };
         self.cluster = Some(topology.cluster);
+
         for node in &topology.nodes {
             if !self.learnt.contains(&node.address) {
                 self.learnt.push(node.address.clone());
@@ -162,7 +165,8 @@ impl Tool<'_> {
     }
 
     fn view(&mut self) -> Result<View, Error> {
-        Ok(self.survey()?.0)
+        let (view, _) = self.survey()?;
+        Ok(view)
     }
 
     fn survey(&mut self) -> Result<(View, Growth), Error> {
@@ -188,10 +192,12 @@ impl Tool<'_> {
     fn add(&mut self, address: &str, wait: Wait) -> Result<Outcome, Failure> {
         let view = self.view()?;
         check_meta_majority(&view)?;
+
         let topology = self.topology()?;
         let candidate = candidate(self.transport, address, &topology, &view)?;
         join::check_id(&candidate, &topology)?;
         self.check_lone_member(&topology, address)?;
+
         let id = candidate.node;
         let known = topology.nodes.iter().find(|node| node.id == id);
         // An existing member keeps its registered address.
@@ -202,9 +208,11 @@ impl Tool<'_> {
                 "node {id} is already a member of this cluster, at {address}. Use move-node to change its address"
             ))?;
         }
+
         self.join(&candidate, address, JoinMode::New)?;
         self.advise_peers(&topology, id, address)?;
         let warning = self.warn_if_idle(id)?.or(self.warn_of_overloads()?.pop());
+
         let mut outcome = self.await_node(id, address, &candidate, &[], wait)?;
         outcome.document["warning"] = json!(warning);
         Ok(outcome)
@@ -217,19 +225,17 @@ impl Tool<'_> {
         joins: JoinMode,
     ) -> Result<(), Failure> {
         self.check_reach(candidate, address)?;
+
         let Candidate { node, incarnation, engines, .. } = *candidate;
         let joiner = NewNode { node, incarnation, engines, address };
-        let added = self.transport.node_add(&self.servers, &joiner, joins).map_err(|error| match error {
-            Error::Refused { code: Code::NodeKnown, subject, node: from, text, detail } => {
-                let advice = format!(
-                    "{text}. If its data directory was lost: tercet cluster replace-node {node} {}",
-                    wire::text::shell_word(address.as_bytes())
-                );
-                let text = advice;
-                Error::Refused { code: Code::NodeKnown, subject, node: from, text, detail }
-            }
-            other => other,
-        });
+        let mut added = self.transport.node_add(&self.servers, &joiner, joins);
+
+        if let Err(Error::Refused { code: Code::NodeKnown, text, .. }) = &mut added {
+            *text += &format!(
+                ". If its data directory was lost: tercet cluster replace-node {node} {}",
+                wire::text::shell_word(address.as_bytes())
+            );
+        }
         self.explained(added)
     }
 
@@ -251,6 +257,7 @@ impl Tool<'_> {
                 return Err(error.into());
             }
         };
+
         let Some(why) = self.view().ok().and_then(|view| view.membership_blocker()) else {
             return Err(error.into());
         };
@@ -276,40 +283,17 @@ impl Tool<'_> {
                 ),
             });
         };
+
         let expected_incarnation = hex(&candidate.incarnation);
         let quiet = |view: &View| match view.is_exact() || !view.groups_of(id).is_empty() {
             true => QUIET_FOR,
             false => QUIET_FOR_EMPTY,
         };
-        let (view, growth) =
-            self.watch(&format!("node {id} was added"), timeout, quiet, |view, _| {
-                let node = view.node(id).ok_or(format!("node {id} is not in the topology yet"))?;
-                if let Some(why) = &node.error {
-                    return Err(format!("node {id} does not answer yet: {why}"));
-                }
-                let reported = node.incarnation.as_ref();
-                let reported =
-                    reported.ok_or(format!("node {id} has not reported its status yet"))?;
-                if *reported != expected_incarnation {
-                    return Err(format!(
-                        "{address} has a different data directory, incarnation {reported}"
-                    ));
-                }
-                all_healthy(view)?;
-                let votes = |group: u32| {
-                    let member = view.groups[group as usize].member(id);
-                    member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
-                };
-                let missing: Vec<u32> =
-                    groups.iter().copied().filter(|group| !votes(*group)).collect();
-                match missing.is_empty() {
-                    true => Ok(()),
-                    false => Err(format!(
-                        "node {id} has not rejoined groups {} yet",
-                        format_ranges(&missing)
-                    )),
-                }
-            })?;
+        let what = format!("node {id} was added");
+        let (view, growth) = self.watch(&what, timeout, quiet, |view, _| {
+            has_joined(view, id, address, &expected_incarnation, groups)
+        })?;
+
         let replicas = table::replicas_of(id, &view, &growth);
         Ok(Outcome {
             text: format!(
@@ -324,8 +308,11 @@ impl Tool<'_> {
         let view = self.view()?;
         check_member(&view, id)?;
         check_meta_majority(&view)?;
+
         let topology = self.topology()?;
         let candidate = candidate(self.transport, address, &topology, &view)?;
+
+        // A node with another ID is added first, and the old node is then removed.
         if candidate.node != id {
             let new = candidate.node;
             self.output
@@ -338,6 +325,7 @@ impl Tool<'_> {
                 text: format!("node {new} at {address} has replaced node {id}. Stop node {id}"),
             });
         }
+
         let groups = view.groups_of(id);
         self.join(&candidate, address, JoinMode::InPlace)?;
         self.await_node(id, address, &candidate, &groups, Wait::AtMost(timeout))
@@ -352,8 +340,10 @@ impl Tool<'_> {
                 "there is no group {group}: this cluster has groups 0 to {last}, and shard s is group s + 1"
             )));
         };
+
         let from = before.leader;
         self.transport.leader_move(&self.servers, group, id)?;
+
         let what = format!("the transfer of group {group} to node {id} was requested");
         self.watch(
             &what,
@@ -365,6 +355,7 @@ impl Tool<'_> {
                 None => Err(no_leader(&[group])),
             },
         )?;
+
         Ok(Outcome {
             document: json!({ "group": group, "leader": id, "before": from }),
             text: match group.checked_sub(1) {
@@ -393,10 +384,11 @@ impl Tool<'_> {
         loop {
             let looked_at = Instant::now();
             let survey = self.survey().map_err(|error| error.to_string());
-            let check = |it: (View, Growth)| match is_done(&it.0, &it.1) {
-                Ok(()) => Ok(it),
-                Err(left) => Err(left + &remove::blocked_by_dead_nodes(&it.0, &it.1)),
+            let check = |(view, growth): (View, Growth)| match is_done(&view, &growth) {
+                Ok(()) => Ok((view, growth)),
+                Err(left) => Err(left + &remove::blocked_by_dead_nodes(&view, &growth)),
             };
+
             match survey.and_then(check) {
                 Ok((view, growth)) => {
                     let since = *done_since.get_or_insert(looked_at);
@@ -412,6 +404,7 @@ impl Tool<'_> {
                     }
                 }
             }
+
             if begun.elapsed() >= timeout {
                 let last = if done_since.is_some() { "a final stability check" } else { &said };
                 let text = format!(
@@ -422,6 +415,39 @@ impl Tool<'_> {
             }
             std::thread::sleep(POLL_EVERY);
         }
+    }
+}
+
+/// Succeeds if node `id` responds with the expected incarnation, all shards are healthy, and the
+/// node is a voter in each of `groups`. The error describes the remaining work.
+fn has_joined(
+    view: &View,
+    id: u32,
+    address: &str,
+    incarnation: &str,
+    groups: &[u32],
+) -> Result<(), String> {
+    let node = view.node(id).ok_or(format!("node {id} is not in the topology yet"))?;
+    if let Some(why) = &node.error {
+        return Err(format!("node {id} does not answer yet: {why}"));
+    }
+
+    let reported = node.incarnation.as_ref();
+    let reported = reported.ok_or(format!("node {id} has not reported its status yet"))?;
+    if reported != incarnation {
+        return Err(format!("{address} has a different data directory, incarnation {reported}"));
+    }
+
+    all_healthy(view)?;
+
+    let votes = |group: u32| {
+        let member = view.groups[group as usize].member(id);
+        member.is_some_and(|member| member.voter) && node.keeps.contains(&group)
+    };
+    let missing: Vec<u32> = groups.iter().copied().filter(|group| !votes(*group)).collect();
+    match missing.is_empty() {
+        true => Ok(()),
+        false => Err(format!("node {id} has not rejoined groups {} yet", format_ranges(&missing))),
     }
 }
 
@@ -436,7 +462,9 @@ fn await_present(
     loop {
         let answer = transport.identify(address);
         let is_early = match &answer {
-            Ok(it) => it.cluster.is_none() && engines.is_some_and(|engines| engines != it.engines),
+            Ok(node) => {
+                node.cluster.is_none() && engines.is_some_and(|engines| engines != node.engines)
+            }
             Err(error) => matches!(error, Error::Connect { .. }),
         };
         if !is_early || since.elapsed() >= STARTED_WITHIN {
@@ -462,16 +490,20 @@ fn candidate(
         );
         Failure::Other(exit::UNAVAILABLE, text)
     };
+
     let must_match = view.level < Some(plan::GROWTH_LEVEL.into());
     let engines = topology.nodes.first().map(|first| first.engines).filter(|_| must_match);
     let present = await_present(transport, address, engines).map_err(silent)?;
     let node = present.node;
+
     if let Some(other) = present.cluster.filter(|cluster| *cluster != topology.cluster) {
-        let (other, ours) = (hex(&other), hex(&topology.cluster));
+        let other = hex(&other);
+        let ours = hex(&topology.cluster);
         return fail(format!(
             "node {node} at {address} belongs to cluster {other}, not to {ours}. Start it with an empty data directory, and with nodes of this cluster in --peers"
         ));
     }
+
     let engines = engines.unwrap_or(present.engines);
     if present.engines != engines {
         let has = present.engines;
@@ -479,6 +511,7 @@ fn candidate(
             "node {node} at {address} has {has} engines, but the nodes of this cluster have {engines}, and below feature level 17 they must be equal. Start it without --engines and with a running node of the cluster in --peers, or with --engines {engines}"
         ));
     }
+
     let incarnation = match present.incarnation {
         Some(incarnation) => incarnation,
         None => match reported_incarnation(transport, address)? {
@@ -486,8 +519,9 @@ fn candidate(
             None => return fail(format!("{address} did not report its status. Try again")),
         },
     };
-    let (cluster, belongs) = (topology.cluster, present.cluster.is_some());
-    Ok(Candidate { node, incarnation, engines, cluster, belongs })
+
+    let belongs = present.cluster.is_some();
+    Ok(Candidate { node, incarnation, engines, cluster: topology.cluster, belongs })
 }
 
 /// Reads a member's incarnation from its status document.
@@ -525,10 +559,12 @@ fn all_healthy(view: &View) -> Result<(), String> {
     if !leaderless.is_empty() {
         return Err(no_leader(&leaderless));
     }
+
     let behind = view.lagging_leaders();
     if !behind.is_empty() {
         return Err(format!("nodes {} do not know of the change yet", format_ranges(&behind)));
     }
+
     let moving = view.groups(|group: &Group| !group.is_placed());
     let learners: usize =
         view.groups.iter().map(|g| g.member_ids(MemberKind::Learners).len()).sum();

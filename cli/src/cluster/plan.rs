@@ -35,19 +35,26 @@ impl Tool<'_> {
     pub(super) fn warn_of_overloads(&mut self) -> Result<Vec<String>, Failure> {
         // Older releases do not report their placement.
         let warnings = Vec::from_iter(self.state().iter().flat_map(overloads));
-        warnings.iter().try_for_each(|text| self.output.note(&format!("warning: {text}")))?;
+        for text in &warnings {
+            self.output.note(&format!("warning: {text}"))?;
+        }
         Ok(warnings)
     }
 
     pub(super) fn plan(&mut self) -> Result<Outcome, Failure> {
         let topology = self.topology()?;
         let probes = probe_all(self.transport, &topology.nodes)?;
-        let (view, statuses) = (View::new(&topology, &probes), statuses(&probes));
-        let (growth, state) = (Growth::new(&statuses), self.state()?);
+        let view = View::new(&topology, &probes);
+        let statuses = statuses(&probes);
+        let growth = Growth::new(&statuses);
+        let state = self.state()?;
+
         let cpus = topology.nodes.iter().zip(&statuses).filter_map(|(node, status)| {
-            Some((node.id, u32::try_from(status.as_ref()?["host_cpus"].as_u64()?).ok()?))
+            let cpus = status.as_ref()?["host_cpus"].as_u64()?;
+            Some((node.id, u32::try_from(cpus).ok()?))
         });
         let steps = steps(&state, &cpus.collect());
+
         let groups = view.groups.iter().zip(&state.groups);
         let moves: Vec<Move> =
             groups.filter_map(|(is, wanted)| Move::of(is, &growth, wanted)).collect();
@@ -59,11 +66,13 @@ impl Tool<'_> {
         lines.extend(moves.iter().map(|it| format!("  {}", it.text())));
         lines.push(if steps.is_empty() { "nothing to do next" } else { "next:" }.into());
         lines.extend(steps.iter().map(|(_, text)| format!("  {text}")));
+
+        let next = steps.iter().map(|(step, text)| json!({ "step": step, "text": text }));
         let document = json!({
             "shards": state.layout.count(),
             "target": state.target_shards,
             "moves": moves.iter().map(Move::document).collect::<Vec<_>>(),
-            "next": steps.iter().map(|(step, text)| json!({ "step": step, "text": text })).collect::<Vec<_>>(),
+            "next": next.collect::<Vec<_>>(),
         });
         Ok(Outcome { document, text: lines.join("\n") })
     }
@@ -74,12 +83,15 @@ impl Move {
         let members = group.members.iter().map(|member| member.node);
         let has: BTreeSet<u32> =
             members.chain(growth.observers(group.group).iter().copied()).collect();
+        let wants: BTreeSet<u32> = wanted.voters.iter().chain(&wanted.observers).copied().collect();
+
+        // A learner still counts as a replica to add, until it becomes a voter.
         let is_complete =
             |node: &u32| group.member(*node).map_or(has.contains(node), |member| member.voter);
-        let wants: BTreeSet<u32> = wanted.voters.iter().chain(&wanted.observers).copied().collect();
         let add: Vec<u32> = wants.iter().copied().filter(|node| !is_complete(node)).collect();
         let remove: Vec<u32> = has.difference(&wants).copied().collect();
         let leader = Some(wanted.leader).filter(|node| group.leader != Some(*node));
+
         let differs = !add.is_empty() || !remove.is_empty() || leader.is_some();
         differs.then_some(Move { group: group.group, add, remove, leader })
     }
@@ -95,6 +107,7 @@ impl Move {
         };
         let leader = self.leader.map(|node| format!("leadership to node {node}"));
         let parts = [nodes("replicas to", &self.add), nodes("replicas off", &self.remove), leader];
+
         let shard =
             self.group.checked_sub(1).map_or("meta shard".into(), |it| format!("shard {it}"));
         format!("{shard}: {}", parts.into_iter().flatten().collect::<Vec<_>>().join("; "))
@@ -117,8 +130,11 @@ fn shards_on(state: &State, node: u32) -> u64 {
 fn overloads(state: &State) -> impl Iterator<Item = String> {
     let per_shard = state.settings.cache_total_bytes / u64::from(state.target_shards.max(1));
     state.nodes.iter().filter_map(move |&Member { id, ref profile, .. }| {
-        let (shards, memory) = (shards_on(state, id), profile.memory_bytes);
-        let (needs, allowed) = (shards * per_shard, memory / 100 * CACHE_MEMORY_PERCENT_MAX);
+        let shards = shards_on(state, id);
+        let memory = profile.memory_bytes;
+        let needs = shards * per_shard;
+        let allowed = memory / 100 * CACHE_MEMORY_PERCENT_MAX;
+
         (memory > 0 && needs > allowed).then(|| format!(
             "node {id} has {} MiB of memory, and its share of the cache can grow to {} MiB. Give it more memory, or run: tercet cluster config set cache-size {}MiB",
             memory >> 20,
@@ -131,7 +147,9 @@ fn overloads(state: &State) -> impl Iterator<Item = String> {
 /// Returns the recommendations, in the order in which to follow them. `cpus` maps a node ID to its
 /// host's CPU count.
 fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
-    let (shards, replicas) = (state.target_shards, state.settings.replicas as usize);
+    let shards = state.target_shards;
+    let replicas = state.settings.replicas as usize;
+
     if state.level < GROWTH_LEVEL {
         let text = format!(
             "growth needs feature level {GROWTH_LEVEL}, and the cluster is at {}: upgrade all nodes, and start them without --level-max",
@@ -145,9 +163,11 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
             format!("wait for the split: tercet cluster split --shards {shards}"),
         )];
     }
+
     let nodes = || state.nodes.iter().filter(|node| !node.is_drained);
     let voting: Vec<&Member> = nodes().filter(|node| node.profile.is_voting).collect();
     let cores = |node: &Member| cpus.get(&node.id).map_or(0, |it| *it).max(node.profile.engines);
+
     let mut steps = Vec::from_iter(overloads(state).map(|text| ("memory", text)));
     if voting.len() < replicas {
         let text = format!(
@@ -156,6 +176,7 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         );
         steps.push(("add-node", text));
     }
+
     // Double the shard count until there is a shard for each core of the voting nodes, so that
     // every engine can lead one.
     let engines: u32 = voting.iter().map(|node| cores(node)).sum();
@@ -175,14 +196,18 @@ fn steps(state: &State, cpus: &BTreeMap<u32, u32>) -> Vec<Step> {
         );
         steps.push(("split", text));
     }
+
     for node in nodes().filter(|node| cores(node).min(enough) > node.profile.engines) {
-        let (id, has, could) = (node.id, node.profile.engines, cores(node).min(enough));
+        let id = node.id;
+        let has = node.profile.engines;
+        let could = cores(node).min(enough);
         let text = format!(
             "node {id} runs {has} engines on {} CPUs: restart it with --cores {could}, unless other programs need them",
             cores(node)
         );
         steps.push(("restart", text));
     }
+
     steps.extend(zone_step(&voting, replicas));
     steps
 }
@@ -191,9 +216,11 @@ fn zone_step(voting: &[&Member], replicas: usize) -> Option<Step> {
     if voting.len() < ZONES_MIN || replicas < ZONES_MIN {
         return None;
     }
+
     let unlabelled = voting.iter().filter(|node| node.profile.zone.is_empty());
     let unlabelled: Vec<u32> = unlabelled.map(|node| node.id).collect();
     let zones = voting.iter().map(|node| &node.profile.zone).collect::<BTreeSet<_>>().len();
+
     let text = if !unlabelled.is_empty() {
         format!(
             "nodes {} have no zone: if they can fail together with others, restart them with --zone NAME",

@@ -22,36 +22,28 @@ impl Tool<'_> {
         if check_meta_majority(&self.view()?).is_err() {
             return Ok(());
         }
-        self.check_cost(Planned::Remove(ids))?.map_or(Ok(()), |why| {
-            let text = format!(
-                "no node was removed: {why}. To go on regardless, run `{} --force`",
-                command(ids)
-            );
-            Err(Failure::Other(exit::FAILED, text))
-        })
+
+        let Some(why) = self.check_cost(Planned::Remove(ids))? else { return Ok(()) };
+        let text = format!(
+            "no node was removed: {why}. To go on regardless, run `{} --force`",
+            command(ids)
+        );
+        Err(Failure::Other(exit::FAILED, text))
     }
 
     /// Removes nodes. All of them are marked as drained before the wait begins, so that no replica
     /// moves to a node that is also being removed.
     pub(super) fn remove(&mut self, ids: &[u32], wait: Wait) -> Result<Outcome, Failure> {
-        let ((view, growth), mut ids) = (self.survey()?, sorted(ids.to_vec()));
-        ids.dedup();
-        // Skip IDs that are not members, because an earlier run may have removed them. Fail only if
-        // none is a member.
-        let (ids, gone): (Vec<u32>, Vec<u32>) =
-            ids.into_iter().partition(|id| view.node(*id).is_some());
-        if ids.is_empty() {
-            gone.iter().try_for_each(|id| check_member(&view, *id))?;
-        }
-        for id in gone {
-            self.output.note(&format!("the cluster has no node {id}; removing the others"))?;
-        }
+        let (view, growth) = self.survey()?;
+        let ids = self.members_among(ids, &view)?;
         check_meta_majority(&view)?;
         self.check_remaining(&view, &growth, &ids)?;
+
         for id in &ids {
             self.explained(self.transport.node_drain(&self.servers, *id))?;
         }
         self.warn_of_overloads()?;
+
         let outcome = |is_removed: bool, state: &str| Outcome {
             document: json!({ "node": ids[0], "nodes": ids, "drained": true, "removed": is_removed }),
             text: Vec::from_iter(ids.iter().map(|id| format!("node {id} is {state}"))).join("\n"),
@@ -63,15 +55,36 @@ impl Tool<'_> {
             );
             return Ok(outcome(false, &state));
         };
+
         let what = match ids[..] {
             [id] => format!("node {id} is drained"),
             _ => format!("nodes {} are drained", format_ranges(&ids)),
         };
         self.watch(&what, timeout, |_| QUIET_FOR, |view, growth| are_empty(&ids, view, growth))?;
+
         for id in &ids {
             self.explained(self.transport.node_forget(&self.servers, *id))?;
         }
         Ok(outcome(true, "removed: stop it, and do not use its data directory again"))
+    }
+
+    /// Returns the members among `ids`, sorted and without duplicates.
+    fn members_among(&self, ids: &[u32], view: &View) -> Result<Vec<u32>, Failure> {
+        let mut ids = sorted(ids.to_vec());
+        ids.dedup();
+
+        // Skip IDs that are not members, because an earlier run may have removed them. Fail only if
+        // none is a member.
+        let (members, gone): (Vec<u32>, Vec<u32>) =
+            ids.into_iter().partition(|id| view.node(*id).is_some());
+        if members.is_empty() {
+            gone.iter().try_for_each(|id| check_member(view, *id))?;
+        }
+
+        for id in gone {
+            self.output.note(&format!("the cluster has no node {id}; removing the others"))?;
+        }
+        Ok(members)
     }
 
     /// Warns if the removal would leave fewer voting nodes than the number of replicas per shard.
@@ -79,8 +92,9 @@ impl Tool<'_> {
         // Skip the meta shard, which has more replicas than the data shards in a large cluster.
         let voters = view.groups.iter().skip(1).map(|it| it.member_ids(MemberKind::Voters).len());
         let replicas = voters.max().unwrap_or(0);
-        let stays = |it: &&Node| {
-            !gone.contains(&it.id) && !is_drained(it) && !growth.non_voting.contains(&it.id)
+
+        let stays = |node: &&Node| {
+            !gone.contains(&node.id) && !is_drained(node) && !growth.non_voting.contains(&node.id)
         };
         match view.nodes.iter().filter(stays).count() {
             // No voting node would remain, so fail before draining any node. The nodes are drained
@@ -110,10 +124,12 @@ fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
             ));
         }
     }
+
     let leaderless = view.leaderless();
     if !leaderless.is_empty() {
         return Err(no_leader(&leaderless));
     }
+
     // Keep waiting while any leader is out of date or is changing its group's members. A leader
     // that has not learned of the drain could still add a replica on a drained node.
     if !view.lagging_leaders().is_empty() || view.groups.iter().any(|it| it.changing) {
@@ -127,17 +143,19 @@ fn are_empty(ids: &[u32], view: &View, growth: &Growth) -> Result<(), String> {
 pub(super) fn blocked_by_dead_nodes(view: &View, growth: &Growth) -> String {
     let is_awaited = |id: u32| {
         let awaits = |group: &Group| {
-            group.wanted.as_ref().is_some_and(|it| it.contains(&id))
-                && !group.member(id).is_some_and(|it| it.voter)
+            let is_wanted = group.wanted.as_ref().is_some_and(|it| it.contains(&id));
+            is_wanted && !group.member(id).is_some_and(|it| it.voter)
         };
         view.groups.iter().any(awaits)
             || growth.split.as_ref().is_some_and(|it| it.waits_for.contains(&id))
     };
+
     let dead = view.nodes.iter().filter(|it| it.error.is_some() && !is_drained(it));
     let blocking = Vec::from_iter(dead.map(|it| it.id).filter(|id| is_awaited(*id)));
     if blocking.is_empty() {
         return String::new();
     }
+
     format!(
         ". That needs nodes {}, which do not answer. Start them, or if they are lost, run `{}`",
         format_ranges(&blocking),

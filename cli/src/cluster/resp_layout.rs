@@ -17,26 +17,27 @@ impl Tool<'_> {
         let before = growth.resp_layout.ok_or_else(|| {
             failed("the nodes' release has only the spread layout. Upgrade them".into())
         })?;
-        let Some(wanted) =
-            command.layout.filter(|it| (Some(*it), *it) != (before.serving, before.wanted))
-        else {
+
+        let Some(wanted) = command.layout else { return Ok(outcome(&before)) };
+        if before.serving == Some(wanted) && before.wanted == wanted {
             return Ok(outcome(&before));
-        };
+        }
+
+        // If this layout was requested earlier, only follow that conversion.
         let mut version = before.version;
         if wanted != before.wanted {
             check_meta_majority(&view)?;
-            if !command.yes
-                && !self
-                    .output
-                    .confirm("Redis commands fail until all keys are renamed. Convert now?")?
-            {
+            let question = "Redis commands fail until all keys are renamed. Convert now?";
+            let is_confirmed = command.yes || self.output.confirm(question)?;
+            if !is_confirmed {
                 return Err(failed("nothing was done".into()));
             }
-            self.explained(
-                self.transport.cluster_configure(&self.servers, &[Change::RespLayout(wanted)]),
-            )?;
+
+            let change = [Change::RespLayout(wanted)];
+            self.explained(self.transport.cluster_configure(&self.servers, &change))?;
             version += 1;
         }
+
         let what = format!("the conversion to the {wanted} layout was requested");
         let (_, growth) = self.watch(
             &what,
@@ -47,6 +48,7 @@ impl Tool<'_> {
                 _ => Err(format!("converting the Redis databases to the {wanted} layout")),
             },
         )?;
+
         let after = growth.resp_layout.expect("the wait ends with a report");
         if after.wanted != wanted {
             let why = after.refusal.as_deref().unwrap_or("another command withdrew the request");
@@ -66,11 +68,11 @@ fn outcome(state: &RespLayout) -> Outcome {
         true => format!("the Redis databases have the {wanted} layout"),
         false => format!("the Redis databases are being converted to the {wanted} layout"),
     };
-    text.extend(
-        refusal
-            .as_ref()
-            .map(|why| format!(". The last conversion was refused: {}", why.readable())),
-    );
-    let document = json!({ "layout": serving.map(|it| it.name()), "wanted": wanted.name(), "refusal": refusal });
+    if let Some(why) = refusal {
+        text += &format!(". The last conversion was refused: {}", why.readable());
+    }
+
+    let layout = serving.map(|it| it.name());
+    let document = json!({ "layout": layout, "wanted": wanted.name(), "refusal": refusal });
     Outcome { document, text }
 }

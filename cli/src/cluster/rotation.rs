@@ -56,6 +56,7 @@ impl<'a> Rotation<'a> {
         let name = name_now(&prefix);
         let suffix = if job.recipients.is_empty() { "" } else { ENCRYPTED };
         let mut outcome = job.take(&self.dir.join(format!("{name}{suffix}")), output)?;
+
         let removed = self.surplus(&prefix, &name)?;
         for file in &removed {
             match fs::remove_file(file) {
@@ -65,8 +66,9 @@ impl<'a> Rotation<'a> {
             }
             outcome.text += &format!("\n{} is removed", file.display());
         }
-        outcome.document["removed"] =
-            json!(Vec::from_iter(removed.iter().map(|it| it.to_string_lossy())));
+
+        let removed = Vec::from_iter(removed.iter().map(|it| it.to_string_lossy()));
+        outcome.document["removed"] = json!(removed);
         Ok(outcome)
     }
 
@@ -86,6 +88,7 @@ impl<'a> Rotation<'a> {
         if !pause.is_zero() {
             output.note(&format!("the next backup is due in {:.0} s", pause.as_secs_f64()))?;
         }
+
         loop {
             std::thread::sleep(pause);
             let begun = Instant::now();
@@ -106,6 +109,7 @@ impl<'a> Rotation<'a> {
     /// `keep`, and abandoned temporary files. Only names that start with `prefix` are considered.
     fn surplus(&self, prefix: &str, new: &str) -> Result<Vec<PathBuf>, Failure> {
         let mut names = self.names()?;
+
         // Keep the backups that started after this one, or two concurrent runs could delete each
         // other's backups.
         let meanwhile = new.to_string()..=name_now(prefix);
@@ -114,6 +118,7 @@ impl<'a> Rotation<'a> {
             name.starts_with(prefix) && plain != new && !meanwhile.contains(&plain.to_owned())
         });
         names.sort_unstable();
+
         let whole =
             names.iter().filter(|name| is_complete(name) && plain_name(name).len() == new.len());
         let abandoned = names.iter().filter(|name| {
@@ -121,6 +126,8 @@ impl<'a> Rotation<'a> {
                 name.get(..new.len()).is_some_and(is_complete) && name.ends_with(".tmp");
             is_partial && self.age(name).is_some_and(|age| age > ABANDONED_AFTER)
         });
+
+        // The new backup is not in `names`, and counts as one of those to keep.
         let surplus = whole.rev().skip(self.keep.get() - 1).chain(abandoned);
         Ok(surplus.map(|name| self.dir.join(name)).collect())
     }

@@ -15,10 +15,12 @@ impl Tool<'_> {
     pub(super) fn split(&mut self, common: &Common, command: &Split) -> Result<Outcome, Failure> {
         let (view, growth) = self.survey()?;
         let state = self.state()?;
-        let (before, old_clients) = (state.layout.count(), growth.old_clients);
+        let before = state.layout.count();
+        let old_clients = growth.old_clients;
         let is_splitting = before < state.target_shards;
         let target =
             command.shards.unwrap_or(if is_splitting { state.target_shards } else { 2 * before });
+
         if command.dry_run {
             return self.dry_run(Planned::Split(target));
         }
@@ -28,34 +30,34 @@ impl Tool<'_> {
             }
             self.explained(self.transport.cluster_pause_split(&self.servers, command.pause))?;
         }
+
         let is_spread = growth.resp_layout.is_none_or(|it| it.serving != Some(KeyLayout::Single));
-        let warning =
-            (target > state.target_shards && is_spread).then(|| redis_warning(common)).flatten();
+        let adds_shards = target > state.target_shards;
+        let warning = if adds_shards && is_spread { redis_warning(common) } else { None };
         let outcome = |shards: u32, is_settled: bool, text: String| {
             let old_clients: Vec<Value> = old_clients.iter().map(document_of).collect();
             let document = json!({
-                "before": before, "shards": shards, "target": target, "settled": is_settled, "old_clients": old_clients,
+                "before": before,
+                "shards": shards,
+                "target": target,
+                "settled": is_settled,
+                "old_clients": old_clients,
                 "warning": warning,
             });
             Outcome { document, text }
         };
+
         if target != state.target_shards {
             check_meta_majority(&view)?;
-            if !old_clients.is_empty() && !command.ignore_old_clients && !is_splitting {
-                let text = format!(
-                    "nothing was done: these clients cannot follow a split: {}. Upgrade them. Or pass --ignore-old-clients, and restart them afterwards; until then they get retryable errors and lose their locks",
-                    describe(&old_clients)
-                );
-                return Err(Failure::Other(exit::FAILED, text));
+            if !command.ignore_old_clients && !is_splitting {
+                check_no_old_clients(&old_clients)?;
             }
             if let Some(warning) = &warning {
-                self.output.note(&format!("warning: {warning}"))?;
-                if !command.yes && !self.output.confirm("Split anyway? It cannot be undone.")? {
-                    return Err(Failure::Other(exit::FAILED, "nothing was done".into()));
-                }
+                self.confirm_despite(warning, command)?;
             }
             self.explained(self.transport.cluster_split(&self.servers, target))?;
         }
+
         // Include --shards in the advice for resuming. Without it, repeating the command after this
         // split has finished would begin another split.
         self.resume = format!("run `tercet cluster split --shards {target}`");
@@ -72,8 +74,21 @@ impl Tool<'_> {
             }
             self.output.note(&text)?;
         }
+
         let (shards, text) = self.follow_split(command, before, target)?;
         Ok(outcome(shards, shards >= target, text))
+    }
+
+    /// Prints a warning, and fails if the user then declines the split.
+    fn confirm_despite(&self, warning: &str, command: &Split) -> Result<(), Failure> {
+        self.output.note(&format!("warning: {warning}"))?;
+
+        let is_confirmed =
+            command.yes || self.output.confirm("Split anyway? It cannot be undone.")?;
+        if !is_confirmed {
+            return Err(Failure::Other(exit::FAILED, "nothing was done".into()));
+        }
+        Ok(())
     }
 
     /// Waits until the split has finished or is paused. Returns the number of shards, and the text
@@ -98,10 +113,12 @@ impl Tool<'_> {
                 None => all_healthy(view),
             },
         )?;
+
         if before < target && !growth.old_clients.is_empty() {
             self.output
                 .note(&format!("restart these clients now: {}", describe(&growth.old_clients)))?;
         }
+
         let shards = u32::try_from(view.groups.len() - 1).expect("shards are limited");
         match growth.split.map(|split| table::progress(&view, &split)) {
             Some(text) if command.pause => Ok((shards, text)),
@@ -116,6 +133,17 @@ impl Tool<'_> {
     }
 }
 
+fn check_no_old_clients(clients: &[OldClient]) -> Result<(), Failure> {
+    if clients.is_empty() {
+        return Ok(());
+    }
+
+    let text = format!(
+        "nothing was done: these clients cannot follow a split: {}. Upgrade them. Or pass --ignore-old-clients, and restart them afterwards; until then they get retryable errors and lose their locks",
+        describe(clients)
+    );
+    Err(Failure::Other(exit::FAILED, text))
+}
 /// Returns a warning that multi-key Redis commands can fail after a split, if any Redis database
 /// contains keys. The warning is only advice, so any error, such as a missing permission to list
 /// namespaces, returns `None`.

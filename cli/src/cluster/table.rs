@@ -29,6 +29,7 @@ pub fn document(view: &View, growth: &Growth) -> Value {
             "leads": view.groups(|g| g.leader == Some(node.id)),
         })
     };
+
     json!({
         "cluster": view.cluster,
         "epoch": view.epoch,
@@ -46,8 +47,15 @@ pub fn document(view: &View, growth: &Growth) -> Value {
 
 /// Converts the split in progress to JSON, or returns null if there is none.
 pub fn split(growth: &Growth) -> Value {
-    growth.split.as_ref().map_or(Value::Null, |Split { target, shard, phase, waits_for, is_paused, .. }| {
-        json!({ "target": target, "shard": shard, "phase": phase, "waits_for": waits_for, "paused": is_paused })
+    let Some(Split { target, shard, phase, waits_for, is_paused, .. }) = &growth.split else {
+        return Value::Null;
+    };
+    json!({
+        "target": target,
+        "shard": shard,
+        "phase": phase,
+        "waits_for": waits_for,
+        "paused": is_paused,
     })
 }
 
@@ -81,6 +89,7 @@ pub fn problems(view: &View, output: &Output) -> String {
         (State::NoLeader, "no reachable leader", 31),
         (State::Degraded, "replicas missing", 33),
     ];
+
     let mut out = String::new();
     for (state, what, colour) in kinds {
         let groups = view.groups_in_state(state);
@@ -96,31 +105,37 @@ pub fn problems(view: &View, output: &Output) -> String {
 /// majority, a shard with a diverged replica, reverted nodes, a node that has failed, and replicas
 /// that are lost.
 pub fn notices(view: &View, growth: &Growth, output: &Output) -> String {
-    let split = growth.split.iter().map(|split| progress(view, split));
-    let zones = growth.critical_zones(view).into_iter().map(|(zone, groups)| {
-        output.paint(
-            &format!("warning: without zone {zone} there is no majority for {}", names(&groups)),
-            33,
-        )
-    });
-    let diverged = growth.diverged.iter().map(|(group, nodes)| {
+    let mut lines = Vec::new();
+    if let Some(split) = &growth.split {
+        lines.push(progress(view, split));
+    }
+    for (zone, groups) in growth.critical_zones(view) {
+        let text =
+            format!("warning: without zone {zone} there is no majority for {}", names(&groups));
+        lines.push(output.paint(&text, 33));
+    }
+
+    for (group, nodes) in &growth.diverged {
         let nodes = format_ranges(nodes);
         let shard = names(&[*group]);
         let text = format!(
             "{shard}: the state on nodes {nodes} differs from that of the other replicas. See \"A replica has diverged\" in the troubleshooting guide"
         );
-        output.paint(&text, 31)
-    });
-    let reverts =
-        growth.reverts(view).into_iter().map(|it| output.paint(&describe_revert(&it), 31));
-    let failed = growth.failures.iter();
-    let failed =
-        failed.map(|(node, why)| output.paint(&format!("node {node}: {}", why.readable()), 31));
-    let lost = Some(growth.lost_majorities(view)).filter(|groups| !groups.is_empty());
-    let lost = lost.map(|groups| output.paint(&format!("{}: {LOST}", names(&groups)), 31));
+        lines.push(output.paint(&text, 31));
+    }
+    for revert in growth.reverts(view) {
+        lines.push(output.paint(&describe_revert(&revert), 31));
+    }
+    for (node, why) in &growth.failures {
+        lines.push(output.paint(&format!("node {node}: {}", why.readable()), 31));
+    }
 
-    let faults = diverged.chain(reverts).chain(failed).chain(lost);
-    split.chain(zones).chain(faults).map(|line| line + "\n").collect()
+    let lost = growth.lost_majorities(view);
+    if !lost.is_empty() {
+        lines.push(output.paint(&format!("{}: {LOST}", names(&lost)), 31));
+    }
+
+    lines.into_iter().map(|line| line + "\n").collect()
 }
 
 fn describe_revert(Revert { reverted, intact, groups, .. }: &Revert) -> String {
@@ -148,6 +163,7 @@ pub fn reverts(view: &View, growth: &Growth) -> Value {
 pub fn progress(view: &View, split: &Split) -> String {
     let is_down = |id: &u32| view.node(*id).is_none_or(|node| node.error.is_some());
     let down: Vec<u32> = split.waits_for.iter().copied().filter(is_down).collect();
+
     let step = match split.phase.as_deref() {
         _ if split.is_paused => {
             String::from("is next. Continue with `tercet cluster split --resume`")
@@ -163,6 +179,7 @@ pub fn progress(view: &View, split: &Split) -> String {
         Some("sweeping") => String::from("is dropping the entries that moved"),
         Some(_) => String::from("is being split"),
     };
+
     format!(
         "split: {} of {} shards; shard {} {step}",
         view.groups.len() - 1,
@@ -181,12 +198,14 @@ fn names(groups: &[u32]) -> String {
 /// Formats the cluster's status as a text table.
 pub fn table(view: &View, growth: &Growth, output: &Output) -> String {
     let healthy = view.groups_in_state(State::Settled).len();
-    let (of, nodes) = (view.groups.len(), view.nodes.len());
+    let of = view.groups.len();
+    let nodes = view.nodes.len();
     let level = view.level.map_or(String::new(), |level| format!(", feature level {level}"));
     let mut out = format!(
         "cluster {}: {nodes} nodes, {healthy} of {of} shards healthy (including the meta shard){level}\n\n",
         view.cluster
     );
+
     out.push_str(&node_table(view, growth, output));
     out.push_str(&group_table(view, growth, output));
     out.push('\n');
@@ -200,6 +219,7 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
     let head = "state  phi   membership  replicas  learners  leads";
     let zone = if growth.zones.is_empty() { "" } else { "  zone" };
     let mut out = format!("node  {:<width$}  {head}{zone}\n", "address");
+
     for node in &view.nodes {
         let state = match node.error {
             None => output.paint("up   ", 32),
@@ -211,9 +231,11 @@ fn node_table(view: &View, growth: &Growth, output: &Output) -> String {
         };
         let zone = growth.zones.get(&node.id).map_or(String::new(), |zone| format!("  {zone}"));
         let phi = show_phi(node.phi);
+
         let replicas = replicas_of(node.id, view, growth).len();
         let learners = view.groups(|g| g.member_ids(MemberKind::Learners).contains(&node.id)).len();
         let leads = view.groups(|g| g.leader == Some(node.id)).len();
+
         let _ = writeln!(
             out,
             "{:<4}  {:<width$}  {state}  {phi:<4}  {standing:<10}  {replicas:>8}  {learners:>8}  {leads:>5}{zone}",
@@ -240,14 +262,16 @@ fn group_table(view: &View, growth: &Growth, output: &Output) -> String {
             State::NoLeader => output.paint("no reachable leader", 31),
             State::NoMajority => output.paint(&format!("no majority: missing nodes {missing}"), 31),
         };
+
         let shard = group.group.checked_sub(1).map_or(String::from("meta"), |it| it.to_string());
         let leader = group.leader.map_or(String::from("-"), |it| it.to_string());
-        let (voters, learners) =
-            (list(group, MemberKind::Voters), list(group, MemberKind::Learners));
+        let voters = list(group, MemberKind::Voters);
+        let learners = list(group, MemberKind::Learners);
         let observers = match growth.observers(group.group) {
             [] => String::new(),
             nodes => format!("; non-voting on nodes {}", format_ranges(&sorted(nodes.to_vec()))),
         };
+
         let _ = writeln!(
             out,
             "{:<5}  {shard:<5}  {leader:<6}  {voters:<12}  {learners:<12}  {state}{observers}",

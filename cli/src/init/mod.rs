@@ -39,6 +39,7 @@ pub fn init(common: &Common, init: &Init, output: &Output) -> Done {
         let text = first_steps(&dir);
         (dir, secret, text)
     };
+
     let document = json!({
         "node_secret": dir.secret.to_string_lossy(),
         "ca": dir.ca.to_string_lossy(),
@@ -51,7 +52,10 @@ pub fn init(common: &Common, init: &Init, output: &Output) -> Done {
 
 fn first_steps(dir: &Directory) -> String {
     let word = |path: &Path| shell_word(path.as_os_str().as_bytes());
-    let (secret, admin, ca) = (word(&dir.secret), word(&dir.admin), word(&dir.ca));
+    let secret = word(&dir.secret);
+    let admin = word(&dir.admin);
+    let ca = word(&dir.ca);
+
     format!(
         "wrote {secret} (secret), {admin} (secret) and {ca}\n\
          1. Copy the node secret to every node, outside its data directory, and start the node with it:\n     \
@@ -71,9 +75,11 @@ fn reset_admin(
         Ok(Some(old)) if common.source != Source::CommandLine => old.addresses().to_vec(),
         _ => addresses(common)?,
     };
+
     let token = secret.reset_admin();
     files::replace(&dir.secret, &secret.to_pem(), PRIVATE)?;
     files::replace(&dir.admin, &admin_line(&addresses, secret, token), PRIVATE)?;
+
     Ok(format!(
         "wrote a new admin token to {}. Copy {} to every node, which then accepts the new token instead of the old one",
         dir.admin.display(),
@@ -83,6 +89,7 @@ fn reset_admin(
 
 fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<String, Failure> {
     let admin = dir.read_admin()?;
+
     let (done, next) = if init.add_ca {
         if secret.fingerprints().len() > 1 {
             let why = "a rotation is already under way. Continue with --promote-ca, or finish with --retire-ca";
@@ -103,6 +110,7 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
         secret.retire_ca()?;
         ("retired the CA that did not issue certificates", "Check `tercet status`")
     };
+
     // Write the node secret last. An interrupted command then leaves it unchanged, so running the
     // command again rewrites all three files consistently.
     files::replace(&dir.ca, &secret.ca_pem(), PUBLIC)?;
@@ -111,6 +119,7 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
         files::replace(&dir.admin, &(admin.reveal() + "\n"), PRIVATE)?;
     }
     files::replace(&dir.secret, &secret.to_pem(), PRIVATE)?;
+
     Ok(format!(
         "{done}\n1. Copy {} to every node. Clients need {}, or this in their connection string:\n     ca={}\n2. {next}.",
         dir.secret.display(),
@@ -122,7 +131,8 @@ fn rotate_ca(init: &Init, dir: &Directory, secret: &mut NodeSecret) -> Result<St
 fn addresses(common: &Common) -> Result<Vec<String>, Failure> {
     let advice =
         |why| format!("{why}. `init` needs the nodes' addresses: --servers HOST,HOST,HOST");
-    Ok(common.parse_servers().map_err(|why| Failure::Usage(advice(why)))?.addresses().to_vec())
+    let connection = common.parse_servers().map_err(|why| Failure::Usage(advice(why)))?;
+    Ok(connection.addresses().to_vec())
 }
 
 fn fingerprints(secret: &NodeSecret) -> Vec<String> {
@@ -158,12 +168,18 @@ impl Directory {
 
     fn open(path: &Path) -> Result<Directory, Failure> {
         let lock = File::open(path).map_err(|why| failed(path, &why))?;
+
         // Continue if locking fails, because some network file systems cannot lock a directory.
         // Each file is still written atomically.
         let _unsupported = flock(&lock, FlockOperation::LockExclusive);
+
         let file = |name: &str| path.strip_prefix(".").unwrap_or(path).join(name);
-        let [secret, admin, ca] = ["node-secret.pem", "admin.tercet", "ca.pem"].map(file);
-        Ok(Directory { secret, admin, ca, _lock: lock })
+        Ok(Directory {
+            secret: file("node-secret.pem"),
+            admin: file("admin.tercet"),
+            ca: file("ca.pem"),
+            _lock: lock,
+        })
     }
 
     /// Writes all three files or none. `mode` sets the permissions of the node secret and of
@@ -177,7 +193,9 @@ impl Directory {
             );
             return Err(Failure::Other(exit::FAILED, why));
         }
+
         let (secret, token) = NodeSecret::generate();
+
         // Write the node secret last, so that no node starts with a secret whose admin token was
         // never saved.
         let contents = [
@@ -187,7 +205,9 @@ impl Directory {
         ];
         for (index, (path, text, mode)) in contents.iter().enumerate() {
             if let Err(failure) = files::create(path, text, *mode) {
-                contents[..index].iter().for_each(|(path, ..)| drop(fs::remove_file(path)));
+                for (written, ..) in &contents[..index] {
+                    drop(fs::remove_file(written));
+                }
                 return Err(failure);
             }
         }

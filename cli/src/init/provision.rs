@@ -35,6 +35,7 @@ pub fn provision(common: &Common, command: &Provision, output: &Output) -> Done 
 fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
     let path = std::path::absolute(&nodes.dir)?;
     let dir = Directory::create(&path)?;
+
     let has_secret = dir.secret.try_exists().map_err(|why| failed(&dir.secret, &why))?;
     let secure = match nodes.security {
         Some(mode) => mode != Mode::Open,
@@ -43,8 +44,10 @@ fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
     if secure && !has_secret {
         dir.generate(&common.servers, GROUP)?;
     }
+
     let read = |path: &Path| fs::read_to_string(path).map_err(|why| failed(path, &why));
-    let (mut settings, ca) = (read(&nodes.defaults)?, nodes.scraper_dir.join("ca.pem"));
+    let mut settings = read(&nodes.defaults)?;
+    let ca = nodes.scraper_dir.join("ca.pem");
     let servers = if secure {
         // Quote the path with `json!`, because a JSON string is also a valid TOML string.
         settings += &format!("\nnode-secret = {}\n", json!(dir.secret.to_string_lossy()));
@@ -56,6 +59,7 @@ fn nodes(common: &Common, nodes: &Nodes) -> Result<bool, Failure> {
             _ => common.servers.join(","),
         }
     };
+
     files::replace(&path.join("servers"), &servers, GROUP)?;
     files::replace(&path.join("defaults.toml"), &settings, PUBLIC)?;
     Ok(secure)
@@ -79,9 +83,11 @@ fn scraper(common: &Common, dir: &Path) -> Result<bool, Failure> {
     if !common.transport.is_tls() {
         return Ok(false);
     }
+
     let path = dir.join("token");
     let token = fs::read_to_string(&path).unwrap_or_else(|_| tls::new_token());
     files::replace(&path, &token, GROUP)?;
+
     let token = Token { hash: TokenHash(tls::sha256(token.trim().as_bytes())), expires_unix_ms: 0 };
     common.auth().update(|policy: &mut Policy| {
         add_scraper(policy, token).map_err(|why| Failure::Other(exit::FAILED, why))
@@ -95,6 +101,7 @@ fn add_scraper(policy: &mut Policy, token: Token) -> Result<(), String> {
         policy.set_role(SCRAPER, verbs.map(|verb| Permission::new(verb, "")).into());
         policy.add_principal(SCRAPER)?.roles.push(SCRAPER.into());
     }
+
     let tokens = &mut policy.named_mut(SCRAPER).expect("it exists or was just added").tokens;
     if !tokens.contains(&token) {
         tokens.push(token);

@@ -22,6 +22,7 @@ pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let history = client.locks().history(lock.as_bytes()).wait()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
     client.close();
+
     let document = json!({
         "lock": name(lock.as_bytes()),
         "holders": seen.holders,
@@ -29,6 +30,7 @@ pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
         "reaches_ms": history.reaches.map(millis),
         "past": history.stays.iter().map(document).collect::<Vec<_>>(),
     });
+
     let mut text = format!("{} is {}", lock.as_bytes().readable(), lock_state(&seen));
     for stay in &history.stays {
         let _ = write!(text, "\n  {:>7} ago  {}", format_duration(stay.ended), line(stay, output));
@@ -37,12 +39,13 @@ pub fn of_lock(common: &Common, lock: &OsStr, output: &Output) -> Done {
         Some(reaches) => write!(text, "\nthe history covers the last {}", format_duration(reaches)),
         None => write!(text, "\nno earlier history is available"),
     };
+
     output.result(&document, &text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn line(stay: &HistoryRecord, output: &Output) -> String {
-    let (who, how) = (format!("{:016x}/{}", stay.owner, stay.transaction), end_reason(stay.end));
+    let who = format!("{:016x}/{}", stay.owner, stay.transaction);
     let did = if stay.end.is_of_wait() { "waited" } else { "held" };
     let lasted =
         stay.lasted.map_or(String::new(), |lasted| format!(" for {}", format_duration(lasted)));
@@ -50,6 +53,8 @@ fn line(stay: &HistoryRecord, output: &Output) -> String {
         true => String::new(),
         false => format!(" with fence {}", stay.number),
     };
+
+    let how = end_reason(stay.end);
     let note = stay.note.readable();
     format!("{who} {did}{lasted}{fence}: {how}  {}", output.paint(&note, GREY))
 }
@@ -74,28 +79,30 @@ pub fn revoked(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
     let mut taken = all(client.locks().revocations())?;
     client.close();
-    taken.sort_by_key(|it: &Revocation| it.ended);
-    let row = |it: &Revocation| {
-        let document = json!({
-            "ended_ms": millis(it.ended),
-            "lock": name(&it.name),
-            "fence": it.fence,
-            "owner": format!("{:016x}", it.owner),
-            "by": format!("{:016x}", it.by),
-            "reason": String::from_utf8_lossy(&it.reason),
-        });
-        let (lock, reason) = (it.name.readable(), it.reason.readable());
-        let text = format!(
-            "{:>7} ago  {lock}, fence {}, revoked from {:016x} by {:016x}: {reason}",
-            format_duration(it.ended),
-            it.fence,
-            it.owner,
-            it.by
-        );
-        (document, text)
-    };
-    output.rows(taken.iter().map(row))?;
+
+    taken.sort_by_key(|it| it.ended);
+    output.rows(taken.iter().map(revocation_row))?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn revocation_row(revocation: &Revocation) -> (Value, String) {
+    let document = json!({
+        "ended_ms": millis(revocation.ended),
+        "lock": name(&revocation.name),
+        "fence": revocation.fence,
+        "owner": format!("{:016x}", revocation.owner),
+        "by": format!("{:016x}", revocation.by),
+        "reason": String::from_utf8_lossy(&revocation.reason),
+    });
+
+    let Revocation { fence, owner, by, .. } = revocation;
+    let ago = format_duration(revocation.ended);
+    let lock = revocation.name.readable();
+    let reason = revocation.reason.readable();
+    let text = format!(
+        "{ago:>7} ago  {lock}, fence {fence}, revoked from {owner:016x} by {by:016x}: {reason}"
+    );
+    (document, text)
 }
 
 /// Lists recently resolved deadlocks, newest first.
@@ -103,8 +110,10 @@ pub fn deadlocks(common: &Common, output: &Output) -> Done {
     let client = common.connect()?;
     let broken = broken(&client)?;
     client.close();
-    let row = |it: &Deadlock| {
-        (document_of_broken(it), format!("{:>7} ago  {}", format_duration(it.ended), it.circle))
+
+    let row = |deadlock: &Deadlock| {
+        let text = format!("{:>7} ago  {}", format_duration(deadlock.ended), deadlock.circle);
+        (document_of_broken(deadlock), text)
     };
     output.rows(broken.iter().map(row))?;
     Ok(ExitCode::SUCCESS)
@@ -126,29 +135,34 @@ pub fn top(common: &Common, count: usize, output: &Output) -> Done {
     let client = common.connect()?;
     let mut busy = all(client.locks().busiest())?;
     client.close();
+
     busy.sort_by(|a: &Activity, b| b.rate().total_cmp(&a.rate()));
     busy.truncate(count);
+
     if !output.json {
         let head = format!("{:>9} {:>7} {:>8}  lock", "grants/s", "waits", "wait");
         output.rows(std::iter::once((Value::Null, head)))?;
     }
-    let row = |it: &Activity| {
-        let document = json!({
-            "lock": name(&it.name),
-            "is_cut": it.is_cut,
-            "grants": it.grants,
-            "waits": it.waits,
-            "waited_ms": millis(it.waited),
-            "within_ms": millis(it.within),
-        });
-        let wait = it.wait().map_or(String::from("-"), format_duration);
-        let (lock, more) = (it.name.readable(), if it.is_cut { "..." } else { "" });
-        (document, format!("{:>9.1} {:>7} {wait:>8}  {lock}{more}", it.rate(), it.waits))
-    };
-    output.rows(busy.iter().map(row))?;
+    output.rows(busy.iter().map(activity_row))?;
     Ok(ExitCode::SUCCESS)
 }
 
+fn activity_row(activity: &Activity) -> (Value, String) {
+    let document = json!({
+        "lock": name(&activity.name),
+        "is_cut": activity.is_cut,
+        "grants": activity.grants,
+        "waits": activity.waits,
+        "waited_ms": millis(activity.waited),
+        "within_ms": millis(activity.within),
+    });
+
+    let wait = activity.wait().map_or(String::from("-"), format_duration);
+    let lock = activity.name.readable();
+    let more = if activity.is_cut { "..." } else { "" };
+    let text = format!("{:>9.1} {:>7} {wait:>8}  {lock}{more}", activity.rate(), activity.waits);
+    (document, text)
+}
 /// Waits for every shard's reply, and concatenates the rows.
 pub fn all<T>(shards: Vec<Pending<Vec<T>>>) -> Result<Vec<T>, Error> {
     let mut all = Vec::new();

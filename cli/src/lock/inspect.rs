@@ -27,6 +27,7 @@ pub fn list(common: &Common, prefix: Option<&OsStr>, waiters: bool, output: &Out
     if waiters {
         list = list.contended();
     }
+
     if !output.json {
         output.rows(std::iter::once((Value::Null, head())))?;
     }
@@ -36,6 +37,7 @@ pub fn list(common: &Common, prefix: Option<&OsStr>, waiters: bool, output: &Out
         output.rows(page.locks.iter().map(|lock| (listed(lock), line(lock, output))))?;
         rest = page.rest;
     }
+
     client.close();
     Ok(ExitCode::SUCCESS)
 }
@@ -53,6 +55,7 @@ fn line(lock: &Listed, output: &Output) -> String {
         (None, 1) => (party_mode(party), format!("{:016x}", party.owner)),
         (None, holders) => (format!("{holders} holders"), format!("{:016x}", party.owner)),
     };
+
     let since = party.since.map_or(String::from("-"), format_duration);
     let waiting = format!("{waiters:>7}");
     let waiting = if *waiters > 0 { output.paint(&waiting, YELLOW) } else { waiting };
@@ -75,14 +78,19 @@ fn listed(lock: &Listed) -> Value {
 pub fn show(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
+
     // Estimate how long a waiter waits, from the lock's history. If reading the history fails, omit
     // the estimate instead of failing the command, because a cluster of an older release keeps no
     // history.
     let pace = match seen.waiters {
         0 => None,
-        _ => client.locks().history(lock.as_bytes()).wait().ok().and_then(|it| it.expected_wait(1)),
+        _ => {
+            let history = client.locks().history(lock.as_bytes()).wait();
+            history.ok().and_then(|history| history.expected_wait(1))
+        }
     };
     client.close();
+
     let mut document = shown(lock.as_bytes(), &seen);
     document["expected_wait_ms"] = json!(millis(pace));
     output.result(&document, &text(lock.as_bytes(), &seen, pace, output))?;
@@ -110,10 +118,12 @@ fn text(lock: &[u8], seen: &LockInfo, pace: Option<Duration>, output: &Output) -
     if !seen.value.is_empty() {
         let _ = write!(text, "\n  value: {}", seen.value.readable());
     }
+
     for party in &seen.held {
         let _ = write!(text, "\n  {}", holder(party, output));
     }
     more(&mut text, seen.holders, seen.held.len());
+
     if seen.waiters > 0 {
         let _ = write!(text, "\n{}", output.paint(&count(seen.waiters), YELLOW));
         if let Some(pace) = pace {
@@ -151,6 +161,7 @@ pub fn holder(party: &Party, output: &Output) -> String {
     if let Some(left) = party.left {
         let _ = write!(text, ", lease expires in {}", format_duration(left));
     }
+
     text + &output.paint(&note(party), GREY)
 }
 
@@ -194,6 +205,7 @@ pub fn document(party: &Party) -> Value {
         "left_ms": millis(party.left),
         "note": name(&party.note),
     });
+
     if party.acquires > 0 {
         document["fence"] = json!(party.number);
         document["acquires"] = json!(party.acquires);

@@ -31,7 +31,8 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         }
         Lock::Release { name, session, fence } => release(common, &name, session, fence, output),
         Lock::Ls { prefix, namespace, waiters } => {
-            let prefix = prefix.or(namespace.map(|name| [name, "/".into()].into_iter().collect()));
+            let of_namespace = namespace.map(|name| [name, "/".into()].into_iter().collect());
+            let prefix = prefix.or(of_namespace);
             inspect::list(common, prefix.as_deref(), waiters, output)
         }
         Lock::Show { name } => inspect::show(common, &name, output),
@@ -49,7 +50,8 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
             name, wait, shared, ttl, grace, linger, permits, min_hold, on_lost, conflict_exit_code,
             note, forward_to, command,
         } => {
-            let (share, conflict) = (Share::of(shared), conflict_exit_code);
+            let share = Share::of(shared);
+            let conflict = conflict_exit_code;
             let note = note.unwrap_or_else(|| run::note_of(&command));
             let options = run::RunOptions {
                 name, wait, share, permits, min_hold, ttl, grace, linger, on_lost, conflict, note,
@@ -59,14 +61,10 @@ pub fn lock(common: &Common, command: Lock, output: &Output) -> Done {
         }
         Lock::Supervise { process, orders, report, grace_ms, linger_ms, on_lost, command } => {
             let pipes = supervisor::Pipes { process, orders, report };
-            let (grace, linger) =
-                (Duration::from_millis(grace_ms), linger_ms.map(Duration::from_millis));
-            supervisor::supervise(
-                pipes,
-                supervisor::Terms { grace, on_lost, linger },
-                &command,
-                output,
-            )
+            let grace = Duration::from_millis(grace_ms);
+            let linger = linger_ms.map(Duration::from_millis);
+            let terms = supervisor::Terms { grace, on_lost, linger };
+            supervisor::supervise(pipes, terms, &command, output)
         }
     }
 }
@@ -102,14 +100,17 @@ fn connect_within(
 ) -> Result<(Client, Duration), Failure> {
     let begun = Instant::now();
     let mut has_warned = output.json;
+
     loop {
         match common.config(ttl).connect() {
-            // A wait must not become 0, which ends with another error.
             Ok(client) => {
-                return Ok((client, wait.saturating_sub(begun.elapsed()).max(wait.min(WAIT_MIN))));
+                // A wait must not become 0, which ends with another error.
+                let left = wait.saturating_sub(begun.elapsed());
+                return Ok((client, left.max(wait.min(WAIT_MIN))));
             }
             Err(error @ Error::Connect { .. }) if begun.elapsed() + CONNECT_PAUSE < wait => {
-                if !std::mem::replace(&mut has_warned, true) {
+                if !has_warned {
+                    has_warned = true;
                     output.note(&format!("tercet: warning: {error}. The tool keeps waiting"))?;
                 }
                 std::thread::sleep(CONNECT_PAUSE);
@@ -133,8 +134,10 @@ fn acquire(
 ) -> Done {
     let (client, wait) = connect_within(common, ttl, wait, output)?;
     signals::close_client(&client)?;
+
     let done = acquire_and_print(&client, lock, ttl, wait, share, output);
     signals::park_if_terminating();
+
     match done {
         Ok(()) => client.detach(),
         // The user did not get the fencing token and cannot release the lock, so close the session
@@ -153,9 +156,11 @@ fn acquire_and_print(
     output: &Output,
 ) -> Result<(), Failure> {
     let asked = share.apply(client.lock(lock.as_bytes())).lease(ttl);
-    let guard =
-        asked.acquire_within(wait).wait().map_err(|it| explain(client, lock, it.into(), output))?;
-    let (fence, session) = (guard.fence(), hex(&guard.session()));
+    let granted = asked.acquire_within(wait).wait();
+    let guard = granted.map_err(|error| explain(client, lock, error.into(), output))?;
+
+    let fence = guard.fence();
+    let session = hex(&guard.session());
     let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     let document = json!({
         "lock": name(lock.as_bytes()),
@@ -164,7 +169,9 @@ fn acquire_and_print(
         "ttl_ms": ttl_ms,
         "shared": share == Share::Shared,
     });
-    let (shown, word) = (lock.as_bytes().readable(), shell_word(lock.as_bytes()));
+
+    let shown = lock.as_bytes().readable();
+    let word = shell_word(lock.as_bytes());
     let release = match lock.as_bytes() {
         [b'-', ..] => format!("--session {session} --fence {fence} -- {word}"),
         _ => format!("{word} --session {session} --fence {fence}"),
@@ -173,6 +180,7 @@ fn acquire_and_print(
         "{shown} is held for {ttl:?}, fence {fence}\n\
          release it with: tercet lock release {release}"
     );
+
     output.result(&document, &text)?;
     guard.detach();
     Ok(())
@@ -187,9 +195,11 @@ fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> 
     if output.json || error.code() != Some(Code::LockHeld) || error.detail().is_some() {
         return failure;
     }
+
     match client.locks().show(lock.as_bytes()).wait() {
         Ok(seen) if seen.holders == 0 && !seen.is_free() => {
-            let (lock, state) = (lock.as_bytes().readable(), client::text::lock_state(&seen));
+            let lock = lock.as_bytes().readable();
+            let state = client::text::lock_state(&seen);
             let text = format!(
                 "lock \"{lock}\" is {state}. Retry later, or reopen it with `tercet lock revoke`"
             );
@@ -202,6 +212,7 @@ fn explain(client: &Client, lock: &OsStr, failure: Failure, output: &Output) -> 
 fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: &Output) -> Done {
     let config = common.config(Duration::from_secs(10)).resume(session.0);
     let client = config.connect()?;
+
     match client.release_lock(lock.as_bytes(), fence).wait() {
         // `lock acquire` created the session for this lock alone, so the session can be closed.
         Ok(()) => client.close(),
@@ -217,6 +228,7 @@ fn release(common: &Common, lock: &OsStr, session: Session, fence: u64, output: 
             });
         }
     }
+
     let document = json!({ "lock": name(lock.as_bytes()), "fence": fence, "released": true });
     output.result(&document, &format!("{} is released", lock.as_bytes().readable()))?;
     Ok(ExitCode::SUCCESS)

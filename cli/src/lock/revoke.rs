@@ -8,7 +8,7 @@ use super::inspect;
 use crate::Done;
 use crate::args::{Common, Revoke};
 use crate::output::{Output, exit, name};
-use client::locks::Party;
+use client::locks::{LockInfo, Party};
 use client::text::format_duration;
 use client::{Client, Code, Error};
 use serde_json::json;
@@ -20,19 +20,23 @@ use wire::text::Readable;
 
 /// Revokes all current grants of a lock, or only the grant with the given fencing token.
 pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
-    let (lock, fence, reason) = (&args.name, args.fence, &args.reason);
+    let Revoke { name: lock, fence, reason } = args;
     let client = common.connect()?;
     let seen = client.locks().show(lock.as_bytes()).wait()?;
+
     let asked = |party: &&Party| fence.is_none_or(|fence| party.number == fence);
     let mut taken = Vec::new();
     for party in seen.held.iter().filter(asked) {
-        if revoke_grant(&client, lock, party.number, reason)? {
+        let is_revoked = revoke_grant(&client, lock, party.number, reason)?;
+        if is_revoked {
             taken.push(party);
         }
     }
+
     let is_closed = !seen.closed.is_zero();
-    let reopened = is_closed && reopen(&client, lock, fence, reason)?;
+    let reopened = if is_closed { reopen(&client, lock, *fence, reason)? } else { false };
     client.close();
+
     let left = seen.holders as usize - taken.len();
     let document = json!({
         "lock": name(lock.as_bytes()),
@@ -40,32 +44,40 @@ pub fn revoke(common: &Common, args: &Revoke, output: &Output) -> Done {
         "left": left,
         "reopened": reopened,
     });
-    let shown = lock.as_bytes().readable();
-    let mut text = match taken[..] {
-        [] if reopened => format!("{shown} is reopened, {} early", format_duration(seen.closed)),
-        [] if is_closed => format!(
-            "{shown} is closed by a minimum hold time for another {}, and was not reopened. Reopening needs \
-             feature level 14, and --fence must match the last grant",
-            format_duration(seen.closed)
-        ),
-        [] => format!("{shown} has no matching grant: nothing was revoked"),
-        _ => format!("{shown} was revoked from"),
-    };
+
+    let mut text = headline(lock, &seen, &taken, reopened);
     for party in &taken {
         let _ = write!(text, "\n  {}", inspect::holder(party, output));
     }
     if left > 0 {
         let _ = write!(text, "\n{left} other holder(s) may still hold it");
     }
+
     output.result(&document, &text)?;
     Ok(ExitCode::from(if taken.is_empty() && !reopened { exit::NOT_THERE } else { 0 }))
+}
+
+/// Returns the first line of the text output. `seen` is the lock's state before the command.
+fn headline(lock: &OsStr, seen: &LockInfo, taken: &[&Party], reopened: bool) -> String {
+    let shown = lock.as_bytes().readable();
+    match taken {
+        [] if reopened => format!("{shown} is reopened, {} early", format_duration(seen.closed)),
+        [] if !seen.closed.is_zero() => format!(
+            "{shown} is closed by a minimum hold time for another {}, and was not reopened. Reopening needs \
+             feature level 14, and --fence must match the last grant",
+            format_duration(seen.closed)
+        ),
+        [] => format!("{shown} has no matching grant: nothing was revoked"),
+        _ => format!("{shown} was revoked from"),
+    }
 }
 
 /// Reopens a lock that a minimum hold time keeps closed. Returns true if the lock was reopened.
 fn reopen(client: &Client, lock: &OsStr, fence: Option<u64>, reason: &str) -> Result<bool, Error> {
     match fence {
         // Never send fencing token 0, which the cluster would match against any grant.
-        Some(fence) => Ok(fence > 0 && revoke_grant(client, lock, fence, reason)?),
+        Some(0) => Ok(false),
+        Some(fence) => revoke_grant(client, lock, fence, reason),
         None => Ok(client.locks().reopen(lock.as_bytes(), reason).wait()?.is_some()),
     }
 }

@@ -96,9 +96,9 @@ impl RunOptions {
     }
 
     fn not_acquired(&self, error: Error) -> Failure {
-        let others =
+        let is_conflict =
             matches!(error.code(), Some(Code::LockHeld | Code::LockTimeout | Code::WaitersFull));
-        match self.conflict.filter(|_| others) {
+        match self.conflict.filter(|_| is_conflict) {
             Some(status) => Failure::As(status, error),
             None => Failure::Client(error),
         }
@@ -129,14 +129,15 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     if !is_found(&command[0]) {
         return Err(cannot_run(&command[0], rustix::io::Errno::NOENT.raw_os_error()));
     }
+
     let (client, left) =
         connect_within(common, options.ttl, options.wait.unwrap_or_default(), output)?;
     let wait = options.wait.map_or(DEFAULT_WAIT, |_| left);
 
     let (events, inbox) = sync_channel(EVENTS_MAX);
     let interrupted = watch_signals(events.clone())?;
-    let (asks, asked, reported) = (client.clone(), options.clone(), events.clone());
-    std::thread::spawn(move || reported.send(Event::Granted(asked.acquire(&asks, wait))));
+    acquire_in_background(client.clone(), options.clone(), wait, events.clone());
+
     let guard = loop {
         match inbox.recv() {
             Ok(Event::Granted(Ok(guard))) => break guard,
@@ -153,13 +154,20 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
             Err(_) => unreachable!("the signals' thread keeps its sender"),
         }
     };
+
     // Check that the lock is still held, because this process may have been suspended since the
     // grant arrived.
     if guard.lost().is_some() {
         return Err(give_up(client, options, not_started(&guard), guard));
     }
-    let (fence, lost) = (guard.fence(), guard.until_lost());
-    std::thread::spawn(move || lost.wait().map(|_| events.send(Event::Lost)));
+
+    let fence = guard.fence();
+    let until_lost = guard.until_lost();
+    std::thread::spawn(move || {
+        let Ok(_why) = until_lost.wait() else { return };
+        let _over = events.send(Event::Lost);
+    });
+
     let outcome = match supervise(options, command, &guard, &inbox, output)? {
         Some(Report::Ran(outcome)) => Some(outcome),
         Some(Report::NotStarted) => {
@@ -182,6 +190,16 @@ pub fn run(common: &Common, options: &RunOptions, command: &[OsString], output: 
     Ok(ExitCode::from(status))
 }
 
+/// Waits for the lock on a new thread, which sends the result as an event.
+fn acquire_in_background(
+    client: Client,
+    options: RunOptions,
+    wait: Duration,
+    events: SyncSender<Event>,
+) {
+    std::thread::spawn(move || events.send(Event::Granted(options.acquire(&client, wait))));
+}
+
 /// Releases the lock after its command has ended. If the lock was lost meanwhile, returns the
 /// reason.
 fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option<String> {
@@ -190,9 +208,12 @@ fn release(client: Client, guard: LockGuard, outcome: Option<Outcome>) -> Option
         None if outcome.is_none() => String::from("what watched over the command was killed"),
         None => String::from("no heartbeat was confirmed in time"),
     });
-    let (was_held, reported) = (guard.is_valid(), guard.lost());
+
+    let was_held = guard.is_valid();
+    let reported = guard.lost();
     let released = guard.release().wait();
     client.close_within(CLOSE_MAX);
+
     // Report the lock as lost if it was revoked too late for the supervisor to notice. There are
     // two signs of that: the guard has been notified of the revocation (`reported`), or the guard
     // still looked valid (`was_held`) but the cluster refused the release.
@@ -238,9 +259,6 @@ fn report_outcome(
         ));
     }
 
-    // Without an outcome, the supervisor was killed, and this process has killed the command.
-    let stopped = outcome.is_none_or(|it| it.stopped);
-    let overran = outcome.is_some_and(|it| it.overran);
     let fails = lost.is_some() && options.on_lost != OnLost::Warn;
     let status = match how {
         _ if fails => exit::LOST,
@@ -248,6 +266,10 @@ fn report_outcome(
         Some(Ended::Status(status)) => u8::try_from(status & 0xff).unwrap_or(exit::FAILED),
         Some(Ended::Signal(signal)) => status_of(signal),
     };
+
+    // Without an outcome, the supervisor was killed, and this process has killed the command.
+    let stopped = outcome.is_none_or(|it| it.stopped);
+    let overran = outcome.is_some_and(|it| it.overran);
     if output.json {
         output.report(&json!({
             "lock": name(options.name.as_bytes()),
@@ -293,6 +315,7 @@ fn supervise(
             process.process_group(0);
         }
     })?;
+
     while !supervisor.has_ended()? {
         move_deadline(&mut supervisor, options, guard);
         match inbox.recv_timeout(POLL_EVERY) {
@@ -301,6 +324,7 @@ fn supervise(
                 if is_ending {
                     supervisor.order(Order::StopLingering);
                 }
+
                 if should_forward(&origin) {
                     let is_for_all = is_ending && options.forward_to == ForwardTo::All;
                     let order = if is_for_all { Order::SignalAll } else { Order::Signal };
@@ -313,6 +337,7 @@ fn supervise(
             }
         }
     }
+
     supervisor.finish(&[])
 }
 
@@ -325,6 +350,7 @@ fn move_deadline(supervisor: &mut Supervisor, options: &RunOptions, guard: &Lock
             OnLost::Kill | OnLost::Warn => Duration::ZERO,
         });
     }
+
     // Read the clock before the remaining time, so that a suspension between the two can only make
     // the deadline earlier.
     let now = Moment::now();
@@ -364,9 +390,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> 
     let mut signals = SignalsInfo::<WithOrigin>::new(watched)?;
     std::thread::spawn(move || {
         for origin in signals.forever() {
-            if events.send(Event::Signal(origin)).is_err() {
-                return;
-            }
+            let Ok(()) = events.send(Event::Signal(origin)) else { return };
         }
     });
     Ok(interrupted)
@@ -374,13 +398,13 @@ fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> 
 
 /// Checks, as far as possible without running it, that the command exists.
 fn is_found(command: &OsString) -> bool {
-    let paths = match command.as_bytes().contains(&b'/') {
-        true => None,
-        false => std::env::var_os("PATH"),
-    };
-    match paths {
+    if command.as_bytes().contains(&b'/') {
+        return Path::new(command).exists();
+    }
+
+    match std::env::var_os("PATH") {
         Some(paths) => std::env::split_paths(&paths).any(|path| path.join(command).exists()),
-        None => !command.as_bytes().contains(&b'/') || Path::new(command).exists(),
+        None => true,
     }
 }
 

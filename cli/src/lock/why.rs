@@ -18,6 +18,7 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
     let client = common.connect()?;
     let why = client.locks().explain(lock.as_bytes()).wait()?;
     client.close();
+
     let line = |step: &Step| "  ".repeat(step.depth) + &describe(&step.found, output);
     let mut text: Vec<String> = why.steps.iter().map(line).collect();
     match &why.broken {
@@ -27,6 +28,7 @@ pub fn why(common: &Common, lock: &OsStr, output: &Output) -> Done {
         }
         Err(error) => text.push(format!("the deadlock history is unavailable: {error}")),
     }
+
     output.result(&document(&why), &text.join("\n"))?;
     Ok(ExitCode::from(if why.is_free() { exit::NOT_THERE } else { 0 }))
 }
@@ -35,6 +37,7 @@ fn describe(found: &Finding, output: &Output) -> String {
     let since = |hop: &Hop| {
         hop.wait.party.since.map_or(String::new(), |it| format!(", for {}", format_duration(it)))
     };
+
     match found {
         Finding::Lock(lock, seen) if seen.is_free() => format!("{} is free", lock.readable()),
         Finding::Lock(lock, seen) => {

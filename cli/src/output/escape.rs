@@ -8,9 +8,11 @@ use wire::text::{Readable, is_printable};
 pub fn text(text: &str, colours: bool) -> String {
     let mut safe = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
-        match is_printable(c) || c == '\n' || c == '\t' || (colours && is_colour(&text[at..])) {
-            true => safe.push(c),
-            false => safe += &text[at..at + c.len_utf8()].readable(),
+        let is_layout = c == '\n' || c == '\t';
+        if is_printable(c) || is_layout || (colours && is_colour(&text[at..])) {
+            safe.push(c);
+        } else {
+            safe += &text[at..at + c.len_utf8()].readable();
         }
     }
     safe

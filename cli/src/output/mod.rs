@@ -97,6 +97,7 @@ impl Failure {
             Failure::Usage(_) => return exit::USAGE,
             Failure::Other(status, _) | Failure::As(status, _) => return *status,
         };
+
         match (error, error.code()) {
             (Error::OutcomeUnknown { .. }, _) => exit::UNKNOWN,
             (Error::Invalid { .. }, _) => exit::USAGE,
@@ -117,11 +118,11 @@ pub fn document_of(detail: &Detail<'_>) -> Value {
         }
         Detail::Permits { taken, permits } => json!({ "taken": taken, "permits": permits }),
         Detail::Circle { length, members } => {
-            let members = members.iter().map(|it| {
+            let members = members.iter().map(|member| {
                 json!({
-                    "owner": format!("{:016x}", it.owner),
-                    "transaction": it.transaction.to_string(),
-                    "waits_for": name(&it.lock),
+                    "owner": format!("{:016x}", member.owner),
+                    "transaction": member.transaction.to_string(),
+                    "waits_for": name(&member.lock),
                 })
             });
             json!({ "transactions": length, "members": members.collect::<Vec<_>>() })
@@ -203,13 +204,16 @@ impl Output {
         if self.json {
             return self.result(document, "");
         }
+
         if !note.is_empty() {
             self.note(note)?;
         }
+
         let mut out = io::stdout().lock();
         if !out.is_terminal() {
             return Ok(put(&mut out, &[bytes])?);
         }
+
         // End with a newline, so that the shell prompt starts on its own line.
         let text = escape::payload(bytes.strip_suffix(b"\n").unwrap_or(bytes));
         Ok(put(&mut out, &[text.as_bytes(), b"\n"])?)
@@ -238,6 +242,7 @@ impl Output {
         if self.json || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
             return Ok(true);
         }
+
         put(&mut io::stderr().lock(), &[question.as_bytes(), b" [y/N] "])?;
         let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
         Ok(["y", "yes"].iter().any(|it| answer.trim().eq_ignore_ascii_case(it)))
@@ -268,6 +273,7 @@ impl Output {
             Failure::Usage(_) | Failure::Other(..) => None,
         };
         let code = error.and_then(Error::code);
+
         let text = if self.json {
             let mut document = json!({ "error": message, "exit": status });
             if let (Some(code), Some(fields)) = (code, document.as_object_mut()) {
@@ -282,6 +288,7 @@ impl Output {
         } else {
             escape::text(&format!("tercet: {message}"), false)
         };
+
         // If this write fails, the exit status still reports the failure.
         let _unread = put(&mut io::stderr().lock(), &[text.as_bytes(), b"\n"]);
         ExitCode::from(status)

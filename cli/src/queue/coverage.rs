@@ -60,13 +60,16 @@ impl Covered {
 
 pub fn listed(names: &[Vec<u8>]) -> String {
     let mut shown: Vec<_> = names.iter().take(NAMES_MAX).map(|it| it.readable()).collect();
-    shown.extend((names.len() > NAMES_MAX).then(|| format!("{} more", names.len() - NAMES_MAX)));
+    if names.len() > NAMES_MAX {
+        shown.push(format!("{} more", names.len() - NAMES_MAX));
+    }
     format!("the subscription{} {}", if names.len() == 1 { "" } else { "s" }, shown.join(", "))
 }
 
 /// Warns if the command receives from a default subscription that was deleted.
 pub fn warn_of_deleted_default(topic: &Topic, output: &Output) -> Result<(), Failure> {
-    if !topic.lacks_default().wait().unwrap_or(false) {
+    let lacks_default = topic.lacks_default().wait().unwrap_or(false);
+    if !lacks_default {
         return Ok(());
     }
     output.note(
@@ -81,6 +84,7 @@ pub fn note_other_dead_letters(topic: &Topic, output: &Output) -> Result<(), Fai
     if topic.subscription_name().is_some() {
         return Ok(());
     }
+
     // A plain queue has no subscriptions, and the caller may have no right to list them.
     let others = topic.subscriptions().wait().unwrap_or_default().into_iter();
     let others = others.filter(|it| it.name != DEFAULT && it.stats.total.dead > 0);
@@ -88,6 +92,7 @@ pub fn note_other_dead_letters(topic: &Topic, output: &Output) -> Result<(), Fai
     if names.is_empty() {
         return Ok(());
     }
+
     output.note(&format!(
         "this leaves out the dead letters of {}. See --subscription",
         listed(&names)

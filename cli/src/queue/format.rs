@@ -99,20 +99,23 @@ pub fn standing(it: &QueueState<'_>, label: &str) -> (Value, String) {
         "waiters": it.waiters,
         "halt": (it.halt != Halt::No).then(|| kebab_case(it.halt)),
     });
+
     let QueueState { ready, in_flight, delayed, dead, kept, bytes, .. } = it;
     let oldest = format_duration(Duration::from_millis(it.oldest_ms));
     let mut text = format!(
         "{ready:>9} {in_flight:>9} {delayed:>9} {dead:>9} {kept:>9} {bytes:>11} {oldest:>8}  {label}"
     );
-    text.extend(document["halt"].as_str().map(|halt| format!(" (halted: {})", term(halt))));
+    if let Some(halt) = document["halt"].as_str() {
+        text += &format!(" (halted: {})", term(halt));
+    }
     (document, text)
 }
 
 pub fn message(it: &NewMessage) -> (Value, String) {
     let headers = it.headers.iter().map(|(key, value)| (String::from_utf8_lossy(key), name(value)));
-    let history = it.history.iter().map(|it| {
-        let consumer = format!("{:016x}", it.consumer);
-        json!({ "event": kebab_case(it.event), "after_ms": it.after_ms, "consumer": consumer })
+    let history = it.history.iter().map(|step| {
+        let consumer = format!("{:016x}", step.consumer);
+        json!({ "event": kebab_case(step.event), "after_ms": step.after_ms, "consumer": consumer })
     });
     let document = json!({
         "id": id_of(it.id),
@@ -128,32 +131,50 @@ pub fn message(it: &NewMessage) -> (Value, String) {
         "headers": headers.collect::<Value>(),
         "history": history.collect::<Value>(),
     });
+
+    (with_payload(document, &it.payload), message_text(it))
+}
+
+fn message_text(it: &NewMessage) -> String {
     let mut text = format!("{} {}", it.id, kebab_case(it.stage));
-    text.extend((!it.due.is_zero()).then(|| format!(" for {}", format_duration(it.due))));
+    if !it.due.is_zero() {
+        text += &format!(" for {}", format_duration(it.due));
+    }
     text += &format!(", priority {}, {} old", it.priority, format_duration(it.age));
+
     for (what, label) in [("group", &it.group), ("tag", &it.tag)] {
-        text.extend((!label.is_empty()).then(|| format!(", {what} {}", label.readable())));
+        if !label.is_empty() {
+            text += &format!(", {what} {}", label.readable());
+        }
     }
     if let Some(last) = it.history.last() {
         text += &format!(", {} failure(s), last {}", it.failures, term(&kebab_case(last.event)));
     }
+
     let (head, rest) = it.payload.split_at(it.payload.len().min(PAYLOAD_BYTES_MAX));
     text += &format!(": {}", head.readable());
-    text.extend((!rest.is_empty()).then(|| format!("... ({} bytes)", it.payload.len())));
-    (with_payload(document, &it.payload), text)
+    if !rest.is_empty() {
+        text += &format!("... ({} bytes)", it.payload.len());
+    }
+    text
 }
 
 pub fn transition(partition: u32, it: &Transition) -> (Value, String) {
-    let [id, next] = [it.id, it.other].map(|id| MessageId { partition, id });
-    let (event, index, ago) =
-        (kebab_case(it.event), it.index, format_duration(Duration::from_micros(it.ago_us)));
+    let id = MessageId { partition, id: it.id };
+    let event = kebab_case(it.event);
+    let index = it.index;
+    let ago = format_duration(Duration::from_micros(it.ago_us));
+
     let mut document =
         json!({ "id": id_of(id), "event": event, "index": index, "ago_us": it.ago_us });
     let mut text = format!("{ago:>7} ago  index {index}  {id} {}", term(&event));
+
+    // `other` is the consumer of a delivery. For other events it is the message's new ID, or 0.
     if it.event == Event::Delivered {
         document["consumer"] = json!(format!("{:016x}", it.other));
         text += &format!(" to {:016x}", it.other);
     } else if it.other > 0 {
+        let next = MessageId { partition, id: it.other };
         document["next_id"] = id_of(next);
         text += &format!(", now {next}");
     }
@@ -164,6 +185,7 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
     let Scheduled { label, schedule, next, pushed, skipped } = it;
     let zone = if schedule.zone.is_empty() { "UTC" } else { &schedule.zone };
     let after = |time| next.map(|next| next.duration_since(time).unwrap_or_default());
+
     let document = json!({
         "label": name(label),
         "when": schedule.when,
@@ -174,10 +196,12 @@ pub fn scheduled(it: &Scheduled) -> (Value, String) {
         "pushed": pushed,
         "skipped": skipped,
     });
-    let (label, when) = (label.readable(), schedule.when.readable());
+
+    let label = label.readable();
+    let when = schedule.when.readable();
     let mut text = format!("{label}: {when} ({zone}), {pushed} pushed, {skipped} skipped");
-    text.extend(
-        after(SystemTime::now()).map(|left| format!(", next in {}", format_duration(left))),
-    );
+    if let Some(left) = after(SystemTime::now()) {
+        text += &format!(", next in {}", format_duration(left));
+    }
     (with_payload(document, &schedule.payload), text)
 }

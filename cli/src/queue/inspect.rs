@@ -32,6 +32,7 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
     {
         note_if_missing(client, name, output)?;
     }
+
     match command {
         Inspect::Ls { prefix } => {
             let all = client.topics().summaries(prefix.unwrap_or_default().into_vec()).wait()?;
@@ -48,9 +49,14 @@ pub fn inspect(client: &Scope<'_>, command: Inspect, output: &Output) -> Result<
         }
         Inspect::Replay { name, reader, since, from, count } => {
             let since = since.and_then(|ago| SystemTime::now().checked_sub(ago));
-            let replay = topic(client, &name).replay().named(reader.clone().unwrap_or_default());
-            let replay =
-                from.into_iter().fold(since.into_iter().fold(replay, Reader::since), Reader::from);
+            let mut replay =
+                topic(client, &name).replay().named(reader.clone().unwrap_or_default());
+            if let Some(since) = since {
+                replay = replay.since(since);
+            }
+            let replay = from.into_iter().fold(replay, Reader::from);
+
+            // A named reader's position is committed only once the messages are durably printed.
             read(replay, count.unwrap_or(u32::MAX), output, |replay| {
                 if reader.is_some() {
                     output.sync()?;
@@ -75,6 +81,7 @@ fn read(
         if messages.is_empty() {
             break;
         }
+
         output.rows(messages.iter().map(format::message))?;
         printed(&reader)?;
         left = left.saturating_sub(messages.len() as u32);
@@ -88,15 +95,22 @@ fn summed(summary: &Summary) -> (Value, String) {
     let Summary { own, total, subscriptions, .. } = summary;
     let is_topic = own.version > 0;
     let mut label = summary.name.readable();
-    label.extend(is_topic.then(|| format!(", {} partition(s)", own.policy.partitions)));
-    label.extend((*subscriptions > 0).then(|| format!(", {subscriptions} named subscription(s)")));
-    label.extend(summary.is_default_unread().then_some(" (nobody reads the subscription default)"));
+    if is_topic {
+        label += &format!(", {} partition(s)", own.policy.partitions);
+    }
+    if *subscriptions > 0 {
+        label += &format!(", {subscriptions} named subscription(s)");
+    }
+    if summary.is_default_unread() {
+        label += " (nobody reads the subscription default)";
+    }
 
     let (totals, text) = format::standing(total, &label);
-    let mut document = format::standing(own, &label).0;
+    let (mut document, _) = format::standing(own, &label);
     for (key, value) in totals.as_object().into_iter().flatten() {
         document[format!("{key}_total")] = value.clone();
     }
+
     document["queue"] = name(&summary.name);
     document["topic"] = json!(is_topic);
     document["partitions"] = json!(own.policy.partitions);
@@ -109,10 +123,13 @@ fn summed(summary: &Summary) -> (Value, String) {
 fn read_stats(topic: &Topic) -> Result<(Stats, Vec<SubscriptionStats>), Failure> {
     let stats = topic.stats().wait()?;
     let is_whole = stats.total.version > 0 && topic.subscription_name().is_none();
-    if is_whole && topic.subscription_names().wait()?.iter().any(|it| it != DEFAULT) {
-        return Ok((stats, topic.subscriptions().wait()?));
+    if !is_whole {
+        return Ok((stats, Vec::new()));
     }
-    Ok((stats, Vec::new()))
+
+    let has_named = topic.subscription_names().wait()?.iter().any(|it| it != DEFAULT);
+    let subscriptions = if has_named { topic.subscriptions().wait()? } else { Vec::new() };
+    Ok((stats, subscriptions))
 }
 
 fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), Failure> {
@@ -127,20 +144,11 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
     let summary = Summary::of(&stats, &subscriptions);
 
     let (mut document, sum) = summed(&summary);
-    let parts =
-        stats.partitions.iter().enumerate().map(|(at, it)| format::standing(it, &format!("#{at}")));
-    let (parts, lines): (Vec<_>, Vec<_>) = parts.unzip();
-    (document["by_partition"], document["policy"]) =
-        (json!(parts), format::policy(&stats.total.policy));
-    let mut text = format!("{HEAD}PARTITION\n{}\n", lines.join("\n"));
-    let (rows, lines): (Vec<_>, Vec<_>) =
-        subscriptions.iter().map(super::subscription::row).unzip();
-    if !rows.is_empty() {
-        text += &format!("{HEAD}SUBSCRIPTION\n{}\n", lines.join("\n"));
-    }
-    document["by_subscription"] = json!(rows);
+    document["policy"] = format::policy(&stats.total.policy);
+    let mut text = depth_tables(&mut document, &stats, &subscriptions);
     text += &format!("{sum}\n");
 
+    // The text has only the counters of all subscriptions together.
     counters(&mut document, "", [&before.own.totals, &summary.own.totals], seconds);
     text +=
         &counters(&mut document, "_total", [&before.total.totals, &summary.total.totals], seconds);
@@ -148,19 +156,46 @@ fn stats(topic: &Topic, over: Option<Duration>, output: &Output) -> Result<(), F
         text += "\n\nThe partitions above and the lines below are of the subscription default. See --subscription.";
     }
 
-    let priorities = topic.priorities().wait()?.into_iter().map(|(it, share)| (json!(it), share));
-    document["by_priority"] = shares("priority", priorities.collect(), &mut text);
-    let consumers = topic
-        .consumers()
-        .wait()?
-        .into_iter()
-        .map(|(it, share)| (json!(format!("{it:016x}")), share));
-    document["by_consumer"] = shares("consumer", consumers.collect(), &mut text);
-    let mut groups: Vec<_> =
-        topic.groups().wait()?.iter().map(|(it, share)| (name(it), *share)).collect();
-    groups.sort_by_key(|(_, share)| std::cmp::Reverse(share.oldest));
-    document["by_group"] = shares("group", groups, &mut text);
+    add_breakdowns(topic, &mut document, &mut text)?;
     output.result(&document, &text)
+}
+
+/// Adds the depth of each partition and of each subscription to `document`. Returns them as text.
+fn depth_tables(
+    document: &mut Value,
+    stats: &Stats,
+    subscriptions: &[SubscriptionStats],
+) -> String {
+    let partitions = stats.partitions.iter().enumerate();
+    let (rows, lines): (Vec<_>, Vec<_>) =
+        partitions.map(|(at, partition)| format::standing(partition, &format!("#{at}"))).unzip();
+    document["by_partition"] = json!(rows);
+    let mut text = format!("{HEAD}PARTITION\n{}\n", lines.join("\n"));
+
+    let (rows, lines): (Vec<_>, Vec<_>) =
+        subscriptions.iter().map(super::subscription::row).unzip();
+    document["by_subscription"] = json!(rows);
+    if !rows.is_empty() {
+        text += &format!("{HEAD}SUBSCRIPTION\n{}\n", lines.join("\n"));
+    }
+    text
+}
+
+/// Reads the statistics by priority, by consumer and by group, and adds them to both outputs.
+fn add_breakdowns(topic: &Topic, document: &mut Value, text: &mut String) -> Result<(), Failure> {
+    let priorities = topic.priorities().wait()?.into_iter();
+    let priorities = priorities.map(|(priority, share)| (json!(priority), share));
+    document["by_priority"] = shares("priority", priorities.collect(), text);
+
+    let consumers = topic.consumers().wait()?.into_iter();
+    let consumers = consumers.map(|(id, share)| (json!(format!("{id:016x}")), share));
+    document["by_consumer"] = shares("consumer", consumers.collect(), text);
+
+    let mut groups: Vec<_> =
+        topic.groups().wait()?.iter().map(|(group, share)| (name(group), *share)).collect();
+    groups.sort_by_key(|(_, share)| std::cmp::Reverse(share.oldest));
+    document["by_group"] = shares("group", groups, text);
+    Ok(())
 }
 
 /// Adds the counters to `document` under keys that end with `suffix`, with their rates over
@@ -182,7 +217,8 @@ fn counters(
         }
     }
 
-    let dwell_us = now.dwell_us / now.delivered.saturating_sub(now.redelivered).max(1);
+    let first_deliveries = now.delivered.saturating_sub(now.redelivered);
+    let dwell_us = now.dwell_us / first_deliveries.max(1);
     document[format!("dwell_us{suffix}")] = json!(dwell_us);
     text + &format!("\nmean dwell    {:>10.1?}", Duration::from_micros(dwell_us))
 }
@@ -204,13 +240,21 @@ fn counts(it: &Totals) -> [(&'static str, u64); 7] {
 fn shares(of: &str, all: Vec<(Value, Breakdown)>, text: &mut String) -> Value {
     for (key, Breakdown { messages, oldest, dwell }) in all.iter().take(SHARES_MAX) {
         *text += &format!("\n{of} {key}: {messages} message(s)");
-        text.extend((!oldest.is_zero()).then(|| format!(", oldest {}", format_duration(*oldest))));
-        text.extend((!dwell.is_zero()).then(|| format!(", dwell {dwell:.1?}")));
+        if !oldest.is_zero() {
+            *text += &format!(", oldest {}", format_duration(*oldest));
+        }
+        if !dwell.is_zero() {
+            *text += &format!(", dwell {dwell:.1?}");
+        }
     }
-    text.extend((all.len() > SHARES_MAX).then(|| format!("\nand {} more", all.len() - SHARES_MAX)));
-    let rows = all.into_iter().map(|(key, it)| {
-        let (oldest, dwell) = (it.oldest.as_millis(), it.dwell.as_micros());
-        json!({ of: key, "messages": it.messages, "oldest_ms": oldest, "dwell_us": dwell })
+    if all.len() > SHARES_MAX {
+        *text += &format!("\nand {} more", all.len() - SHARES_MAX);
+    }
+
+    let rows = all.into_iter().map(|(key, share)| {
+        let oldest = share.oldest.as_millis();
+        let dwell = share.dwell.as_micros();
+        json!({ of: key, "messages": share.messages, "oldest_ms": oldest, "dwell_us": dwell })
     });
     rows.collect()
 }
@@ -221,11 +265,14 @@ fn tail(
     count: Option<usize>,
     output: &Output,
 ) -> Result<(), Failure> {
-    if topic.policy().wait()?.is_none_or(|policy| policy.trace_one_in == 0) {
+    let policy = topic.policy().wait()?;
+    if policy.is_none_or(|policy| policy.trace_one_in == 0) {
         let what = "tracing is off for this queue. Enable it with `tercet queue configure NAME --trace-one-in 1`";
         return Err(Failure::Other(exit::NOT_THERE, what.into()));
     }
-    let (mut tail, mut left) = (topic.tail(), count.unwrap_or(usize::MAX));
+
+    let mut tail = topic.tail();
+    let mut left = count.unwrap_or(usize::MAX);
     loop {
         let mut steps = match tail.read().wait() {
             Err(error) if error.is_transient() => {
@@ -234,11 +281,15 @@ fn tail(
             }
             steps => steps?,
         };
+
         steps.sort_by_key(|(_, step)| std::cmp::Reverse(step.ago_us));
         let steps = &steps[steps.len().saturating_sub(last)..];
-        output
-            .rows(steps.iter().take(left).map(|(id, it)| format::transition(id.partition, it)))?;
-        (left, last) = (left.saturating_sub(steps.len()), usize::MAX);
+        let shown = steps.iter().take(left);
+        output.rows(shown.map(|(id, step)| format::transition(id.partition, step)))?;
+
+        // `--last` limits only the first read.
+        last = usize::MAX;
+        left = left.saturating_sub(steps.len());
         if left == 0 {
             return Ok(());
         }
@@ -249,6 +300,7 @@ fn tail(
 fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> Result<(), Failure> {
     let covered = Covered::of(client, queue)?;
     covered.note(output)?;
+
     let has_named = covered.handles().iter().any(|it| it.subscription_name().is_some());
     let copies = match has_named {
         // A caller with rights on only one subscription passes the id of its own copy.
@@ -265,12 +317,14 @@ fn trace(client: &Scope<'_>, queue: &OsStr, id: MessageId, output: &Output) -> R
         {
             found = trace_in(topic, copy)?;
         }
+
         for (mut document, text) in found {
             document["subscription"] = name(subscription);
             let prefix = client.covers_all.then(|| format!("{}: ", subscription.readable()));
             rows.push((document, prefix.unwrap_or_default() + &text));
         }
     }
+
     if rows.is_empty() {
         let what = format!("message {id} was not found and has no recorded events");
         return Err(Failure::Other(exit::NOT_THERE, what));
@@ -297,6 +351,8 @@ fn copy_in(
 fn trace_in(topic: &Topic, id: MessageId) -> Result<Vec<(Value, String)>, Failure> {
     let steps = topic.trace(id).wait()?;
     let mut rows: Vec<_> = steps.iter().map(|it| format::transition(id.partition, it)).collect();
+
+    // A message can get a new ID. Look for it under the last one that the trace records.
     let moved = steps.iter().rfind(|it| it.event != Event::Delivered && it.other > 0);
     let id = MessageId { id: moved.map_or(id.id, |it| it.other), ..id };
     for sub_queue in SubQueue::ALL {

@@ -21,11 +21,14 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
             &format!("{}{text}", name.as_bytes().readable()),
         )
     };
+
     match command {
         Manage::Create { name, policy } => {
             let quota = client.topics().quota(wire::name::namespace(name.as_bytes())).wait()?;
-            let (topic, policy) = (topic(client, &name), policy.of(quota.policy));
+            let topic = topic(client, &name);
+            let policy = policy.of(quota.policy);
             topic.create(policy).wait()?;
+
             let policy = topic.policy().wait()?.unwrap_or(policy);
             tell(&name, policy, &format!(" is a topic of {} partition(s)", policy.partitions))
         }
@@ -37,7 +40,8 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
         Manage::Resume { name } => pause(client, &name, false, output),
         Manage::Delete { name } => delete(client, &name, output),
         Manage::Quota { namespace, messages, bytes, auto_create, reset, policy } => {
-            let (topics, namespace) = (client.topics(), namespace.as_bytes());
+            let topics = client.topics();
+            let namespace = namespace.as_bytes();
             let before = if reset { Quota::NONE } else { topics.quota(namespace).wait()? };
             let quota = Quota {
                 messages_max: messages.unwrap_or(before.messages_max),
@@ -45,30 +49,40 @@ pub fn manage(client: &Scope<'_>, command: Manage, output: &Output) -> Result<()
                 creates: auto_create.unwrap_or(before.creates),
                 policy: policy.of(before.policy),
             };
+
             // Write even values that appear unchanged, because an earlier attempt may have reached
             // only some shards.
-            if reset
-                || messages.or(bytes).is_some()
-                || auto_create.is_some()
-                || policy != Default::default()
-            {
+            let sets_limit = messages.is_some() || bytes.is_some();
+            let sets_default = auto_create.is_some() || policy != Default::default();
+            if reset || sets_limit || sets_default {
                 topics.set_quota(namespace, quota).wait()?;
             }
+
             let quota = topics.quota(namespace).wait()?;
-            let [messages, bytes] =
-                [quota.messages_max, quota.bytes_max].map(|it| (it < u64::MAX).then_some(it));
-            let mut document =
-                json!({ "messages": messages, "bytes": bytes, "creates": quota.creates });
-            let policy = format::policy(&quota.policy);
-            let text = format!(
-                "{}\n\ndefault policy of new topics:\n{}",
-                fields(&document).replace("null", "no limit"),
-                fields(&policy)
-            );
-            (document["namespace"], document["policy"]) = (name(namespace), policy);
-            output.result(&document, &text)
+            print_quota(namespace, &quota, output)
         }
     }
+}
+
+fn print_quota(namespace: &[u8], quota: &Quota, output: &Output) -> Result<(), Failure> {
+    let limit = |max: u64| (max < u64::MAX).then_some(max);
+    let mut document = json!({
+        "messages": limit(quota.messages_max),
+        "bytes": limit(quota.bytes_max),
+        "creates": quota.creates,
+    });
+
+    let policy = format::policy(&quota.policy);
+    let text = format!(
+        "{}\n\ndefault policy of new topics:\n{}",
+        fields(&document).replace("null", "no limit"),
+        fields(&policy)
+    );
+
+    // These are added last, because the text lists every field of `document`.
+    document["namespace"] = name(namespace);
+    document["policy"] = policy;
+    output.result(&document, &text)
 }
 
 fn pause(client: &Scope<'_>, name: &OsStr, paused: bool, output: &Output) -> Result<(), Failure> {
@@ -106,6 +120,7 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
         "kept": counts.kept,
         "subscriptions": subscriptions.iter().map(|it| crate::output::name(it)).collect::<Value>(),
     });
+
     let of = client.subscription.map(|it| format!("the subscription {it} of ")).unwrap_or_default();
     let text =
         missing.clone().unwrap_or_else(|| format!("{of}{} is deleted", name.as_bytes().readable()));
@@ -129,7 +144,8 @@ fn delete(client: &Scope<'_>, name: &OsStr, output: &Output) -> Result<(), Failu
 fn change_each(
     client: &Scope<'_>,
     covered: &Covered,
-    (filter, sub_queue): (&Filter, SubQueue),
+    filter: &Filter,
+    sub_queue: SubQueue,
     change: impl Fn(&Topic, Selection) -> Operation<u64>,
 ) -> Result<u64, Failure> {
     let mut count = 0;
@@ -146,16 +162,12 @@ fn change_each(
 }
 
 pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<(), Failure> {
-    let some = |count| match count {
-        0 => Err(Failure::Other(exit::NOT_THERE, "no ready or delayed message matches".into())),
-        count => Ok(count),
-    };
     let (Change::Redrive { name, .. }
     | Change::Purge { name, .. }
     | Change::Cancel { name, .. }
     | Change::Reschedule { name, .. }) = &command;
     if let Change::Cancel { filter, .. } | Change::Reschedule { filter, .. } = &command {
-        explicit_selection(filter.clone()).map(drop)?;
+        explicit_selection(filter.clone())?;
     } else {
         note_if_missing(client, name, output)?;
     }
@@ -166,34 +178,42 @@ pub fn change(client: &Scope<'_>, command: Change, output: &Output) -> Result<()
         let document = covered.add_to(about(name, json!({ what: count })));
         output.result(&document, &format!("{count} {what}"))
     };
+
     match command {
         Change::Redrive { name, filter, rate } => {
             let redrive = |topic: &Topic, which| topic.redrive(which, rate);
-            tell(
-                &name,
-                "redriven",
-                change_each(client, &covered, (&filter, SubQueue::Dead), redrive)?,
-            )
+            let count = change_each(client, &covered, &filter, SubQueue::Dead, redrive)?;
+            tell(&name, "redriven", count)
         }
-        Change::Purge { name, filter, sub_queue } => tell(
-            &name,
-            "purged",
-            change_each(client, &covered, (&filter, sub_queue), Topic::purge)?,
-        ),
+        Change::Purge { name, filter, sub_queue } => {
+            let count = change_each(client, &covered, &filter, sub_queue, Topic::purge)?;
+            tell(&name, "purged", count)
+        }
         Change::Cancel { name, filter } => {
-            let count = change_each(client, &covered, (&filter, SubQueue::Live), Topic::cancel)?;
-            tell(&name, "cancelled", some(count)?)
+            let count = change_each(client, &covered, &filter, SubQueue::Live, Topic::cancel)?;
+            tell(&name, "cancelled", at_least_one(count)?)
         }
         Change::Reschedule { name, filter, delay, priority } => {
-            let (topic, which, mut count) = (topic(client, &name), explicit_selection(filter)?, 0);
+            let topic = topic(client, &name);
+            let which = explicit_selection(filter)?;
+
+            let mut count = 0;
             if let Some(priority) = priority {
                 count = topic.reprioritize(which.clone(), priority).wait()?;
             }
             if let Some(delay) = delay {
                 count = count.max(topic.reschedule(which, delay).wait()?);
             }
-            tell(&name, "changed", some(count)?)
+            tell(&name, "changed", at_least_one(count)?)
         }
+    }
+}
+
+/// Fails if a command has matched no message.
+fn at_least_one(count: u64) -> Result<u64, Failure> {
+    match count {
+        0 => Err(Failure::Other(exit::NOT_THERE, "no ready or delayed message matches".into())),
+        count => Ok(count),
     }
 }
 
@@ -202,41 +222,38 @@ pub fn schedule(
     command: args::Schedule,
     output: &Output,
 ) -> Result<(), Failure> {
-    let (name, label, what) = match command {
+    match command {
         args::Schedule::Set { name, label, payload, every, cron, zone, missed, priority } => {
-            let schedule = match (every, payload_of(&payload)?) {
-                (Some(interval), payload) => Schedule::every(interval, payload),
-                (None, payload) => Schedule::cron(cron.unwrap_or_default(), payload),
+            let payload = payload_of(&payload)?;
+            let schedule = match every {
+                Some(interval) => Schedule::every(interval, payload),
+                None => Schedule::cron(cron.unwrap_or_default(), payload),
             };
             let schedule = Schedule { zone, missed, priority, ..schedule };
-            return super::schedule::set(
-                &topic(client, &name),
-                &label,
-                schedule,
-                every.is_some(),
-                output,
-            );
+            super::schedule::set(&topic(client, &name), &label, schedule, every.is_some(), output)
         }
         args::Schedule::Rm { name, label } => {
             topic(client, &name).unschedule(&label).wait()?;
-            (name, label, "removed")
+            let document = about(&name, json!({ "label": label, "removed": true }));
+            output.result(&document, &format!("{} is removed", label.readable()))
         }
         args::Schedule::Ls { name } => {
             let all = topic(client, &name).schedules().wait()?;
-            return output.rows(all.iter().map(format::scheduled));
+            output.rows(all.iter().map(format::scheduled))
         }
-    };
-    output.result(
-        &about(&name, json!({ "label": label, what: true })),
-        &format!("{} is {what}", label.readable()),
-    )
+    }
 }
 
 /// Returns a failure that explains an empty pop, if the topic has ready messages but has halted
 /// delivery.
 pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
-    let partitions = (sub_queue == SubQueue::Live).then(|| topic.stats().wait().ok())??.partitions;
-    let why = partitions.iter().filter(|it| it.ready > 0).find_map(|it| match it.halt {
+    if sub_queue != SubQueue::Live {
+        return None;
+    }
+
+    let partitions = topic.stats().wait().ok()?.partitions;
+    let mut with_ready = partitions.iter().filter(|it| it.ready > 0);
+    let why = with_ready.find_map(|partition| match partition.halt {
         Halt::No => None,
         Halt::Paused => Some("it is paused. Run `tercet queue resume`"),
         Halt::Breaker => Some("its circuit breaker is open. Try again later"),
@@ -248,8 +265,9 @@ pub fn halted(topic: &Topic, sub_queue: SubQueue) -> Option<Failure> {
 /// Converts a filter to a selection of live messages. An empty filter is refused, so that a
 /// forgotten option does not select every message.
 fn explicit_selection(filter: Filter) -> Result<Selection, Failure> {
-    let which = Some(filter.of(SubQueue::Live)).filter(|it| *it != Selection::of(SubQueue::Live));
-    which.ok_or_else(|| {
-        Failure::Usage("select messages with --id, --tag, --group or --state".into())
-    })
+    let which = filter.of(SubQueue::Live);
+    if which == Selection::of(SubQueue::Live) {
+        return Err(Failure::Usage("select messages with --id, --tag, --group or --state".into()));
+    }
+    Ok(which)
 }

@@ -17,11 +17,11 @@ use crate::args::queue::{Extras, Queue, QueueCommand};
 use crate::args::topic::{Change, Inspect, Manage};
 use crate::output::{Failure, Output, argument, exit};
 use crate::signals;
+use client::Client;
 use client::text::kebab_case;
 use client::topic::{
     ConsumerOptions, MessageId, Outgoing, SendStatus, Sent, SubQueue, Topic, Unique,
 };
-use client::{Client, Pending};
 use format::{about, id_of, with_payload};
 use serde_json::{Value, json};
 use std::ffi::OsStr;
@@ -39,6 +39,14 @@ const SLACK: Duration = Duration::from_secs(5);
 /// minutes, minus `SLACK`.
 const DETACHED_VISIBILITY_MAX: Duration = Duration::from_secs(595);
 
+/// The options from which a [`Scope`] is made, once the client has connected.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    common: &'a Common,
+    subscription: Option<&'a str>,
+    covers_all: bool,
+}
+
 /// A client, and the subscriptions that the command is about.
 struct Scope<'a> {
     client: &'a Client,
@@ -55,7 +63,8 @@ impl std::ops::Deref for Scope<'_> {
 }
 
 pub fn queue(common: &Common, arguments: QueueCommand, output: &Output) -> Done {
-    let (command, subscription) = (arguments.command, arguments.subscription.as_deref());
+    let command = arguments.command;
+    let subscription = arguments.subscription.as_deref();
     if subscription.is_some() && is_about_whole_topic(&command) {
         let what = "this command is about the whole topic. Remove --subscription";
         return Err(Failure::Usage(what.into()));
@@ -64,7 +73,8 @@ pub fn queue(common: &Common, arguments: QueueCommand, output: &Output) -> Done 
         let what = "--all-subscriptions works with pause, resume, purge, redrive, cancel and trace";
         return Err(Failure::Usage(what.into()));
     }
-    let to = (common, subscription, arguments.all_subscriptions);
+
+    let to = Target { common, subscription, covers_all: arguments.all_subscriptions };
     match command {
         Queue::Push { name, payload, priority, extras } => {
             let payload = given_or_piped(payload.as_deref())?;
@@ -73,14 +83,8 @@ pub fn queue(common: &Common, arguments: QueueCommand, output: &Output) -> Done 
         Queue::Pop { name, wait, visibility, ack, dead } => {
             let after = if ack { After::Ack } else { After::Leave };
             let sub_queue = if dead { SubQueue::Dead } else { SubQueue::Live };
-            pop(
-                to,
-                &name,
-                wait,
-                ConsumerOptions { visibility, side: sub_queue, ..ConsumerOptions::DEFAULT },
-                after,
-                output,
-            )
+            let how = ConsumerOptions { visibility, side: sub_queue, ..ConsumerOptions::DEFAULT };
+            pop(to, &name, wait, how, after, output)
         }
         Queue::Ack { name, id, delivery } => connected(to, |client| {
             partition_of(client, &name, id).ack(id.id, delivery).wait()?;
@@ -122,7 +126,7 @@ fn can_cover_all(command: &Queue) -> bool {
 }
 
 fn connected(
-    (common, subscription, covers_all): (&Common, Option<&str>, bool),
+    Target { common, subscription, covers_all }: Target<'_>,
     command: impl FnOnce(&Scope<'_>) -> Result<(), Failure>,
 ) -> Done {
     let client = common.connect()?;
@@ -192,21 +196,24 @@ fn push(
     output: &Output,
 ) -> Result<(), Failure> {
     let topic = if extras.topic { client.topic(name.as_bytes()) } else { topic(client, name) };
+
     // Prefer the plain queue API, because it works at every cluster feature level. Use the topic
     // API only if `name` is a topic, or if `extras` has an option that only topics support.
-    let Sent { id, fate: send_status } =
-        if extras == Extras::default() && topic.policy().wait()?.is_none() {
-            let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
-            Sent { id: MessageId { partition: 0, id }, fate: SendStatus::Queued }
-        } else {
-            topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
-        };
+    let is_plain = extras == Extras::default() && topic.policy().wait()?.is_none();
+    let Sent { id, fate: send_status } = if is_plain {
+        let id = client.queue(name.as_bytes()).priority(priority).push(payload).wait()?;
+        Sent { id: MessageId { partition: 0, id }, fate: SendStatus::Queued }
+    } else {
+        topic.send(with(Outgoing::new(payload).priority(priority), extras)).wait()?
+    };
+
     if send_status != SendStatus::Queued {
         output.note(&format!(
             "{}: not queued, because an earlier message covers it",
             kebab_case(send_status)
         ))?;
     }
+
     let document =
         json!({ "id": id_of(id), "priority": priority, "fate": kebab_case(send_status) });
     output.result(&about(name, document), &id.to_string())
@@ -237,7 +244,7 @@ enum After {
 }
 
 fn pop(
-    (common, subscription, covers_all): (&Common, Option<&str>, bool),
+    Target { common, subscription, covers_all }: Target<'_>,
     queue: &OsStr,
     wait: Duration,
     how: ConsumerOptions,
@@ -254,11 +261,14 @@ fn pop(
         }
         After::Leave => (visibility + SLACK).max(Duration::from_secs(10)),
     };
+
     let client = common.config(ttl).connect()?;
     signals::close_client(&client)?;
+
     let scope = Scope { client: &client, subscription, covers_all };
     let done = pop_and_print(&scope, queue, how, wait, after, output);
     signals::park_if_terminating();
+
     match (&done, after) {
         // Closing the session returns an unacknowledged message to the queue.
         (Err(_), _) | (Ok(()), After::Ack) => client.close(),
@@ -281,6 +291,7 @@ fn pop_and_print(
             format!("queue \"{}\" has no message that is ready", queue.as_bytes().readable());
         Failure::Other(exit::NOT_THERE, what)
     };
+
     // Printing before the ack gives at-least-once delivery.
     let print = |document: Value, id: MessageId, payload: &[u8]| {
         let note =
@@ -288,27 +299,41 @@ fn pop_and_print(
         output.bytes(&about(queue, document), payload, &note)?;
         if after == After::Ack { output.sync() } else { Ok(()) }
     };
+
     let topic = topic(client, queue);
     // Use the plain queue API if the name is not a topic, because that API works at every cluster
     // feature level.
     let may_be_plain = how.side == SubQueue::Live && client.subscription.is_none();
-    let acknowledged = if may_be_plain && topic.policy().wait()?.is_none() {
+    let is_plain = may_be_plain && topic.policy().wait()?.is_none();
+    let acknowledged = if is_plain {
         let message =
             client.queue(queue.as_bytes()).pop(how.visibility, wait).wait()?.ok_or_else(empty)?;
+
         let client::Message { id, delivery, priority, ref payload, .. } = message;
         let document = json!({ "id": id, "delivery": delivery, "priority": priority });
         print(with_payload(document, payload), MessageId { partition: 0, id }, payload)?;
-        (after == After::Ack).then(|| message.ack())
+
+        if after == After::Ack { Some(message.ack()) } else { None }
     } else {
         coverage::warn_of_deleted_default(&topic, output)?;
         let message = topic.pop(how, wait).wait()?;
         let message =
             message.ok_or_else(|| manage::halted(&topic, how.side).unwrap_or_else(empty))?;
+
         // If printing fails, give the message back to the queue. If that fails too, closing the
         // session returns the message.
-        print(format::message(&message).0, message.id, &message.payload)
-            .inspect_err(|_| drop(message.give_back().wait()))?;
-        (after == After::Ack).then(|| message.ack())
+        let (document, _) = format::message(&message);
+        let printed = print(document, message.id, &message.payload);
+        if let Err(failure) = printed {
+            drop(message.give_back().wait());
+            return Err(failure);
+        }
+
+        if after == After::Ack { Some(message.ack()) } else { None }
     };
-    Ok(acknowledged.map_or(Ok(()), Pending::wait)?)
+
+    if let Some(ack) = acknowledged {
+        ack.wait()?;
+    }
+    Ok(())
 }

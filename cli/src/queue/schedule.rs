@@ -19,13 +19,16 @@ pub fn set(
     // expression is generated and uses no time zone.
     let warnings = if is_interval { Vec::new() } else { schedule.warnings() };
     topic.schedule(label, schedule).wait()?;
+
     // Ignore a failure to read the next firing time, because the schedule is already set.
     let next = topic.wait_for_next_tick(label).ok().flatten();
     let since = next.and_then(|it| it.duration_since(std::time::UNIX_EPOCH).ok());
     let next = since.and_then(|it| Timestamp::UNIX_EPOCH.checked_add(it).ok());
+
     for warning in &warnings {
         output.note(&format!("warning: {warning}"))?;
     }
+
     let document = json!({
         "queue": name(topic.name()),
         "label": label,

@@ -4,8 +4,9 @@ use super::format::{self, HEAD, about};
 use super::{Scope, note_if_missing, topic as existing};
 use crate::args::subscription::Subscriptions;
 use crate::output::{Failure, Output, name as json_name};
-use client::topic::{Policy, SubscriptionOptions, SubscriptionStats};
+use client::topic::{Policy, SubscriptionOptions, SubscriptionStats, Topic};
 use serde_json::{Value, json};
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use wire::text::Readable;
 
@@ -22,7 +23,9 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
             policy,
         } => {
             let mut options = SubscriptionOptions::new().policy(move |it| *it = policy.of(*it));
-            options = drop_oldest.into_iter().fold(options, SubscriptionOptions::drop_oldest);
+            if let Some(drop_oldest) = drop_oldest {
+                options = options.drop_oldest(drop_oldest);
+            }
             if no_filter || !filter.is_empty() {
                 options = options.filter(filter);
             }
@@ -32,26 +35,11 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
             if inherit {
                 options = options.inherit();
             }
+
             let whole = client.topic(topic.as_bytes());
             let subscription = whole.subscribe(&name, options).wait()?;
             let stats = subscription.subscription_stats().wait()?;
-            let text =
-                format!("{} is subscribed to {}", label(&stats), topic.as_bytes().readable());
-
-            // A service may have rights on its own subscription alone.
-            let of_topic = whole.policy().wait().ok().flatten();
-            let differences = of_topic.map(|it| differences(&it, &stats.stats.total.policy));
-            let (keys, lines): (Vec<_>, Vec<_>) = differences.into_iter().flatten().unzip();
-            let mut document = row(&stats).0;
-            document["not_inherited"] = json!(keys);
-            output.result(&document, &text)?;
-            if lines.is_empty() {
-                return Ok(());
-            }
-            output.note(&format!(
-                "these settings are not the topic's. See --inherit:\n  {}",
-                lines.join("\n  ")
-            ))
+            print_subscribed(&whole, &topic, &stats, output)
         }
         Subscriptions::Unsubscribe { topic, name } => {
             existing(client, &topic).subscription(&name).delete().wait()?;
@@ -67,53 +55,86 @@ pub fn run(client: &Scope<'_>, command: Subscriptions, output: &Output) -> Resul
     }
 }
 
+/// Prints a subscription of the topic `whole`, with a note on the settings that it does not share
+/// with the topic.
+fn print_subscribed(
+    whole: &Topic,
+    topic: &OsStr,
+    stats: &SubscriptionStats,
+    output: &Output,
+) -> Result<(), Failure> {
+    // A service may have rights on its own subscription alone.
+    let of_topic = whole.policy().wait().ok().flatten();
+    let differences = of_topic.map(|it| differences(&it, &stats.stats.total.policy));
+    let (keys, lines): (Vec<_>, Vec<_>) = differences.into_iter().flatten().unzip();
+
+    let (mut document, _) = row(stats);
+    document["not_inherited"] = json!(keys);
+    let text = format!("{} is subscribed to {}", label(stats), topic.as_bytes().readable());
+    output.result(&document, &text)?;
+
+    if lines.is_empty() {
+        return Ok(());
+    }
+    output.note(&format!(
+        "these settings are not the topic's. See --inherit:\n  {}",
+        lines.join("\n  ")
+    ))
+}
+
 /// The settings that the topic has changed from their defaults and a subscription does not share,
 /// each with a line of text.
 fn differences(topic: &Policy, subscription: &Policy) -> Vec<(String, String)> {
     let subscription = Policy { paused: topic.paused, ..*subscription };
     let [defaults, topic, own] = [&Policy::DEFAULT, topic, &subscription].map(format::policy);
+
     let settings = topic.as_object().into_iter().flatten();
     let differing = settings.filter(|(key, value)| defaults[key] != **value && own[key] != **value);
-    differing
-        .map(|(key, value)| {
-            (
-                key.clone(),
-                format!("{} is {}, and {value} in the topic", format::term(key), own[key]),
-            )
-        })
-        .collect()
+    let describe = |(key, value): (&String, &Value)| {
+        let line = format!("{} is {}, and {value} in the topic", format::term(key), own[key]);
+        (key.clone(), line)
+    };
+    differing.map(describe).collect()
 }
 
-pub fn row(it: &SubscriptionStats) -> (Value, String) {
-    let (mut document, text) = format::standing(&it.stats.total, &label(it));
+pub fn row(subscription: &SubscriptionStats) -> (Value, String) {
+    let (mut document, text) = format::standing(&subscription.stats.total, &label(subscription));
+
     let settings = json!({
-        "queue": json_name(&it.stats.name),
-        "subscription": json_name(&it.name),
-        "filter": it.filter.iter().map(ToString::to_string).collect::<Vec<_>>(),
-        "drop_oldest": it.drops_oldest,
-        "temporary": it.is_temporary,
-        "loading": it.is_loading,
-        "dropped": it.dropped,
-        "refused": it.refused,
-        "policy": format::policy(&it.stats.total.policy),
+        "queue": json_name(&subscription.stats.name),
+        "subscription": json_name(&subscription.name),
+        "filter": subscription.filter.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        "drop_oldest": subscription.drops_oldest,
+        "temporary": subscription.is_temporary,
+        "loading": subscription.is_loading,
+        "dropped": subscription.dropped,
+        "refused": subscription.refused,
+        "policy": format::policy(&subscription.stats.total.policy),
     });
-    settings
-        .as_object()
-        .into_iter()
-        .flatten()
-        .for_each(|(key, value)| document[key] = value.clone());
+    for (key, value) in settings.as_object().into_iter().flatten() {
+        document[key] = value.clone();
+    }
     (document, text)
 }
 
 /// The subscription's name, with whatever distinguishes it from one with the default settings.
-fn label(it: &SubscriptionStats) -> String {
-    let mut notes: Vec<_> = it.filter.iter().map(ToString::to_string).collect();
-    notes.extend(it.is_temporary.then(|| "ends with its session".into()));
-    notes.extend(it.is_loading.then(|| "loading retained messages".into()));
-    notes.extend(it.drops_oldest.then(|| format!("drops the oldest, {} so far", it.dropped)));
-    notes.extend((it.refused > 0).then(|| format!("was full for {} push(es)", it.refused)));
+fn label(subscription: &SubscriptionStats) -> String {
+    let mut notes: Vec<_> = subscription.filter.iter().map(ToString::to_string).collect();
+    if subscription.is_temporary {
+        notes.push("ends with its session".into());
+    }
+    if subscription.is_loading {
+        notes.push("loading retained messages".into());
+    }
+    if subscription.drops_oldest {
+        notes.push(format!("drops the oldest, {} so far", subscription.dropped));
+    }
+    if subscription.refused > 0 {
+        notes.push(format!("was full for {} push(es)", subscription.refused));
+    }
+
     match notes.is_empty() {
-        true => it.name.readable(),
-        false => format!("{} ({})", it.name.readable(), notes.join(", ")),
+        true => subscription.name.readable(),
+        false => format!("{} ({})", subscription.name.readable(), notes.join(", ")),
     }
 }

@@ -41,14 +41,16 @@ struct Stops {
 impl Stops {
     fn count(&mut self) -> usize {
         self.count += self.signals.pending().count();
-        self.first_at = self.first_at.or_else(|| (self.count > 0).then(Instant::now));
+        if self.count > 0 && self.first_at.is_none() {
+            self.first_at = Some(Instant::now());
+        }
         self.count
     }
 
     /// True after a second signal, or once the grace period after the first has ended.
     fn must_kill(&mut self, grace: Option<Duration>) -> bool {
-        self.count() > 1
-            || self.first_at.zip(grace).is_some_and(|(at, grace)| at.elapsed() >= grace)
+        let count = self.count();
+        count > 1 || self.first_at.zip(grace).is_some_and(|(at, grace)| at.elapsed() >= grace)
     }
 }
 
@@ -85,33 +87,41 @@ struct Worker<'a> {
 
 pub fn work(client: &Scope<'_>, work: &Work, output: &Output) -> Result<(), Failure> {
     let stops = Stops { signals: Signals::new(not_ignored(&ENDING)?)?, count: 0, first_at: None };
+
     let how = ConsumerOptions {
         visibility: work.visibility,
         overflow: work.overflow,
         ..ConsumerOptions::DEFAULT
     };
     super::coverage::warn_of_deleted_default(&topic(client, &work.name), output)?;
-    let (mut consumer, now) = (topic(client, &work.name).consumer(how), Instant::now());
-    let (jobs, endings) = (Vec::new(), Vec::new());
+    let mut consumer = topic(client, &work.name).consumer(how);
+
+    let now = Instant::now();
     let mut worker = Worker {
         work,
         output,
         stops,
-        jobs,
-        endings,
+        jobs: Vec::new(),
+        endings: Vec::new(),
         busy_at: now,
         reaped_at: now,
         ack_error: None,
     };
     let mut result = worker.receive(&mut consumer);
+
+    // See the running jobs to their end even after an error, and return the first error.
     let drained = consumer.drain();
     while worker.load() > 0 {
         worker.pause();
         result = result.and(worker.advance());
     }
+
     result?;
     drained.wait()?;
-    Ok(worker.ack_error.map_or(Ok(()), Err)?)
+    match worker.ack_error {
+        Some(error) => Err(error.into()),
+        None => Ok(()),
+    }
 }
 
 impl Worker<'_> {
@@ -121,34 +131,49 @@ impl Worker<'_> {
 
     /// Starts a job for each message, until the worker must stop.
     fn receive(&mut self, consumer: &mut Consumer) -> Result<(), Failure> {
-        let (work, output) = (self.work, self.output);
-        let (mut left, mut refusal, mut next) = (work.count.unwrap_or(u64::MAX), None, None);
+        let work = self.work;
+        let output = self.output;
+        let note =
+            |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
+
+        let mut left = work.count.unwrap_or(u64::MAX);
+        let mut refusal = None;
+        let mut next = None;
         while left > 0 && self.stops.count() == 0 {
             self.advance()?;
             if self.load() >= work.concurrency.get() || self.stops.count() > 0 {
                 self.pause();
                 continue;
             }
+
+            // Wait only briefly, so that the jobs are still checked. An unanswered call stays in
+            // `next` for the next iteration.
             let call = next.get_or_insert_with(|| consumer.next_or_error(POLL_EVERY));
             let Some(received) = client::wait_timeout(call, self.poll_interval()) else { continue };
             next = None;
-            let note =
-                |error: &Error| output.note(&format!("tercet: continuing after an error: {error}"));
+
             if let Some(error) = consumer.take_error() {
                 note(&error)?;
-                refusal = Some(error).filter(|it| !it.is_transient()).or(refusal);
+                if !error.is_transient() {
+                    refusal = Some(error);
+                }
             }
+
             let is_idle =
                 self.load() == 0 && work.idle.is_some_and(|it| self.busy_at.elapsed() >= it);
             match received {
                 Ok(Some(message)) if self.stops.count() > 0 => message.give_back().wait()?,
                 Ok(Some(message)) => {
                     self.jobs.push(Job::start(work, message, output)?);
-                    (left, refusal) = (left - 1, None);
+                    left -= 1;
+                    refusal = None;
                 }
                 // If a delivery was refused, the queue is not empty: report that error instead of
                 // exiting as idle.
-                Ok(None) if is_idle => left = refusal.take().map_or(Ok(0), Err)?,
+                Ok(None) if is_idle => match refusal.take() {
+                    Some(error) => return Err(error.into()),
+                    None => left = 0,
+                },
                 Ok(None) => {}
                 Err(error) if error.is_transient() && !is_idle => note(&error)?,
                 Err(error) => return Err(error.into()),
@@ -175,27 +200,33 @@ impl Worker<'_> {
         if self.load() > 0 {
             self.busy_at = Instant::now();
         }
-        let (must_kill, mut result) = (self.stops.must_kill(self.work.grace), Ok(()));
+
+        let must_kill = self.stops.must_kill(self.work.grace);
+        let mut result = Ok(());
         for at in (0..self.jobs.len()).rev() {
             // If the supervisor's state cannot be read, `finish` waits for it and reports the
             // error.
-            if self.jobs[at].supervisor.has_ended().unwrap_or(true) {
+            let has_ended = self.jobs[at].supervisor.has_ended().unwrap_or(true);
+            if has_ended {
                 let job = self.jobs.remove(at);
                 result = result.and(self.finish(job));
             } else {
                 self.jobs[at].extend(self.work, must_kill);
             }
         }
+
         for at in (0..self.endings.len()).rev() {
             if let Some(answer) = client::wait_timeout(&mut self.endings[at].call, Duration::ZERO) {
                 let ending = self.endings.remove(at);
                 result = result.and(self.report(&ending, answer.err()));
             }
         }
+
         if self.reaped_at.elapsed() >= REAP_EVERY && self.busy_at >= self.reaped_at {
             self.reaped_at = Instant::now();
             process_tree::reap_others(&self.supervisors(), false)?;
         }
+
         result
     }
 
@@ -222,6 +253,7 @@ impl Worker<'_> {
             Some(Report::NotStarted) => Err("the command was not started in time"),
             None => Err("the command's supervisor was killed"),
         };
+
         let (verdict, outcome) = match status.is_ok_and(|status| status.success()) {
             true => (AckKind::Ack, "acknowledged"),
             // Ctrl-C also kills the command, so return the message without counting a failed
@@ -229,6 +261,7 @@ impl Worker<'_> {
             false if self.stops.count() > 0 && !is_overdue => (AckKind::GiveBack, "given-back"),
             false => (AckKind::Backoff, "nacked"),
         };
+
         let call = message.ack_with(verdict);
         self.endings.push(Ending { message, status, outcome, call });
         Ok(())
@@ -237,6 +270,7 @@ impl Worker<'_> {
     fn report(&mut self, ending: &Ending, ack_error: Option<Error>) -> Result<(), Failure> {
         let error = ack_error.as_ref().map(Error::to_string);
         self.ack_error = ack_error.or(self.ack_error.take());
+
         let id = ending.message.id;
         let outcome = if error.is_some() { "unsettled" } else { ending.outcome };
         if self.output.json {
@@ -245,6 +279,7 @@ impl Worker<'_> {
                 json!({ "id": id_of(id), "status": status, "outcome": outcome, "error": error });
             self.output.report(&about(&self.work.name, reported));
         }
+
         let status = ending.status.map_or_else(String::from, |status| status.to_string());
         self.output.note(&format!("{id} {} ({})", term(outcome), error.unwrap_or(status)))
     }
@@ -269,8 +304,9 @@ fn start(work: &Work, message: &Received, output: &Output) -> io::Result<Supervi
             .env("TERCET_MESSAGE_GROUP", group)
             .stdin(Stdio::piped());
     })?;
-    let (mut input, payload) =
-        (supervisor.take_stdin().expect("it is piped"), message.payload.clone());
+
+    let mut input = supervisor.take_stdin().expect("it is piped");
+    let payload = message.payload.clone();
     // Write from another thread and ignore errors, because the command may never read its input.
     std::thread::spawn(move || input.write_all(&payload));
     Ok(supervisor)
@@ -280,6 +316,7 @@ impl Job {
     fn start(work: &Work, message: Received, output: &Output) -> Result<Job, Failure> {
         let supervisor =
             start(work, &message, output).map_err(|why| cannot_run(work, &message, &why))?;
+
         let begun = Moment::now();
         Ok(Job {
             message,
@@ -294,7 +331,10 @@ impl Job {
     /// Extends the message's visibility timeout when that is due, and advances the supervisor's
     /// deadline to match.
     fn extend(&mut self, work: &Work, must_kill: bool) {
-        let (now, visibility, mut is_lost) = (Moment::now(), work.visibility, false);
+        let now = Moment::now();
+        let visibility = work.visibility;
+
+        let mut is_lost = false;
         if now >= self.extended_at.after(visibility / EXTENSIONS) {
             let (asked_at, mut call) =
                 self.extending.take().unwrap_or_else(|| (now, self.message.extend(visibility)));
@@ -305,10 +345,12 @@ impl Job {
                 Some(Err(_)) => {}
             }
         }
+
         self.is_overdue = work.time_limit.is_some_and(|limit| now.since(self.begun) > limit);
         if is_lost || must_kill || self.is_overdue {
             self.supervisor.revoke(Duration::ZERO);
         }
+
         // Tell the supervisor by when the command must be killed: before the message can be
         // delivered again. Allow only 90% of the visibility timeout, because the server's clock may
         // run faster than ours and killing the command takes time.

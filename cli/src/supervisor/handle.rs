@@ -46,7 +46,10 @@ impl Supervisor {
         // Become a subreaper: if the supervisor is killed, its descendants become children of this
         // process, and `finish` can kill them.
         process_tree::adopt()?;
-        let ((ordered, orders), (report, reported)) = (pipe()?, pipe()?);
+
+        let (child_orders, orders) = pipe()?;
+        let (report, child_report) = pipe()?;
+
         let mut process = Command::new("/proc/self/exe");
         process.arg0("tercet").args(["lock", "supervise"]);
         process.args(output.json.then_some("--json"));
@@ -56,11 +59,14 @@ impl Supervisor {
         }
         let on_lost = terms.on_lost.to_possible_value().expect("no value is left out");
         process.args(["--on-lost", on_lost.get_name()]);
+
         process.args(["--process", &std::process::id().to_string()]);
-        process.args(["--orders", &ordered.as_raw_fd().to_string()]);
-        process.args(["--report", &reported.as_raw_fd().to_string(), "--"]).args(command);
+        process.args(["--orders", &child_orders.as_raw_fd().to_string()]);
+        process.args(["--report", &child_report.as_raw_fd().to_string(), "--"]).args(command);
         prepare(&mut process);
-        let (process, child_ends) = (process.spawn()?, (ordered, reported));
+
+        let process = process.spawn()?;
+        let child_ends = (child_orders, child_report);
         Ok(Supervisor { process, orders, report, child_ends, sent: None, is_revoked: false })
     }
 
@@ -81,7 +87,8 @@ impl Supervisor {
 
     /// Sets the command's final deadline to now plus `within`. Later calls have no effect.
     pub fn revoke(&mut self, within: Duration) {
-        if !std::mem::replace(&mut self.is_revoked, true) {
+        if !self.is_revoked {
+            self.is_revoked = true;
             self.order(Order::Held(Moment::now().after(within)));
         }
     }
@@ -107,14 +114,20 @@ impl Supervisor {
         let Supervisor { mut process, mut report, child_ends, .. } = self;
         let status = process.wait()?;
         drop(child_ends);
+
         // Report `NotStarted` if a termination signal (`ENDING`) killed the supervisor. The
         // supervisor installs handlers for those signals before it starts the command, so they can
         // kill it only before the command runs.
         let was_early = status.signal().is_some_and(|signal| ENDING.contains(&signal));
         let report = Report::read(&mut report).or(was_early.then_some(Report::NotStarted));
+
         if report.is_none() {
             // Each killed process leaves its children to this one, so repeat until none is left.
-            while process_tree::reap_others(others, true)? {
+            loop {
+                let had_children = process_tree::reap_others(others, true)?;
+                if !had_children {
+                    break;
+                }
                 std::thread::sleep(Duration::from_millis(5));
             }
         }

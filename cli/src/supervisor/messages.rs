@@ -13,9 +13,8 @@ impl Moment {
     pub const NEVER: Moment = Moment(u64::MAX);
 
     pub fn now() -> Moment {
-        let t = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
-        let (seconds, nanos) = (t.tv_sec.unsigned_abs(), t.tv_nsec.unsigned_abs());
-        Moment(seconds * 1_000_000_000 + nanos)
+        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        Moment(time.tv_sec.unsigned_abs() * 1_000_000_000 + time.tv_nsec.unsigned_abs())
     }
 
     pub fn after(self, time: Duration) -> Moment {
@@ -116,32 +115,41 @@ impl Report {
             Report::CannotRun(error) => (0, error),
             Report::NotStarted => (1, 0),
             Report::Ran(Outcome { how, lost, stopped, leftovers_ended, overran, signalled }) => {
-                let flags = (u64::from(lost) * LOST)
-                    | (u64::from(leftovers_ended) * LEFTOVERS_ENDED)
-                    | (u64::from(stopped) * STOPPED)
-                    | (u64::from(overran) * OVERRAN)
-                    | (u64::from(signalled) * SIGNALLED);
+                let flag = |is_set: bool, bit: u64| if is_set { bit } else { 0 };
+                let flags = flag(lost, LOST)
+                    | flag(leftovers_ended, LEFTOVERS_ENDED)
+                    | flag(stopped, STOPPED)
+                    | flag(overran, OVERRAN)
+                    | flag(signalled, SIGNALLED);
                 match how {
                     Ended::Status(status) => (2 | flags, status),
                     Ended::Signal(signal) => (3 | flags, signal),
                 }
             }
         };
+
         to.write_all(&pair(what, u64::from(value.unsigned_abs())))
     }
 
     pub fn read(from: &mut impl Read) -> Option<Report> {
         let (what, value) = read_pair(from)?;
         let value = i32::try_from(value).ok()?;
+
         let how = match what & 0xff {
             0 => return Some(Report::CannotRun(value)),
             1 => return Some(Report::NotStarted),
             2 => Ended::Status(value),
             _ => Ended::Signal(value),
         };
-        let [lost, stopped, leftovers_ended, overran, signalled] =
-            [LOST, STOPPED, LEFTOVERS_ENDED, OVERRAN, SIGNALLED].map(|flag| what & flag != 0);
-        Some(Report::Ran(Outcome { how, lost, stopped, leftovers_ended, overran, signalled }))
+
+        Some(Report::Ran(Outcome {
+            how,
+            lost: what & LOST != 0,
+            stopped: what & STOPPED != 0,
+            leftovers_ended: what & LEFTOVERS_ENDED != 0,
+            overran: what & OVERRAN != 0,
+            signalled: what & SIGNALLED != 0,
+        }))
     }
 }
 
@@ -153,7 +161,9 @@ fn pair(first: u64, second: u64) -> [u8; 16] {
 }
 
 fn read_pair(from: &mut impl Read) -> Option<(u64, u64)> {
-    let (mut first, mut second) = ([0; 8], [0; 8]);
-    from.read_exact(&mut first).and_then(|()| from.read_exact(&mut second)).ok()?;
+    let mut first = [0; 8];
+    let mut second = [0; 8];
+    from.read_exact(&mut first).ok()?;
+    from.read_exact(&mut second).ok()?;
     Some((u64::from_le_bytes(first), u64::from_le_bytes(second)))
 }

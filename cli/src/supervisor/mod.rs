@@ -82,20 +82,21 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
     let path = |fd: i32| format!("/proc/{}/fd/{fd}", pipes.process);
     let mut orders = File::open(path(pipes.orders))?;
     let mut report = OpenOptions::new().write(true).open(path(pipes.report))?;
+
     process_tree::adopt()?;
     let (events, inbox) = sync_channel(EVENTS_MAX);
     let signalled = watch_signals(events.clone())?;
+
     let Some(until) = newest_deadline(&mut orders, &events) else {
         return Ok(ExitCode::FAILURE);
     };
     watch_orders(orders, events);
+
     // Do not start the command if its deadline has already passed, unless `--on-lost warn` was
     // given. The deadline can have passed if this supervisor process was suspended during its
     // startup.
-    let started = match terms.on_lost != OnLost::Warn && Moment::now() >= until {
-        true => Err(Report::NotStarted),
-        false => start(command),
-    };
+    let is_too_late = terms.on_lost != OnLost::Warn && Moment::now() >= until;
+    let started = if is_too_late { Err(Report::NotStarted) } else { start(command) };
     let reported = match started {
         Err(report) => report,
         Ok(child) => {
@@ -103,6 +104,7 @@ pub fn supervise(pipes: Pipes, terms: Terms, command: &[OsString], output: &Outp
             Report::Ran(Outcome { signalled: signalled.load(Ordering::SeqCst), ..outcome })
         }
     };
+
     // Ignore a write error, because the tool may have exited already.
     let _unheard = reported.send(&mut report);
     Ok(ExitCode::SUCCESS)
@@ -137,6 +139,7 @@ fn start(command: &[OsString]) -> Result<Pid, Report> {
         let other = if error.kind() == ErrorKind::NotFound { Errno::NOENT } else { Errno::INVAL };
         Report::CannotRun(error.raw_os_error().unwrap_or(other.raw_os_error()))
     })?;
+
     // Leave the tool's process group, so that signals to that group cannot stop the supervisor.
     // `setsid` fails only if this process already leads its own group, so the error is ignored.
     let _leads_a_group = setsid();
@@ -155,13 +158,12 @@ fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> 
     for signal in heard.iter().filter(|signal| ENDING.contains(signal)) {
         signal_hook::flag::register(*signal, Arc::clone(&signalled))?;
     }
+
     heard.push(SIGCHLD);
     let mut signals = Signals::new(heard)?;
     std::thread::spawn(move || {
         for _ in signals.forever() {
-            if events.send(Event::Wake).is_err() {
-                return;
-            }
+            let Ok(()) = events.send(Event::Wake) else { return };
         }
     });
     Ok(signalled)
@@ -170,9 +172,7 @@ fn watch_signals(events: SyncSender<Event>) -> Result<Arc<AtomicBool>, Failure> 
 fn watch_orders(mut orders: File, events: SyncSender<Event>) {
     std::thread::spawn(move || {
         while let Some(order) = Order::read(&mut orders) {
-            if events.send(Event::Order(order)).is_err() {
-                return;
-            }
+            let Ok(()) = events.send(Event::Order(order)) else { return };
         }
         let _over = events.send(Event::ToolExited);
     });

@@ -78,7 +78,12 @@ impl Process {
         // orphan.
         let parents = [self.parent, getpid().as_raw_pid()];
         let is_same = parent_of(self.pid).is_some_and(|it| parents.contains(&it));
-        !is_same || pidfd_send_signal(handle, signal) != Err(Errno::PERM)
+        if !is_same {
+            return true;
+        }
+
+        let sent = pidfd_send_signal(handle, signal);
+        sent != Err(Errno::PERM)
     }
 
     /// True if the process belongs to a user whom this process may not signal.
@@ -120,6 +125,7 @@ pub fn reap_others(spared: &[u32], kills: bool) -> io::Result<bool> {
     let here = getpid().as_raw_pid();
     let mut others = parents()?;
     others.retain(|pid, parent| *parent == here && !spared.contains(&pid.cast_unsigned()));
+
     for &pid in others.keys() {
         if kills {
             Process { pid, parent: here }.signal(Signal::KILL);

@@ -25,14 +25,21 @@ pub(super) struct Supervised {
     /// The time at which termination of the descendants began.
     ending: Option<Moment>,
     /// The exit status and exit time of the command itself. Its descendants may still run.
-    ended: Option<(Ended, Moment)>,
-    /// The time of the next search for processes that may not be signalled, and the pause before
-    /// it.
-    search: (Moment, Duration),
+    ended: Option<Exit>,
+    /// The time of the next search for processes that may not be signalled.
+    search_at: Moment,
+    /// The pause before that search.
+    search_pause: Duration,
     lost: bool,
     stopped: bool,
     leftovers_ended: bool,
     overran: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Exit {
+    how: Ended,
+    at: Moment,
 }
 
 impl Supervised {
@@ -41,13 +48,15 @@ impl Supervised {
             OnLost::Term | OnLost::Kill => Moment::now().after(SEARCH_PAUSE_MIN),
             OnLost::Warn => Moment::NEVER,
         };
+
         Supervised {
             child,
             until,
             terms,
             ending: None,
             ended: None,
-            search: (search_at, SEARCH_PAUSE_MIN),
+            search_at,
+            search_pause: SEARCH_PAUSE_MIN,
             lost: false,
             stopped: false,
             leftovers_ended: false,
@@ -83,7 +92,7 @@ impl Supervised {
 
     fn outcome(&self, now: Moment) -> Outcome {
         Outcome {
-            how: self.ended.expect("the command is one of those that were reaped").0,
+            how: self.ended.expect("the command is one of those that were reaped").how,
             lost: self.lost || now > self.until,
             stopped: self.stopped && !self.overran,
             leftovers_ended: self.leftovers_ended && !self.overran,
@@ -97,8 +106,8 @@ impl Supervised {
             Order::Held(until) => self.until = until,
             // The command has not been reaped, so its process ID cannot have been reused.
             Order::Signal(signal) => {
-                if let Some(signal) =
-                    Signal::from_named_raw(signal).filter(|_| self.ended.is_none())
+                if self.ended.is_none()
+                    && let Some(signal) = Signal::from_named_raw(signal)
                 {
                     let _refused = kill_process(self.child, signal);
                 }
@@ -111,7 +120,8 @@ impl Supervised {
             // A nested tool may outlive the shell that started it, and needs the time for its own
             // graceful stop.
             Order::StopLingering => {
-                if !all_descendants()?.into_iter().any(Process::is_supervisor) {
+                let has_nested_tool = all_descendants()?.into_iter().any(Process::is_supervisor);
+                if !has_nested_tool {
                     self.terms.linger = Some(Duration::ZERO);
                 }
             }
@@ -124,7 +134,7 @@ impl Supervised {
         loop {
             match process_tree::reap()? {
                 Reaped::One(pid, status) if pid == self.child => {
-                    self.ended = Some((how_of(status), Moment::now()));
+                    self.ended = Some(Exit { how: how_of(status), at: Moment::now() });
                 }
                 Reaped::One(..) => {}
                 Reaped::None => return Ok(false),
@@ -135,7 +145,7 @@ impl Supervised {
 
     /// True if the command has exited and its surviving descendants should be left running.
     fn leaves_the_rest(&self) -> bool {
-        let has_exited = matches!(self.ended, Some((Ended::Status(_), _)));
+        let has_exited = matches!(self.ended, Some(Exit { how: Ended::Status(_), .. }));
         has_exited && self.ending.is_none() && self.terms.linger.is_none()
     }
 
@@ -146,14 +156,15 @@ impl Supervised {
             self.lost |= self.ended.is_none() || self.ending.is_none();
             self.begin_end(now)?;
         }
-        let lingers = self
-            .ended
-            .map_or(Moment::NEVER, |(_, at)| at.after(self.terms.linger.unwrap_or_default()));
-        if now >= lingers && self.ending.is_none() {
+
+        let linger = self.terms.linger.unwrap_or_default();
+        let linger_until = self.ended.map_or(Moment::NEVER, |exit| exit.at.after(linger));
+        if now >= linger_until && self.ending.is_none() {
             self.leftovers_ended = true;
             self.begin_end(now)?;
         }
-        let Some(since) = self.ending else { return Ok(term_at.min(lingers).since(now)) };
+
+        let Some(since) = self.ending else { return Ok(term_at.min(linger_until).since(now)) };
         let kill_at = self.terms.kill_at(self.until, since);
         if now < kill_at {
             return Ok(kill_at.since(now));
@@ -162,7 +173,8 @@ impl Supervised {
         // The kill is repeated, because a process may have forked just before it was killed.
         let refused = signal_each(all_descendants()?, Signal::KILL);
         let Some(&process) = refused.first() else { return Ok(KILL_EVERY) };
-        if !std::mem::replace(&mut self.overran, true) {
+        if !self.overran {
+            self.overran = true;
             warn(output, process, "and cannot be stopped. It is still running");
         }
         Ok(WAIT_MAX)
@@ -176,6 +188,7 @@ impl Supervised {
         if self.ending.is_some() {
             return Ok(());
         }
+
         self.ending = Some(now);
         self.stopped = self.ended.is_none() && test_kill_process(self.child).is_ok();
 
@@ -191,17 +204,16 @@ impl Supervised {
 
     /// Warns of the first descendant that could not be stopped at the deadline.
     fn search_out_of_reach(&mut self, now: Moment, output: &Output) -> Result<(), Failure> {
-        let (due, pause) = self.search;
-        if now < due || self.overran {
+        if now < self.search_at || self.overran {
             return Ok(());
         }
-        let pause = SEARCH_PAUSE_MAX.min(2 * pause);
-        self.search = (now.after(pause), pause);
 
-        if let Some(process) =
-            process_tree::most_descendants()?.into_iter().find(|it| it.is_out_of_reach())
-        {
-            self.search.0 = Moment::NEVER;
+        self.search_pause = SEARCH_PAUSE_MAX.min(2 * self.search_pause);
+        self.search_at = now.after(self.search_pause);
+
+        let descendants = process_tree::most_descendants()?;
+        if let Some(process) = descendants.into_iter().find(|it| it.is_out_of_reach()) {
+            self.search_at = Moment::NEVER;
             warn(
                 output,
                 process,
@@ -218,7 +230,10 @@ fn all_descendants() -> Result<Vec<Process>, Failure> {
 
 /// Signals the processes, and returns those that may not be signalled.
 fn signal_each(mut processes: Vec<Process>, signal: Signal) -> Vec<Process> {
-    processes.retain(|it| !it.signal(signal));
+    processes.retain(|process| {
+        let is_allowed = process.signal(signal);
+        !is_allowed
+    });
     processes
 }
 

@@ -19,17 +19,26 @@ use wire::request::Family;
 /// busiest locks, queues and namespaces.
 pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
     let seconds = (now.at - before.at).as_secs_f64();
+
     let mut kinds = BTreeMap::<&str, Histogram>::new();
     let mut nodes = Vec::new();
     for node in &now.view.nodes {
-        let lives = now.statuses.get(&node.id).zip(before.statuses.get(&node.id));
-        let more = lives.and_then(|(now, before)| Increase::between(before, now));
+        let statuses = now.statuses.get(&node.id).zip(before.statuses.get(&node.id));
+        let more = statuses.and_then(|(now, before)| Increase::between(before, now));
         nodes.push(node_row(node, now, more.as_ref(), seconds));
         for (kind, took) in more.iter().flat_map(|more| &more.kinds) {
             kinds.entry(kind).or_default().add(took);
         }
     }
     let requests = kinds.iter().map(|(kind, took)| request_row(kind, took, seconds));
+
+    let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
+    let listed = (now.listed_at - before.listed_at).as_secs_f64();
+    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed);
+    let namespaces =
+        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed);
+
+    // A listing that is unavailable has no rows, and `unknown` gives the reason.
     let mut unknown = Map::new();
     let mut known = |what: &str, found: Listed<Row>| match found {
         Ok(rows) => hottest(rows, names),
@@ -38,11 +47,10 @@ pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
             Vec::new()
         }
     };
-    let locks = now.locks.clone().map(|locks| locks.iter().map(lock_row).collect());
-    let listed = (now.listed_at - before.listed_at).as_secs_f64();
-    let queues = compare(&before.queues, &now.queues, |it| &it.name, queue_row, listed);
-    let namespaces =
-        compare(&before.namespaces, &now.namespaces, |it| &it.name, namespace_row, listed);
+    let locks = known("locks", locks);
+    let queues = known("queues", queues);
+    let namespaces = known("namespaces", namespaces);
+
     json!({
         "cluster": now.view.cluster,
         "state": now.view.state().name(),
@@ -50,20 +58,24 @@ pub fn between(before: &Sample, now: &Sample, names: usize) -> Value {
         "seconds": seconds,
         "nodes": nodes,
         "requests": hottest(requests.collect(), usize::MAX),
-        "locks": known("locks", locks),
-        "queues": known("queues", queues),
-        "namespaces": known("namespaces", namespaces),
+        "locks": locks,
+        "queues": queues,
+        "namespaces": namespaces,
         "unknown": unknown,
     })
 }
 
-/// A table row: an activity score for sorting, and the row's JSON content.
-type Row = (f64, Value);
+/// A table row.
+struct Row {
+    /// The activity score by which rows are sorted.
+    heat: f64,
+    content: Value,
+}
 
 fn hottest(mut rows: Vec<Row>, count: usize) -> Vec<Value> {
-    rows.retain(|(heat, _)| *heat > 0.0);
-    rows.sort_by(|a, b| b.0.total_cmp(&a.0));
-    rows.into_iter().take(count).map(|(_, row)| row).collect()
+    rows.retain(|row| row.heat > 0.0);
+    rows.sort_by(|a, b| b.heat.total_cmp(&a.heat));
+    rows.into_iter().take(count).map(|row| row.content).collect()
 }
 
 /// Builds a row for each item of `now`, from that item and the one with the same name in `before`,
@@ -75,21 +87,24 @@ fn compare<T>(
     row: fn(Option<&T>, &T, f64) -> Row,
     seconds: f64,
 ) -> Listed<Row> {
-    let (now, before) = (now.as_ref()?, before.as_ref()?);
+    let now = now.as_ref()?;
+    let before = before.as_ref()?;
+
     let before: BTreeMap<_, _> = before.iter().map(|it| (name_of(it), it)).collect();
     Ok(now.iter().map(|it| row(before.get(name_of(it)).copied(), it, seconds)).collect())
 }
 
 fn node_row(node: &Node, now: &Sample, more: Option<&Increase>, seconds: f64) -> Value {
-    let histories = now.statuses.get(&node.id).map(|status| rows(&status["journals"]));
+    let journals = now.statuses.get(&node.id).map(|status| rows(&status["journals"]));
     let answered = |more: &Increase| more.kinds.values().map(Histogram::count).sum::<u64>();
+
     json!({
         "id": node.id,
         "address": node.address,
         "up": node.error.is_none(),
         "phi": node.phi,
         "leads": now.view.groups(|it| it.group > 0 && it.leader == Some(node.id)).len(),
-        "connections": histories.map(|histories| total(histories, "connections")),
+        "connections": journals.map(|journals| total(journals, "connections")),
         "requests_per_s": more.map(|more| answered(more) as f64 / seconds),
         "slow_per_s": more.map(|more| more.slow as f64 / seconds),
         "syncs_per_s": more.map(|more| more.syncs.count() as f64 / seconds),
@@ -107,7 +122,7 @@ fn request_row(kind: &str, took: &Histogram, seconds: f64) -> Row {
         "p99_below_us": took.below(0.99),
         "max_below_us": took.below(1.0),
     });
-    (rate, row)
+    Row { heat: rate, content: row }
 }
 
 /// Builds a lock's row. Its grant rate and wait time come from the shard leader's recent lock
@@ -121,15 +136,17 @@ fn lock_row(lock: &Activity) -> Row {
         "waits": lock.waits,
         "wait_us": lock.wait().map(|wait| wait.as_micros() as u64),
     });
-    (lock.rate(), row)
+    Row { heat: lock.rate(), content: row }
 }
 
 /// Builds a queue's row. A plain queue and its counters are deleted with its last message, so a
 /// counter can decrease between samples. A decrease is shown as a rate of zero.
 fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
-    let (then, total) = (before.map(|it| it.total.totals).unwrap_or_default(), &now.total);
+    let then = before.map(|it| it.total.totals).unwrap_or_default();
+    let total = &now.total;
     let pushed = total.totals.pushed.saturating_sub(then.pushed) as f64 / seconds;
     let acked = total.totals.acked.saturating_sub(then.acked) as f64 / seconds;
+
     let row = json!({
         "queue": name(&now.name),
         "pushed_per_s": pushed,
@@ -138,15 +155,14 @@ fn queue_row(before: Option<&Stats>, now: &Stats, seconds: f64) -> Row {
         "in_flight": total.in_flight,
         "dead": total.dead,
     });
-    (pushed + acked, row)
+    Row { heat: pushed + acked, content: row }
 }
 
 fn namespace_row(before: Option<&Namespace>, now: &Namespace, seconds: f64) -> Row {
-    let (hits, misses) = before.map_or((0, 0), |it| (it.hits, it.misses));
-    let hits = now.hits.saturating_sub(hits) as f64 / seconds;
-    let misses = now.misses.saturating_sub(misses) as f64 / seconds;
+    let hits = now.hits.saturating_sub(before.map_or(0, |it| it.hits)) as f64 / seconds;
+    let misses = now.misses.saturating_sub(before.map_or(0, |it| it.misses)) as f64 / seconds;
     let row = json!({ "namespace": name(&now.name), "hits_per_s": hits, "misses_per_s": misses });
-    (hits + misses, row)
+    Row { heat: hits + misses, content: row }
 }
 
 /// The increase of one node's counters between two samples.
@@ -162,20 +178,26 @@ impl Increase {
     /// them, or its version does not report requests.
     fn between(before: &Value, now: &Value) -> Option<Increase> {
         let is_older = now["uptime_ms"].as_u64() >= before["uptime_ms"].as_u64();
-        if now["pid"] != before["pid"] || !is_older || !now["requests"].is_array() {
+        let has_restarted = now["pid"] != before["pid"] || !is_older;
+        if has_restarted || !now["requests"].is_array() {
             return None;
         }
+
         let took = |status: &Value, kind: &str| {
             let rows = rows(&status["requests"]).iter().filter(|row| row["kind"] == kind);
             Histogram::of(rows.map(|row| &row["duration_us"]))
         };
         let kinds = shown().map(|kind| Some((kind, took(now, kind).since(&took(before, kind))?)));
-        let [then, cores] = [before, now].map(|status| rows(&status["cores"]));
+
+        let cores_before = rows(&before["cores"]);
+        let cores = rows(&now["cores"]);
         let syncs = |cores: &[Value]| Histogram::of(cores.iter().map(|core| &core["sync_us"]));
+
         Some(Increase {
             kinds: kinds.collect::<Option<_>>()?,
-            syncs: syncs(cores).since(&syncs(then))?,
-            slow: total(cores, "requests_slow").checked_sub(total(then, "requests_slow"))?,
+            syncs: syncs(cores).since(&syncs(cores_before))?,
+            slow: total(cores, "requests_slow")
+                .checked_sub(total(cores_before, "requests_slow"))?,
         })
     }
 }
@@ -215,7 +237,9 @@ impl Histogram {
     }
 
     fn add(&mut self, other: &Histogram) {
-        self.buckets.iter_mut().zip(other.buckets).for_each(|(bucket, more)| *bucket += more);
+        for (bucket, more) in self.buckets.iter_mut().zip(other.buckets) {
+            *bucket += more;
+        }
         self.sum += other.sum;
     }
 
@@ -234,12 +258,16 @@ impl Histogram {
     /// The upper bound of the bucket that contains the quantile `share`, or `None` if the histogram
     /// is empty.
     fn below(&self, share: f64) -> Option<u64> {
-        let (wanted, mut seen) = ((self.count() as f64 * share).ceil().max(1.0) as u64, 0);
-        let bucket = self.buckets.iter().position(|count| {
+        let wanted = (self.count() as f64 * share).ceil().max(1.0) as u64;
+
+        let mut seen = 0;
+        for (bucket, count) in self.buckets.iter().enumerate() {
             seen += count;
-            seen >= wanted
-        });
-        bucket.map(|bucket| 1 << bucket)
+            if seen >= wanted {
+                return Some(1 << bucket);
+            }
+        }
+        None
     }
 }
 

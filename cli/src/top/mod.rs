@@ -17,6 +17,7 @@ use std::process::ExitCode;
 
 pub fn top(common: &Common, top: Top, output: &Output) -> Done {
     let rounds = Rounds { count: top.rounds.count.or(top.once.then_some(1)), ..top.rounds };
+
     let mut sampler = Sampler::connect(common)?;
     let mut before = sampler.take();
     let frames = rounds.each().map(move |_| {
@@ -25,12 +26,15 @@ pub fn top(common: &Common, top: Top, output: &Output) -> Done {
         before = now;
         frame
     });
+
     if rounds.count.is_none() && !output.json && screen::is_available() {
         screen::show(frames, output)?;
         return Ok(ExitCode::SUCCESS);
     }
+
     for frame in frames {
-        output.result(&frame, &(text::lines(&frame, usize::MAX, output).join("\n") + "\n"))?;
+        let text = text::lines(&frame, usize::MAX, output).join("\n") + "\n";
+        output.result(&frame, &text)?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -64,10 +64,13 @@ impl Sampler {
         if let Ok(topology) = transport.topology_of(self.topology.cluster, &mut addresses) {
             self.topology = topology;
         }
-        let (at, probes) = (Instant::now(), transport.probe_all(&self.topology.nodes));
+
+        let at = Instant::now();
+        let probes = transport.probe_all(&self.topology.nodes);
         let view = View::new(&self.topology, &probes);
         let reported = self.topology.nodes.iter().zip(statuses(&probes));
         let statuses = reported.filter_map(|(node, status)| Some((node.id, status?))).collect();
+
         let client = &self.client;
         Sample {
             at,
@@ -90,6 +93,7 @@ fn list<T>(view: &View, ask: impl FnOnce() -> Result<Vec<T>, Error>) -> Listed<T
     if view.groups.iter().skip(1).any(|shard| shard.state() >= State::NoLeader) {
         return Err(String::from("a shard has no leader"));
     }
+
     ask().map_err(|error| match error.code() {
         Some(Code::LevelTooLow) => String::from("the cluster's feature level is too low"),
         _ => error.to_string(),

@@ -39,10 +39,12 @@ pub fn show(
 ) -> Result<(), Failure> {
     let mut signals = Signals::new(not_ignored(&[&ENDING[..], &[SIGTSTP, SIGWINCH]].concat())?)?;
     let mut screen = Screen::enter()?;
+
     let (to, events) = sync_channel(0);
     forward(&to, frames.map(Event::Frame));
     forward(&to, std::iter::from_fn(move || signals.forever().next()).map(Event::Signal));
     forward(&to, std::iter::once_with(await_quit));
+
     let mut frame = None;
     loop {
         screen.draw(frame.as_ref(), output)?;
@@ -85,11 +87,13 @@ impl Screen {
     /// Disables line buffering and echo. Ctrl-C and Ctrl-Z still send signals.
     fn enter() -> io::Result<Screen> {
         let screen = Screen { before: termios::tcgetattr(io::stdin())? };
+
         let mut modes = screen.before.clone();
         modes.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
         modes.special_codes[SpecialCodeIndex::VMIN] = 1;
         modes.special_codes[SpecialCodeIndex::VTIME] = 0;
         termios::tcsetattr(io::stdin(), OptionalActions::Now, &modes)?;
+
         put(ENTER)?;
         Ok(screen)
     }
@@ -99,12 +103,14 @@ impl Screen {
         let reported =
             termios::tcgetwinsize(io::stdout()).map_or(0, |size| usize::from(size.ws_row));
         let height = if reported == 0 { HEIGHT } else { reported };
+
         let mut lines = match frame {
             Some(frame) => text::lines(frame, height - 1, output),
             None => vec![String::from("measuring the first interval")],
         };
         lines.resize(height - 1, String::new());
         lines.push(String::from("q quits"));
+
         put(&format!("\x1b[H{}\x1b[K", lines.join("\x1b[K\r\n")))
     }
 }

@@ -10,82 +10,102 @@ const RED: u8 = 31;
 const GREEN: u8 = 32;
 const YELLOW: u8 = 33;
 
-/// A column: its heading, its JSON key in a row, and its formatter.
-type Column = (&'static str, &'static str, fn(&Value) -> String);
+/// A column of a table.
+struct Column {
+    heading: &'static str,
+    /// The column's JSON key in a row.
+    field: &'static str,
+    format: fn(&Value) -> String,
+}
 
-/// A table's definition: the JSON key of its rows, the text to show when it has no rows, and its
-/// columns.
-type Table = (&'static str, &'static str, &'static [Column]);
+const fn column(
+    heading: &'static str,
+    field: &'static str,
+    format: fn(&Value) -> String,
+) -> Column {
+    Column { heading, field, format }
+}
+
+/// A table's definition.
+struct Table {
+    /// The JSON key of the table's rows in a frame.
+    field: &'static str,
+    /// The text to show when the table has no rows.
+    empty: &'static str,
+    columns: &'static [Column],
+}
 
 const TABLES: [Table; 5] = [
-    (
-        "nodes",
-        "",
-        &[
-            ("node", "id", plain),
-            ("state", "up", |up| String::from(if *up == true { "up" } else { "down" })),
-            ("phi", "phi", tenths),
-            ("leads", "leads", plain),
-            ("conns", "connections", plain),
-            ("req/s", "requests_per_s", tenths),
-            ("slow/s", "slow_per_s", tenths),
-            ("sync p99", "sync_p99_below_us", below),
-            ("address", "address", plain),
+    Table {
+        field: "nodes",
+        empty: "",
+        columns: &[
+            column("node", "id", plain),
+            column("state", "up", |up| String::from(if *up == true { "up" } else { "down" })),
+            column("phi", "phi", tenths),
+            column("leads", "leads", plain),
+            column("conns", "connections", plain),
+            column("req/s", "requests_per_s", tenths),
+            column("slow/s", "slow_per_s", tenths),
+            column("sync p99", "sync_p99_below_us", below),
+            column("address", "address", plain),
         ],
-    ),
-    (
-        "requests",
-        "none in this interval",
-        &[
-            ("req/s", "per_s", tenths),
-            ("mean", "mean_us", micros),
-            ("p50", "p50_below_us", below),
-            ("p99", "p99_below_us", below),
-            ("max", "max_below_us", below),
-            ("request", "kind", plain),
+    },
+    Table {
+        field: "requests",
+        empty: "none in this interval",
+        columns: &[
+            column("req/s", "per_s", tenths),
+            column("mean", "mean_us", micros),
+            column("p50", "p50_below_us", below),
+            column("p99", "p99_below_us", below),
+            column("max", "max_below_us", below),
+            column("request", "kind", plain),
         ],
-    ),
-    (
-        "locks",
-        "none released recently",
-        &[
-            ("grants/s", "grants_per_s", tenths),
-            ("waits", "waits", plain),
-            ("wait", "wait_us", micros),
-            ("lock", "lock", plain),
+    },
+    Table {
+        field: "locks",
+        empty: "none released recently",
+        columns: &[
+            column("grants/s", "grants_per_s", tenths),
+            column("waits", "waits", plain),
+            column("wait", "wait_us", micros),
+            column("lock", "lock", plain),
         ],
-    ),
-    (
-        "queues",
-        "no pushes or acknowledgements in this interval",
-        &[
-            ("pushed/s", "pushed_per_s", tenths),
-            ("acked/s", "acked_per_s", tenths),
-            ("ready", "ready", plain),
-            ("in flight", "in_flight", plain),
-            ("dead", "dead", plain),
-            ("queue", "queue", plain),
+    },
+    Table {
+        field: "queues",
+        empty: "no pushes or acknowledgements in this interval",
+        columns: &[
+            column("pushed/s", "pushed_per_s", tenths),
+            column("acked/s", "acked_per_s", tenths),
+            column("ready", "ready", plain),
+            column("in flight", "in_flight", plain),
+            column("dead", "dead", plain),
+            column("queue", "queue", plain),
         ],
-    ),
-    (
-        "namespaces",
-        "no reads in namespaces that have a policy",
-        &[
-            ("hits/s", "hits_per_s", tenths),
-            ("misses/s", "misses_per_s", tenths),
-            ("namespace", "namespace", plain),
+    },
+    Table {
+        field: "namespaces",
+        empty: "no reads in namespaces that have a policy",
+        columns: &[
+            column("hits/s", "hits_per_s", tenths),
+            column("misses/s", "misses_per_s", tenths),
+            column("namespace", "namespace", plain),
         ],
-    ),
+    },
 ];
 
 /// Renders a frame as at most `height` lines, truncating the longest tables to fit.
 pub fn lines(frame: &Value, height: usize, output: &Output) -> Vec<String> {
-    let mut shown = TABLES.map(|(field, ..)| rows(&frame[field]).len());
+    let mut shown = TABLES.map(|table| rows(&frame[table.field]).len());
+
     // Reserve one line for the title, and a blank line and a heading for each table.
     let room = height.saturating_sub(1 + 2 * TABLES.len());
     while shown.iter().sum::<usize>() > room {
         *shown.iter_mut().max().expect("there are tables") -= 1;
     }
+
     let mut lines = vec![title(frame, output)];
     for (table, shown) in TABLES.iter().zip(shown) {
         lines.push(String::new());
@@ -102,13 +122,16 @@ fn title(frame: &Value, output: &Output) -> String {
         state @ ("moving" | "degraded") => (state, YELLOW),
         state => (state, RED),
     };
-    let (cluster, seconds) = (plain(&frame["cluster"]), tenths(&frame["seconds"]));
-    let (shards, state) = (&frame["shards"], output.paint(state, colour));
+    let state = output.paint(state, colour);
+
+    let cluster = plain(&frame["cluster"]);
+    let shards = &frame["shards"];
+    let seconds = tenths(&frame["seconds"]);
     format!("cluster {cluster:.8}, {shards} shards: {state}; last {seconds} s")
 }
 
 fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> Vec<String> {
-    let &(field, empty, columns) = table;
+    let &Table { field, empty, columns } = table;
     let all = rows(&frame[field]);
     if let Some(why) = frame["unknown"].get(field) {
         return vec![format!("{field}: unavailable: {}", plain(why))];
@@ -116,24 +139,13 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
     if all.is_empty() {
         return vec![format!("{field}: {empty}")];
     }
-    let (last, numbers) = columns.split_last().expect("a table has columns");
-    // A minimum width keeps columns from shifting between frames. Tables with many columns have no
-    // minimum, so that they fit in 80 characters.
-    let width = if numbers.len() > 5 { 0 } else { 9 };
-    let mut lines = vec![String::new(); shown + 1];
-    let cells = |&(heading, field, write): &Column| -> Vec<String> {
-        let cells = all[..shown].iter().map(|row| write(&row[field]));
-        [String::from(heading)].into_iter().chain(cells).collect()
-    };
-    for cells in numbers.iter().map(cells) {
-        let width = cells.iter().map(String::len).fold(width, usize::max);
-        lines.iter_mut().zip(cells).for_each(|(line, cell)| *line += &format!("{cell:>width$}  "));
-    }
-    lines.iter_mut().zip(cells(last)).for_each(|(line, cell)| *line += &cell);
+
+    let mut lines = aligned_lines(columns, &all[..shown]);
     if shown < all.len() {
         lines[0] += &format!(" ({shown} of {})", all.len());
     }
     lines[0] = output.paint(&lines[0], BOLD);
+
     for (line, row) in lines[1..].iter_mut().zip(all) {
         if row["is_cut"] == true {
             *line += "...";
@@ -145,6 +157,30 @@ fn table_lines(frame: &Value, table: &Table, shown: usize, output: &Output) -> V
     lines
 }
 
+/// Returns a line of headings and a line for each row. All columns but the last are right-aligned.
+fn aligned_lines(columns: &[Column], rows: &[Value]) -> Vec<String> {
+    let (last, numbers) = columns.split_last().expect("a table has columns");
+    let cells_of = |column: &Column| -> Vec<String> {
+        let cells = rows.iter().map(|row| (column.format)(&row[column.field]));
+        [String::from(column.heading)].into_iter().chain(cells).collect()
+    };
+
+    // A minimum width keeps columns from shifting between frames. Tables with many columns have no
+    // minimum, so that they fit in 80 characters.
+    let width_min = if numbers.len() > 5 { 0 } else { 9 };
+
+    let mut lines = vec![String::new(); rows.len() + 1];
+    for cells in numbers.iter().map(cells_of) {
+        let width = cells.iter().map(String::len).fold(width_min, usize::max);
+        for (line, cell) in lines.iter_mut().zip(cells) {
+            *line += &format!("{cell:>width$}  ");
+        }
+    }
+    for (line, cell) in lines.iter_mut().zip(cells_of(last)) {
+        *line += &cell;
+    }
+    lines
+}
 /// Formats a value. Names are untrusted, so their control characters are escaped.
 fn plain(value: &Value) -> String {
     match value {

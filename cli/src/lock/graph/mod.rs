@@ -36,9 +36,11 @@ pub fn graph(common: &Common, form: Form, output: &Output) -> Done {
     if output.json && form != Form::Plain {
         return Err(Failure::Usage(String::from("--json cannot be used with --dot or --svg")));
     }
+
     let client = common.connect()?;
     let graph = client.locks().graph(usize::MAX).wait()?;
     client.close();
+
     let text = match form {
         Form::Plain => text(&graph, output),
         Form::Dot => dot(&graph),
@@ -52,12 +54,14 @@ fn text(graph: &Graph, output: &Output) -> String {
     if graph.locks.is_empty() {
         return String::from("no lock has waiters");
     }
+
     let mut text = String::new();
     for (name, lock) in &graph.locks {
         let _ = writeln!(text, "{} is {}", name.readable(), lock_state(lock));
         for holds in &lock.held {
             let _ = writeln!(text, "  {}", holder(holds, output));
         }
+
         for waits in &lock.line {
             let caught = lock.held.iter().any(|holds| graph.is_in_cycle(waits, holds));
             let mark =
@@ -65,6 +69,7 @@ fn text(graph: &Graph, output: &Output) -> String {
             let _ = writeln!(text, "  <- {}{mark}", waiter(waits, output));
         }
     }
+
     let all: usize = graph.locks.values().map(|lock| lock.line.len()).sum();
     let sum = format!("{all} waiter(s) on {} lock(s)", graph.locks.len());
     text + &output.paint(&sum, GREY)
@@ -78,14 +83,17 @@ fn dot(graph: &Graph) -> String {
         let label = quoted(&label(party).join("\n"));
         let _ = writeln!(text, "  {} [label={label}{colour}];", quoted(&party_id(party)));
     }
+
     for (waits, holds, name) in graph.waits() {
         let colour = if graph.is_in_cycle(waits, holds) { ", color=red" } else { "" };
         let since =
             waits.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
         let label = quoted(&format!("{}{since}", name.readable()));
-        let (from, to) = (quoted(&party_id(waits)), quoted(&party_id(holds)));
+        let from = quoted(&party_id(waits));
+        let to = quoted(&party_id(holds));
         let _ = writeln!(text, "  {from} -> {to} [label={label}{colour}];");
     }
+
     text + "}"
 }
 

@@ -1,22 +1,34 @@
 //! Draws the wait-for graph as SVG, with each waiter to the left of the holder that it waits for.
 
 use super::label;
-use client::locks::Graph;
+use client::locks::{Graph, Party};
 use client::text::format_duration;
 use std::fmt::Write;
 use wire::text::Readable;
 
 /// The size of a box, and the grid spacing, in pixels.
-const BOX: (usize, usize) = (190, 44);
-const STEP: (usize, usize) = (360, 64);
+const BOX_WIDTH: usize = 190;
+const BOX_HEIGHT: usize = 44;
+const COLUMN_STEP: usize = 360;
+const ROW_STEP: usize = 64;
 const MARGIN: usize = 20;
+
+/// A position in pixels, from the top left of the image.
+#[derive(Clone, Copy)]
+struct Point {
+    x: usize,
+    y: usize,
+}
 
 /// Renders the graph as an SVG document.
 pub fn svg(graph: &Graph) -> String {
-    let (nodes, places) = (graph.parties(), graph.layout());
-    let end = |axis: fn(&(usize, usize)) -> usize| places.values().map(axis).max().unwrap_or(0);
-    let width = 2 * MARGIN + end(|place| place.0) * STEP.0 + BOX.0;
-    let height = 2 * MARGIN + end(|place| place.1) * STEP.1 + BOX.1;
+    let nodes = graph.parties();
+    let places = graph.layout();
+
+    let last_column = places.values().map(|&(column, _)| column).max().unwrap_or(0);
+    let last_row = places.values().map(|&(_, row)| row).max().unwrap_or(0);
+    let width = 2 * MARGIN + last_column * COLUMN_STEP + BOX_WIDTH;
+    let height = 2 * MARGIN + last_row * ROW_STEP + BOX_HEIGHT;
     let mut text = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
          font-family=\"sans-serif\" font-size=\"12\">\n\
@@ -25,47 +37,62 @@ pub fn svg(graph: &Graph) -> String {
          <defs><marker id=\"to\" viewBox=\"0 0 8 8\" refX=\"8\" refY=\"4\" markerWidth=\"8\" \
          markerHeight=\"8\" orient=\"auto\"><path d=\"M0 0L8 4L0 8z\" style=\"fill:#888\"/></marker></defs>\n"
     );
+
     for (waits, holds, lock) in graph.waits() {
-        let (from, to) = (corner(places[&waits.id()]), corner(places[&holds.id()]));
-        let (x, y) = (from.0 + BOX.0, from.1 + BOX.1 / 2);
-        let (to_x, to_y) = (to.0, to.1 + BOX.1 / 2);
-        let bend = if to_x > x { (to_x - x) / 2 } else { STEP.0 / 2 };
-        let class = if graph.is_in_cycle(waits, holds) { " class=\"c\"" } else { "" };
-        let _ = writeln!(
-            text,
-            "<path d=\"M{x} {y}C{} {y} {} {to_y} {to_x} {to_y}\" marker-end=\"url(#to)\"{class}/>",
-            x + bend,
-            to_x as i64 - bend as i64,
-        );
+        let from = corner(places[&waits.id()]);
+        let to = corner(places[&holds.id()]);
         let since =
             waits.since.map_or(String::new(), |since| format!(" {}", format_duration(since)));
-        let said = escaped(&format!("{}{since}", lock.readable()));
-        let _ = writeln!(text, "<text x=\"{}\" y=\"{}\">{said}</text>", x + 6, y - 4);
+        let caption = format!("{}{since}", lock.readable());
+        draw_arrow(&mut text, from, to, &caption, class(graph.is_in_cycle(waits, holds)));
     }
+
     for (node, party) in nodes {
-        let (x, y) = corner(places[&node]);
-        let class = if graph.circles.contains(&node) { " class=\"c\"" } else { "" };
-        let (width, height) = BOX;
-        let _ = writeln!(
-            text,
-            "<rect x=\"{x}\" y=\"{y}\" width=\"{width}\" height=\"{height}\" rx=\"4\"{class}/>"
-        );
-        for (line, said) in (1..).zip(label(party)) {
-            let short: String = said.chars().take(26).collect();
-            let _ = writeln!(
-                text,
-                "<text x=\"{}\" y=\"{}\">{}</text>",
-                x + 8,
-                y + 17 * line,
-                escaped(&short)
-            );
-        }
+        draw_box(&mut text, corner(places[&node]), party, class(graph.circles.contains(&node)));
     }
+
     text + "</svg>"
 }
 
-fn corner((column, row): (usize, usize)) -> (usize, usize) {
-    (MARGIN + column * STEP.0, MARGIN + row * STEP.1)
+/// Draws an arrow from the right edge of the box at `from` to the left edge of the box at `to`.
+fn draw_arrow(text: &mut String, from: Point, to: Point, caption: &str, class: &str) {
+    let x = from.x + BOX_WIDTH;
+    let y = from.y + BOX_HEIGHT / 2;
+    let to_x = to.x;
+    let to_y = to.y + BOX_HEIGHT / 2;
+
+    let bend = if to_x > x { (to_x - x) / 2 } else { COLUMN_STEP / 2 };
+    let _ = writeln!(
+        text,
+        "<path d=\"M{x} {y}C{} {y} {} {to_y} {to_x} {to_y}\" marker-end=\"url(#to)\"{class}/>",
+        x + bend,
+        to_x as i64 - bend as i64,
+    );
+
+    let _ = writeln!(text, "<text x=\"{}\" y=\"{}\">{}</text>", x + 6, y - 4, escaped(caption));
+}
+
+fn draw_box(text: &mut String, Point { x, y }: Point, party: &Party, class: &str) {
+    let _ = writeln!(
+        text,
+        "<rect x=\"{x}\" y=\"{y}\" width=\"{BOX_WIDTH}\" height=\"{BOX_HEIGHT}\" rx=\"4\"{class}/>"
+    );
+
+    for (number, line) in (1..).zip(label(party)) {
+        let short: String = line.chars().take(26).collect();
+        let baseline = y + 17 * number;
+        let _ = writeln!(text, "<text x=\"{}\" y=\"{baseline}\">{}</text>", x + 8, escaped(&short));
+    }
+}
+
+/// Returns the attribute that colours the members of a deadlock cycle red.
+fn class(is_in_cycle: bool) -> &'static str {
+    if is_in_cycle { " class=\"c\"" } else { "" }
+}
+
+/// Returns the top left corner of the box at a place in the grid.
+fn corner((column, row): (usize, usize)) -> Point {
+    Point { x: MARGIN + column * COLUMN_STEP, y: MARGIN + row * ROW_STEP }
 }
 
 fn escaped(text: &str) -> String {
