@@ -249,9 +249,8 @@ pub fn load(
     };
     let length = file.metadata().map_err(failed)?.len();
 
-    let mut verify_only = |_: &[u8]| ();
-    let passes: [&mut dyn FnMut(&[u8]); 2] = [&mut verify_only, each];
-    for each in passes {
+    let verify_only: &mut dyn FnMut(&[u8]) = &mut |_| ();
+    for each in [verify_only, each] {
         file.rewind().map_err(failed)?;
         match read_through(&mut file, length, group, index, each).map_err(failed)? {
             Ok(VERSION) => {}

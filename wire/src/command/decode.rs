@@ -5,7 +5,8 @@ use crate::cache::namespaces::Policy;
 use crate::cache::redis::Epoch;
 use crate::message::*;
 use crate::request::Route;
-use crate::{Call, Code, Kind};
+#[cfg(feature = "archive")]
+use crate::{Kind, bytes::Reader};
 
 impl<'a> Command<'a> {
     /// Decodes and validates a request, like [`Request::view`].
@@ -21,7 +22,7 @@ impl<'a> Command<'a> {
     /// Decodes and validates a call in the compact encoding of the log, like [`Request::unpack`].
     #[cfg(feature = "archive")]
     #[inline(never)]
-    pub fn unpack(previous: &mut Call, from: &mut crate::bytes::Reader<'a>) -> Option<Command<'a>> {
+    pub fn unpack(previous: &mut Call, from: &mut Reader<'a>) -> Option<Command<'a>> {
         Request::unpack_as(previous, from)
     }
 
