@@ -56,6 +56,7 @@ pub fn prepare_put(
     if let Some(ttl) = ttl {
         put = put.ttl(ttl.0);
     }
+
     match (if_absent, if_version) {
         (false, None) => Ok(put),
         (true, None) => Ok(put.if_absent()),
@@ -80,7 +81,9 @@ pub fn prepare_delete(
 #[pymethods]
 impl Cache {
     fn get(&self, key: Data<'_>) -> PyResult<Call> {
-        let (cache, key) = (self.0.get()?.clone(), key.0.into_owned());
+        let cache = self.0.get()?.clone();
+        let key = key.0.into_owned();
+
         // Call `get` inside the future, so that the request is sent on the first poll instead of
         // here. A blocking caller releases the GIL before it polls, so other Python threads can run
         // during the send.
@@ -90,7 +93,9 @@ impl Cache {
     fn get_many(&self, keys: Vec<Bound<'_, PyAny>>) -> PyResult<Call> {
         let keys = keys.iter().map(|key| key.extract()).collect::<PyResult<Vec<Data<'_>>>>()?;
         let read = self.0.get()?.get_many(keys);
-        Ok(Call::new(async { Ok(Results::of(read.await?, |it| it.map(|it| Binary(it.value)))) }))
+        Ok(Call::new(async {
+            Ok(Results::of(read.await?, |found| found.map(|entry| Binary(entry.value))))
+        }))
     }
 
     fn put_many(
@@ -160,11 +165,14 @@ impl Cache {
     /// Reads whether no shard evicts a namespace's keys. The result is `None` if
     /// [`Cache::forbid_eviction`] would replace no setting.
     fn never_evicts(&self, namespace: Data<'_>) -> PyResult<Call> {
-        let (all, name) = (self.0.get()?.namespaces().list_with_on_full(), namespace.0.to_vec());
+        let listed = self.0.get()?.namespaces().list_with_on_full();
+        let name = namespace.0.to_vec();
+
         Ok(Call::new(async move {
-            Ok(match all.await?.into_iter().find(|(it, _)| it.name == name) {
-                Some((it, OnFull::Refuse)) if it.shards_apart == 0 => Some(true),
-                Some((it, _)) if it.policy != Policy::DEFAULT => Some(false),
+            let found = listed.await?.into_iter().find(|(namespace, _)| namespace.name == name);
+            Ok(match found {
+                Some((namespace, OnFull::Refuse)) if namespace.shards_apart == 0 => Some(true),
+                Some((namespace, _)) if namespace.policy != Policy::DEFAULT => Some(false),
                 _ => None,
             })
         }))
@@ -199,6 +207,7 @@ impl Cache {
             Some(Ok(position)) => self.0.get()?.watch_from(prefix, &position),
             Some(Err(why)) => return Err(failure(why)),
         };
+
         Ok(Call::new(async {
             let watching = Watching { watch: started.await?, next: None };
             Ok(Watch(Local::new(Arc::new(Mutex::new(watching)))))
@@ -230,6 +239,7 @@ impl Filler {
         if let Some(ttl) = keep_stale {
             filler = filler.keep_stale(ttl.0);
         }
+
         let put = filler.put(value.0, ttl.map(|ttl| ttl.0));
         Ok(Call::new(async { Ok(Binary(put.await?.value)) }))
     }
@@ -245,7 +255,10 @@ impl Watch {
     #[getter]
     fn position(&self) -> PyResult<String> {
         let Watching { watch, next } = &*lock(self.0.get()?);
-        Ok(next.as_ref().map_or_else(|| watch.position().to_string(), |it| it.1.to_string()))
+        Ok(match next {
+            Some((_, before)) => before.to_string(),
+            None => watch.position().to_string(),
+        })
     }
 
     fn next(&self) -> PyResult<Call> {
@@ -261,6 +274,7 @@ impl Watch {
     fn confirm(&self) -> PyResult<Call> {
         let watching = Arc::clone(self.0.get()?);
         let mut confirmed = lock(&watching).watch.confirm();
+
         Ok(Call::new(async move {
             poll_fn(|context| {
                 let next = lock(&watching).poll(context);
@@ -277,7 +291,8 @@ impl Watching {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         if self.next.is_none() {
             let before = self.watch.position();
-            self.next = Some((ready!(pin!(self.watch.changed_or_error()).poll(context))?, before));
+            let change = ready!(pin!(self.watch.changed_or_error()).poll(context))?;
+            self.next = Some((change, before));
         }
         Poll::Ready(Ok(()))
     }
@@ -320,23 +335,31 @@ impl NearCache {
         if let Some(entry) = near.get_cached(&key) {
             return Binary(entry.value).into_py_any(py);
         }
-        let (near, key) = (near.clone(), key.0.into_owned());
+
+        let near = near.clone();
+        let key = key.0.into_owned();
         let mut call =
             Call::new(async move { Ok(near.get_async(key).await?.map(|it| Binary(it.value))) });
+
         // Poll once before returning a `Call`. The read completes immediately if this near cache
         // owns the key, or has cached that the key does not exist.
-        call.advance(py, Waker::noop())?.map_or_else(|| call.into_py_any(py), Ok)
+        match call.advance(py, Waker::noop())? {
+            Some(value) => Ok(value),
+            None => call.into_py_any(py),
+        }
     }
 
     fn put(&self, key: Data<'_>, value: Data<'_>, ttl: Option<Seconds>) -> PyResult<Call> {
         let near = self.0.get()?;
         let near = ttl.map_or_else(|| near.clone(), |ttl| near.with_ttl(ttl.0));
-        let (key, value) = (key.0.into_owned(), value.0.into_owned());
+        let key = key.0.into_owned();
+        let value = value.0.into_owned();
         Ok(Call::new(async move { near.put_async(key, value).await }))
     }
 
     fn delete(&self, key: Data<'_>) -> PyResult<Call> {
-        let (near, key) = (self.0.get()?.clone(), key.0.into_owned());
+        let near = self.0.get()?.clone();
+        let key = key.0.into_owned();
         Ok(Call::new(async move { near.delete_async(key).await }))
     }
 

@@ -71,9 +71,9 @@ impl Call {
     /// Polls once. Returns the result if the call is complete.
     pub fn advance(&mut self, py: Python<'_>, waker: &Waker) -> PyResult<Option<Py<PyAny>>> {
         let steps = self.steps().get_mut()?;
-        let Poll::Ready(finish) = steps.as_mut().poll(&mut Context::from_waker(waker)) else {
-            return Ok(None);
-        };
+        let polled = steps.as_mut().poll(&mut Context::from_waker(waker));
+        let Poll::Ready(finish) = polled else { return Ok(None) };
+
         self.steps().clear();
         finish(py).map(Some)
     }
@@ -85,15 +85,17 @@ impl Call {
     fn block(&mut self, py: Python<'_>, timeout: Option<Seconds>) -> PyResult<Py<PyAny>> {
         let deadline = timeout.map(|timeout| Instant::now() + timeout.0);
         loop {
-            let left = deadline.map_or(Duration::MAX, |it| it.duration_since(Instant::now()));
+            let left = deadline.map_or(Duration::MAX, |at| at.duration_since(Instant::now()));
             let steps = self.steps().get_mut()?;
             let finish = py.detach(|| client::wait_timeout(steps, left.min(SIGNAL_INTERVAL)));
+
             // Raise a pending `KeyboardInterrupt` before `finish` converts the result to a Python
             // object. The conversion can consume data: for a cache watch, it removes the change
             // from the watch. An interrupt raised after that would make Python discard the return
             // value, and the change would be lost. Raised here, it leaves the change for the next
             // call.
             py.check_signals()?;
+
             match finish {
                 Some(finish) => return finish(py),
                 None if left <= SIGNAL_INTERVAL => return Ok(py.None()),
@@ -124,7 +126,8 @@ impl Call {
         token: u64,
     ) -> PyResult<Option<(Py<PyAny>,)>> {
         let wakeup = Wakeup { channel: Arc::clone(wakeups.0.get()?), token };
-        Ok(self.advance(py, &Waker::from(Arc::new(wakeup)))?.map(|result| (result,)))
+        let result = self.advance(py, &Waker::from(Arc::new(wakeup)))?;
+        Ok(result.map(|result| (result,)))
     }
 
     /// Lets the call go on after a wait has timed out, until it is dropped.
@@ -174,6 +177,7 @@ impl Channel {
         tokens.push(token);
         let is_first = tokens.len() == 1;
         drop(tokens);
+
         if is_first {
             let _readable_already = (&self.writer).write(&[0]);
         }

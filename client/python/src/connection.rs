@@ -42,9 +42,10 @@ impl Connection {
         deadline: Seconds,
         outlast_outages: bool,
     ) -> PyResult<Call> {
-        let config = servers.map_or_else(Config::from_env, |it| Ok(Config::new(it)));
+        let config = servers.map_or_else(Config::from_env, |servers| Ok(Config::new(servers)));
         let config = config.map_err(failure)?.name(name);
         let config = if outlast_outages { config.outlast_outages() } else { config };
+
         let started = config.session_ttl(session_ttl.0).deadline(deadline.0).start();
         Ok(Call::new(async { started.await.map(Connected) }))
     }
@@ -74,7 +75,8 @@ impl Connection {
     fn holder(&self, name: Data<'_>) -> PyResult<Call> {
         let shown = self.client.get()?.locks().show(name);
         Ok(Call::new(async {
-            Ok(shown.await?.held.into_iter().next().map(|it| (Text(it.note), it.number)))
+            let oldest = shown.await?.held.into_iter().next();
+            Ok(oldest.map(|holder| (Text(holder.note), holder.number)))
         }))
     }
 
@@ -89,6 +91,7 @@ impl Connection {
         if let Some(guard) = under {
             queue = queue.under(guard.held()?);
         }
+
         let pushed = queue.push(body.0);
         Ok(Call::new(async { Ok(pushed.await?.to_string()) }))
     }

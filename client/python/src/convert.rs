@@ -50,9 +50,12 @@ impl<'a> FromPyObject<'a, '_> for Data<'a> {
             let got = object.get_type().name()?;
             return Err(PyTypeError::new_err(format!("expected str or bytes; got {got}")));
         }
+
         if let Ok(text) = object.extract::<&str>() {
             return Ok(Data(Cow::Borrowed(text.as_bytes())));
         }
+
+        // The string contains surrogates, with which `Text` represents bytes that are not UTF-8.
         let encoded = object.call_method1("encode", ("utf-8", "surrogateescape"))?;
         Ok(Data(Cow::Owned(encoded.extract()?)))
     }
@@ -72,6 +75,7 @@ impl FromPyObject<'_, '_> for Seconds {
             Ok(seconds) => seconds,
             Err(why) => object.call_method0("total_seconds").map_err(|_| why)?.extract()?,
         };
+
         if seconds >= 0.0 {
             return Ok(Seconds(Duration::from_secs_f64(seconds.min(SECONDS_MAX))));
         }
@@ -89,7 +93,9 @@ macro_rules! extract_integers {
                     if !why.is_instance_of::<PyOverflowError>(object.py()) {
                         return why;
                     }
-                    let (min, max) = (<$type>::MIN, <$type>::MAX);
+
+                    let min = <$type>::MIN;
+                    let max = <$type>::MAX;
                     let text = format!("expected an integer from {min} to {max}; got {}", &*object);
                     error("InvalidArgument", &text)
                 })
@@ -135,15 +141,18 @@ impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Results<T> {
     fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
         let mut errors = self.0.iter().filter_map(|it| it.as_ref().err());
         let text = errors.next().map(|first| {
-            let (failed, all) = (1 + errors.count(), self.0.len());
+            let failed = 1 + errors.count();
+            let all = self.0.len();
             format!("{failed} of {all} items failed; see `results`. The first: {first}")
         });
+
         let items = self.0.into_iter().map(|result| match result {
             Ok(value) => value.into_py_any(py),
             Err(error) => failure(error).into_py_any(py),
         });
         let list = items.collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)?;
         let Some(text) = text else { return Ok(list) };
+
         let raised = error("BulkError", &text);
         raised.value(py).setattr("results", list)?;
         Err(raised)
@@ -168,6 +177,7 @@ pub fn failure(error: Error) -> PyErr {
         Error::Closed { .. } => "Closed",
         _ => "TercetError",
     };
+
     let version = match error.detail() {
         Some(Detail::Version(version) | Detail::InBatch { version, .. }) => Some(*version),
         _ => None,
@@ -199,6 +209,7 @@ fn create(name: &str, text: &str, code: Option<&str>, version: Option<u64>) -> P
     let classes = CLASSES.get().expect("the module is initialized");
     let refusal = code.filter(|_| name == "Refused").and_then(|code| classes.get(code));
     let class = refusal.unwrap_or(&classes[name]);
+
     let created = Python::attach(|py| -> PyResult<PyErr> {
         let error = class.bind(py).call1((text,))?;
         error.setattr("code", code)?;

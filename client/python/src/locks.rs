@@ -58,6 +58,7 @@ impl Guard {
         if let Some((Integer(weight), Integer(permits))) = permits {
             lock = lock.permits(weight, permits);
         }
+
         Call::new(async {
             let guard = lock.acquire().await?;
             let fence = guard.fence();
@@ -91,15 +92,18 @@ impl Guard {
     /// released first.
     fn until_lost(&self) -> PyResult<Call> {
         let Held { released, guard } = self.held.get()?;
-        let released = released.get_or_init(|| async_channel::bounded(1)).1.clone();
+        let (_, receiver) = released.get_or_init(|| async_channel::bounded(1));
+        let released = receiver.clone();
         let lost = guard.until_lost();
+
         Ok(Call::new(async move {
             let release = async {
                 let _closed = released.recv().await;
                 None
             };
             let loss = async { Some(Loss(lost.await.unwrap_or_else(|error| error))) };
-            Ok(futures_lite::future::or(release, loss).await.filter(|_| !released.is_closed()))
+            let reason = futures_lite::future::or(release, loss).await;
+            Ok(reason.filter(|_| !released.is_closed()))
         }))
     }
 

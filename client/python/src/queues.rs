@@ -48,7 +48,14 @@ struct Consuming {
 
 /// Ends a consumer's wait, from another thread or from a signal handler.
 #[pyclass(frozen, module = "tercet._native")]
-pub struct Stop(Arc<Mutex<(bool, Option<Waker>)>>);
+pub struct Stop(Arc<Mutex<StopState>>);
+
+#[derive(Default)]
+struct StopState {
+    is_set: bool,
+    /// The waker of the receive that was polled last.
+    waker: Option<Waker>,
+}
 
 fn options(visibility: Seconds, prefetch: u32, dead: bool) -> ConsumerOptions {
     let side = if dead { SubQueue::Dead } else { SubQueue::Live };
@@ -95,7 +102,7 @@ impl Topic {
     }
 
     fn send_many(&self, messages: Vec<Bound<'_, Outgoing>>) -> PyResult<Call> {
-        let sent = self.0.get()?.send_many(messages.iter().map(|it| it.get().0.clone()));
+        let sent = self.0.get()?.send_many(messages.iter().map(|message| message.get().0.clone()));
         Ok(Call::new(async { Ok(Results::of(sent.await?, |it| it.id.to_string())) }))
     }
 
@@ -137,13 +144,16 @@ impl Stop {
     }
 
     fn set(&self) {
-        let (_, waker) = std::mem::replace(&mut *lock(&self.0), (true, None));
-        waker.into_iter().for_each(Waker::wake);
+        let stopped = StopState { is_set: true, waker: None };
+        let StopState { waker, .. } = std::mem::replace(&mut *lock(&self.0), stopped);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 
     #[getter]
     fn is_set(&self) -> bool {
-        lock(&self.0).0
+        lock(&self.0).is_set
     }
 }
 
@@ -152,14 +162,18 @@ impl Consumer {
     /// Receives the next message. Returns `None` after `wait`, or as soon as `stop` is set.
     fn next(&mut self, wait: Seconds, stop: &Stop) -> PyResult<Call> {
         let Consuming { consumer, extender } = self.0.get_mut()?;
-        let (mut next, extender, stop) =
-            (consumer.next_or_error(wait.0), extender.clone(), Arc::clone(&stop.0));
+        let mut next = consumer.next_or_error(wait.0);
+        let extender = extender.clone();
+        let stop = Arc::clone(&stop.0);
+
         Ok(Call::new(poll_fn(move |context| {
             match &mut *lock(&stop) {
-                (true, _) => return Poll::Ready(Ok(None)),
-                (false, waker) => *waker = Some(context.waker().clone()),
+                StopState { is_set: true, .. } => return Poll::Ready(Ok(None)),
+                StopState { waker, .. } => *waker = Some(context.waker().clone()),
             }
-            let message = |it: Received| Message::new(Some(extender.hold(&it)), it);
+
+            let message =
+                |received: Received| Message::new(Some(extender.hold(&received)), received);
             Pin::new(&mut next).poll(context).map_ok(|received| received.map(message))
         })))
     }
@@ -168,8 +182,11 @@ impl Consumer {
     /// without any.
     fn next_batch(&mut self, most: usize) -> PyResult<Call> {
         let Consuming { consumer, extender } = self.0.get_mut()?;
-        let (batch, extender) = (consumer.next_batch(most, BATCH_WAIT), extender.clone());
-        let message = move |it: Received| Message::new(Some(extender.hold(&it)), it);
+        let batch = consumer.next_batch(most, BATCH_WAIT);
+        let extender = extender.clone();
+
+        let message =
+            move |received: Received| Message::new(Some(extender.hold(&received)), received);
         Ok(Call::new(async { Ok(Vec::from_iter(batch.await?.into_iter().map(message))) }))
     }
 
@@ -181,19 +198,24 @@ impl Consumer {
 
 impl Message {
     fn new(extension: Option<Extension>, received: Received) -> Message {
-        let (received, extension) = (Local::new(received), Local::new(Mutex::new(extension)));
-        Message { received, extension, is_read: AtomicBool::new(false) }
+        Message {
+            received: Local::new(received),
+            extension: Local::new(Mutex::new(extension)),
+            is_read: AtomicBool::new(false),
+        }
     }
 
     fn end(&self, how: AckKind) -> PyResult<Call> {
         let received = self.received.get()?;
+
         // Stop extending this message's visibility timeout, unless the call is a nack with a delay
         // above `LEASE_MS_MAX`. The client refuses such a nack, so the message stays in flight.
-        let is_refused =
-            matches!(how, AckKind::Nack(it) if it > Duration::from_millis(LEASE_MS_MAX.into()));
+        let delay_max = Duration::from_millis(LEASE_MS_MAX.into());
+        let is_refused = matches!(how, AckKind::Nack(delay) if delay > delay_max);
         if !is_refused {
             lock(self.extension.get()?).take();
         }
+
         Ok(Call::new(received.ack_with(how)))
     }
 }
@@ -211,12 +233,15 @@ impl Drop for Message {
 impl Message {
     /// Returns the body, id, delivery number, priority, group and headers.
     fn fields<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let it = self.received.get()?;
+        let received = self.received.get()?;
         self.is_read.store(true, Relaxed);
-        let headers = it.headers.iter().map(|(name, value)| (Text(name), Binary(value)));
-        let (body, id, headers) =
-            (Binary(&it.payload), it.first.to_string(), Vec::from_iter(headers));
-        let fields = (body, id, it.delivery, it.priority, Text(&it.group), headers);
+
+        let body = Binary(&received.payload);
+        let id = received.first.to_string();
+        let group = Text(&received.group);
+        let headers = received.headers.iter().map(|(name, value)| (Text(name), Binary(value)));
+        let headers = Vec::from_iter(headers);
+        let fields = (body, id, received.delivery, received.priority, group, headers);
         Ok(fields.into_pyobject(py)?.into_any())
     }
 
@@ -236,7 +261,8 @@ impl Message {
     /// True if a consumer's message is certain to be still delivered to it.
     #[getter]
     fn is_held(&self) -> PyResult<bool> {
-        Ok(lock(self.extension.get()?).as_ref().is_some_and(|it| !it.remaining().is_zero()))
+        let extension = lock(self.extension.get()?);
+        Ok(extension.as_ref().is_some_and(|extension| !extension.remaining().is_zero()))
     }
 
     fn ack(&self) -> PyResult<Call> {

@@ -46,11 +46,14 @@ fn setter(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Setter> {
     fn set<T: Copy + Send + Sync + 'static>(value: T, field: fn(&mut Policy) -> &mut T) -> Setter {
         Box::new(move |policy| *field(policy) = value)
     }
+
     let count = || Ok::<_, PyErr>(value.extract::<Integer<u32>>()?.0);
     let size = || Ok::<_, PyErr>(value.extract::<Integer<u64>>()?.0);
     let ms = || {
-        Ok::<_, PyErr>(u32::try_from(value.extract::<Seconds>()?.0.as_millis()).unwrap_or(u32::MAX))
+        let Seconds(duration) = value.extract()?;
+        Ok::<_, PyErr>(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX))
     };
+
     Ok(match name {
         "partitions" => set(count()?, |it| &mut it.partitions),
         "deliveries_max" => set(count()?, |it| &mut it.deliveries_max),
@@ -63,23 +66,20 @@ fn setter(name: &str, value: &Bound<'_, PyAny>) -> PyResult<Setter> {
         "group_in_flight_max" => set(count()?, |it| &mut it.group_flights),
         "on_failure" => {
             let names = ["block", "skip", "dead-letter"];
-            set(choose(name, &value.extract::<String>()?, &names, OnFailure::ALL)?, |it| {
-                &mut it.on_failure
-            })
+            let chosen = choose(name, &value.extract::<String>()?, &names, OnFailure::ALL)?;
+            set(chosen, |it| &mut it.on_failure)
         }
         "when_full" => {
             let names = ["reject", "wait"];
-            set(choose(name, &value.extract::<String>()?, &names, WhenFull::ALL)?, |it| {
-                &mut it.when_full
-            })
+            let chosen = choose(name, &value.extract::<String>()?, &names, WhenFull::ALL)?;
+            set(chosen, |it| &mut it.when_full)
         }
         "messages_max" => set(size()?, |it| &mut it.messages_max),
         "bytes_max" => set(size()?, |it| &mut it.bytes_max),
         "dead_max" => set(size()?, |it| &mut it.dead_max),
         _ => {
-            return Err(PyTypeError::new_err(format!(
-                "{name:?} is not a setting. See tercet.Settings"
-            )));
+            let text = format!("{name:?} is not a setting. See tercet.Settings");
+            return Err(PyTypeError::new_err(text));
         }
     })
 }
@@ -102,12 +102,15 @@ impl Manager {
     /// Creates the topic. An existing one is accepted if it has the named settings, and gets them
     /// if it has only defaults.
     fn create(&self, settings: &Bound<'_, PyDict>) -> PyResult<Call> {
-        let (topic, settings) = (self.0.get()?.clone(), Settings::of(settings)?);
+        let topic = self.0.get()?.clone();
+        let settings = Settings::of(settings)?;
+
         Ok(Call::new(async move {
             let conflict = match topic.create(settings.applied_to(Policy::DEFAULT)).await {
                 Err(error) if error.code() == Some(Code::TopicChanged) => error,
                 created => return created,
             };
+
             match topic.policy().await? {
                 Some(found) if settings.applied_to(found) == found => Ok(()),
                 Some(Policy::DEFAULT) => {
@@ -148,13 +151,24 @@ impl Manager {
             true => Condition::starts_with(header, value),
             false => Condition::equals(header, value),
         };
+
         let mut options = SubscriptionOptions::new().policy(move |it| settings.apply(it));
-        options =
-            filter.into_iter().fold(options, |it, all| it.filter(all.into_iter().map(condition)));
-        options = drop_oldest.into_iter().fold(options, SubscriptionOptions::drop_oldest);
-        options = if from_retained { options.from_retained() } else { options };
-        options = if temporary { options.temporary() } else { options };
-        options = if inherit { options.inherit() } else { options };
+        if let Some(conditions) = filter {
+            options = options.filter(conditions.into_iter().map(condition));
+        }
+        if let Some(drops) = drop_oldest {
+            options = options.drop_oldest(drops);
+        }
+        if from_retained {
+            options = options.from_retained();
+        }
+        if temporary {
+            options = options.temporary();
+        }
+        if inherit {
+            options = options.inherit();
+        }
+
         let subscribed = self.0.get()?.subscribe(name, options);
         Ok(Call::new(async { subscribed.await.map(drop) }))
     }
@@ -173,9 +187,9 @@ impl Manager {
 
     fn subscriptions(&self) -> PyResult<Call> {
         let all = self.0.get()?.subscriptions();
-        let row = |it: SubscriptionStats| {
-            let total = it.stats.total;
-            (Text(it.name), (total.ready, total.in_flight, total.delayed, total.dead))
+        let row = |subscription: SubscriptionStats| {
+            let total = subscription.stats.total;
+            (Text(subscription.name), (total.ready, total.in_flight, total.delayed, total.dead))
         };
         Ok(Call::new(async move { Ok(all.await?.into_iter().map(row).collect::<Vec<_>>()) }))
     }
@@ -202,18 +216,12 @@ impl Manager {
     fn schedules(&self) -> PyResult<Call> {
         let all = self.0.get()?.schedules();
         let row = |Scheduled { label, schedule, next, pushed, skipped }| {
-            let next =
-                next.and_then(|it| it.duration_since(UNIX_EPOCH).ok()).map(|it| it.as_secs_f64());
-            (
-                Text(label),
-                Binary(schedule.payload),
-                schedule.when,
-                schedule.zone,
-                next,
-                pushed,
-                skipped,
-            )
+            let since_epoch = next.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+            let next = since_epoch.map(|it| it.as_secs_f64());
+            let body = Binary(schedule.payload);
+            (Text(label), body, schedule.when, schedule.zone, next, pushed, skipped)
         };
+
         Ok(Call::new(async move { Ok(all.await?.into_iter().map(row).collect::<Vec<_>>()) }))
     }
 
@@ -221,16 +229,18 @@ impl Manager {
     fn waiting_bodies(&self, containing: Data<'_>) -> PyResult<Call> {
         let mut reader = self.0.get()?.peek(Selection::of(SubQueue::Live));
         let wanted = containing.0.to_vec();
-        let is_match = move |it: &NewMessage| {
-            it.stage != MessageState::InFlight
-                && it.payload.windows(wanted.len()).any(|window| window == wanted)
+        let is_match = move |message: &NewMessage| {
+            message.stage != MessageState::InFlight
+                && message.payload.windows(wanted.len()).any(|window| window == wanted)
         };
 
         Ok(Call::new(async move {
             let mut bodies = Vec::new();
-            while let page = reader.next(u32::MAX).await?
-                && !page.is_empty()
-            {
+            loop {
+                let page = reader.next(u32::MAX).await?;
+                if page.is_empty() {
+                    break;
+                }
                 bodies.extend(page.into_iter().filter(&is_match).map(|it| Binary(it.payload)));
             }
             Ok(bodies)
@@ -238,27 +248,26 @@ impl Manager {
     }
 
     fn dead_letters(&self, most: Integer<u32>) -> PyResult<Call> {
-        let (mut reader, mut rows) =
-            (self.0.get()?.peek(Selection::of(SubQueue::Dead)), Vec::new());
-        let row = |it: NewMessage| {
-            let headers = it.headers.into_iter().map(|(name, value)| (Text(name), Binary(value)));
-            let reason = it.history.last().map_or_else(String::new, |last| kebab_case(last.event));
-            let (id, headers) = (it.first.to_string(), Vec::from_iter(headers));
-            (
-                Binary(it.payload),
-                id,
-                Text(it.group),
-                it.failures,
-                reason,
-                headers,
-                it.id.to_string(),
-            )
+        let mut reader = self.0.get()?.peek(Selection::of(SubQueue::Dead));
+        let row = |message: NewMessage| {
+            let body = Binary(message.payload);
+            let id = message.first.to_string();
+            let reason =
+                message.history.last().map_or_else(String::new, |last| kebab_case(last.event));
+            let headers =
+                message.headers.into_iter().map(|(name, value)| (Text(name), Binary(value)));
+            let headers = Vec::from_iter(headers);
+            let position = message.id.to_string();
+            (body, id, Text(message.group), message.failures, reason, headers, position)
         };
+
         Ok(Call::new(async move {
-            while let left @ 1.. = most.0 - rows.len() as u32
-                && let page = reader.next(left).await?
-                && !page.is_empty()
-            {
+            let mut rows = Vec::new();
+            while let left @ 1.. = most.0 - rows.len() as u32 {
+                let page = reader.next(left).await?;
+                if page.is_empty() {
+                    break;
+                }
                 rows.extend(page.into_iter().map(row));
             }
             Ok(rows)
@@ -276,9 +285,16 @@ impl Manager {
         let invalid =
             |_| error("InvalidArgument", "this is not a dead letter that dead_letters() returned");
         let id = position.map(str::parse).transpose().map_err(invalid)?;
-        let which = id.into_iter().fold(Selection::of(SubQueue::Dead), Selection::id);
-        let (which, topic) =
-            (group.into_iter().fold(which, |it, group| it.group(group.0)), self.0.get()?);
+
+        let mut which = Selection::of(SubQueue::Dead);
+        if let Some(id) = id {
+            which = which.id(id);
+        }
+        if let Some(group) = group {
+            which = which.group(group.0);
+        }
+
+        let topic = self.0.get()?;
         Ok(Call::new(if purges {
             topic.purge(which)
         } else {

@@ -65,9 +65,8 @@ impl Auth {
     /// # Errors
     /// [`Error::Refused`] if the credential is not valid, or [`Error::Deadline`] after 20 s.
     pub fn who(&self) -> Result<Identity, Error> {
-        let (kind, answer) = (AuthWho::KIND, AuthIdentity::KIND);
         let request = |out: &mut Vec<u8>| AuthWho { reserved: 0 }.encode(out);
-        self.read("show principal", kind, answer, request, |body| {
+        self.read("show principal", AuthWho::KIND, AuthIdentity::KIND, request, |body| {
             let AuthIdentity { principal, expires_unix_ms, name, policy } =
                 AuthIdentity::decode(body)?;
             Ok(Identity {
@@ -84,9 +83,8 @@ impl Auth {
     /// # Errors
     /// [`Error::Refused`], or [`Error::Deadline`] after 20 s.
     pub fn policy(&self) -> Result<Policy, Error> {
-        let (kind, answer) = (AuthRead::KIND, AuthPolicy::KIND);
         let request = |out: &mut Vec<u8>| AuthRead { reserved: 0 }.encode(out);
-        self.read("read policy", kind, answer, request, |body| {
+        self.read("read policy", AuthRead::KIND, AuthPolicy::KIND, request, |body| {
             Policy::decode(AuthPolicy::decode(body)?.policy)
         })
     }
@@ -99,11 +97,14 @@ impl Auth {
     /// `VersionMismatch` after a concurrent change, and otherwise as [`super::node_add`].
     pub fn replace(&self, policy: &Policy) -> Result<(), Error> {
         policy.validate().map_err(|what| Error::Invalid { subject: CHANGE.into(), what })?;
-        let (bytes, begun, mut was_unanswered) = (policy.to_bytes(), Instant::now(), false);
+
+        let bytes = policy.to_bytes();
+        let begun = Instant::now();
+        let mut was_unanswered = false;
         let request = |out: &mut Vec<u8>| AuthWrite { policy: &bytes }.encode(out);
         let written = with_retries(&self.addresses, CHANGE, ADMIN_CALL_MAX, |address| {
-            let (kind, answer) = (AuthWrite::KIND, Done::KIND);
-            let tried = attempt(&self.transport, address, CHANGE, META, kind, answer, request);
+            let kind = AuthWrite::KIND;
+            let tried = attempt(&self.transport, address, CHANGE, META, kind, Done::KIND, request);
             was_unanswered |= matches!(tried, Tried::Unanswered(_));
             match tried {
                 // Retry `LevelTooLow` for a short time, because a new cluster raises its feature
@@ -116,6 +117,7 @@ impl Auth {
                 tried => tried,
             }
         });
+
         match written {
             Err(conflict) if was_unanswered && is_conflict(&conflict) => {
                 self.resolve_conflict(policy, conflict)
@@ -133,17 +135,23 @@ impl Auth {
         &self,
         mut change: impl FnMut(&mut Policy) -> Result<T, E>,
     ) -> Result<T, E> {
-        let (begun, mut pause) = (Instant::now(), BACKOFF_MIN);
+        let begun = Instant::now();
+        let mut pause = BACKOFF_MIN;
         loop {
             let before = self.policy()?;
             let mut after = before.clone();
             let result = change(&mut after)?;
             after.version = before.version;
-            match if after == before { Ok(()) } else { self.replace(&after) } {
+            if after == before {
+                return Ok(result);
+            }
+
+            match self.replace(&after) {
                 Ok(()) => return Ok(result),
                 Err(error) if is_conflict(&error) && begun.elapsed() < ADMIN_CALL_MAX => {}
                 Err(error) => return Err(error.into()),
             }
+
             std::thread::sleep(pause);
             pause = (pause * 2).min(BACKOFF_MAX);
         }
@@ -160,6 +168,7 @@ impl Auth {
     fn resolve_conflict(&self, written: &Policy, conflict: Error) -> Result<(), Error> {
         let unknown = |why| Error::OutcomeUnknown { subject: CHANGE.into(), why };
         let found = self.policy().map_err(|error| unknown(error.to_string()))?;
+
         let is_successor = found.version.checked_sub(1) == Some(written.version);
         if (Policy { version: written.version, ..found }) == *written {
             Ok(())

@@ -118,11 +118,15 @@ impl Transport {
             out.finish()?;
             return Ok(summary);
         }
+
         let mut opened = open_in_place(file, timeout).map_err(failed)?;
         let put = &mut |bytes: &[u8]| opened.write_all(bytes);
         let summary =
             read_into(self, &mut Stream { put, bytes: 0 }, addresses, timeout, on_progress)?;
-        if opened.metadata().map_err(failed)?.is_file() {
+
+        // A descriptor such as `/dev/stdout` may refer to a regular file.
+        let metadata = opened.metadata().map_err(failed)?;
+        if metadata.is_file() {
             opened.sync_all().map_err(failed)?;
         }
         Ok(summary)
@@ -142,6 +146,7 @@ impl Transport {
 /// Opens a pipe, a device or a descriptor. Waits up to `timeout` for a pipe to get a reader.
 fn open_in_place(path: &Path, timeout: Duration) -> io::Result<File> {
     use rustix::fs::{Mode, OFlags, fcntl_setfl, open};
+
     let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let begun = Instant::now();
     loop {
@@ -182,9 +187,10 @@ fn replaceable(path: &Path) -> io::Result<Option<PathBuf>> {
                 "it is a socket or a block device. Name a file or a pipe",
             ));
         }
-        let dir = directory_of(&path).canonicalize()?;
+
         // A link in /proc represents an open file descriptor. Write through it in place, because
         // the descriptor's owner would not see a replacement file.
+        let dir = directory_of(&path).canonicalize()?;
         if dir.starts_with("/proc") {
             return Ok(None);
         }
@@ -219,24 +225,41 @@ fn read_into(
 ) -> Result<Summary, Failure> {
     let taken_us = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     let taken_us = u64::try_from(taken_us).unwrap_or(u64::MAX);
+
     let topology = transport.topology(addresses)?;
     let mut addresses = addresses.to_vec();
     addresses.extend(topology.nodes.iter().map(|node| node.address.clone()));
     addresses.sort();
     addresses.dedup();
+
     let mut id = [0; 16];
     getrandom::fill(&mut id).map_err(|e| Error::Machine { what: format!("randomness: {e}") })?;
-    let (cluster, shards) = (topology.cluster, topology.shards);
-    let head = Head { cluster, shards, cache_bytes_max: 0, taken_us };
-    let (writer, epoch) = (None, Epoch::FIRST);
-    let mut backup =
-        Backup { transport, addresses, id, timeout, head, epoch, out, writer, on_progress };
+    let mut backup = Backup {
+        transport,
+        addresses,
+        id,
+        timeout,
+        head: Head {
+            cluster: topology.cluster,
+            shards: topology.shards,
+            cache_bytes_max: 0,
+            taken_us,
+        },
+        epoch: Epoch::FIRST,
+        out,
+        writer: None,
+        on_progress,
+    };
+
+    // A split can raise the number of shards, and send the backup back to group 0.
     let mut group = 0;
     while group <= backup.head.shards {
         group = backup.group(group)?;
     }
+
     let Backup { head, out, writer, .. } = backup;
-    let (writer, mut end) = (writer.expect("there is a group, hence a head"), Vec::new());
+    let writer = writer.expect("there is a group, hence a head");
+    let mut end = Vec::new();
     let before = writer.at();
     writer.finish(&mut end);
     let bytes = before + end.len() as u64;
@@ -252,7 +275,10 @@ pub fn verify(file: &Path) -> Result<Summary, Failure> {
     let unread = |why| Failure::File { file: file.to_owned(), why };
     let damaged = |why| Failure::Damaged { file: file.to_owned(), why };
     let mut opened = File::open(file).map_err(unread)?;
-    let (mut parser, mut head, mut bytes) = (Parser::default(), None, 0);
+
+    let mut parser = Parser::default();
+    let mut head = None;
+    let mut bytes = 0;
     let mut piece = vec![0; READ_BYTES];
     loop {
         let count = match opened.read(&mut piece) {
@@ -262,13 +288,15 @@ pub fn verify(file: &Path) -> Result<Summary, Failure> {
             Err(e) => return Err(unread(e)),
         };
         bytes += count as u64;
+
         let fed = parser.feed(&piece[..count], &mut |part| {
-            if let Part::Head(it) = part {
-                head = Some(it);
+            if let Part::Head(parsed) = part {
+                head = Some(parsed);
             }
         });
         fed.map_err(damaged)?;
     }
+
     parser.finish().map_err(damaged)?;
     Ok(Summary { head: head.expect("a whole backup has a head"), bytes })
 }
@@ -298,6 +326,12 @@ enum ReadError {
     Final(Failure),
 }
 
+impl ReadError {
+    fn again(why: impl ToString) -> ReadError {
+        ReadError::Again(why.to_string())
+    }
+}
+
 impl<E: Into<Failure>> From<E> for ReadError {
     fn from(error: E) -> ReadError {
         ReadError::Final(error.into())
@@ -310,17 +344,21 @@ impl Backup<'_> {
     fn group(&mut self, group: u32) -> Result<u32, Failure> {
         let subject = format!("back up group {group}");
         let begun = Instant::now();
-        let (mut tries, mut progress_at) = (0, begun);
+        let mut tries = 0;
+        let mut progress_at = begun;
+
         loop {
             let last = match self.try_group(group, &subject, &mut progress_at) {
                 Ok(()) => return Ok(group + 1),
                 Err(ReadError::Moved(shards)) => {
-                    (self.head.shards, self.writer) = (shards, None);
+                    self.head.shards = shards;
+                    self.writer = None;
                     return Ok(0);
                 }
                 Err(ReadError::Final(failure)) => return Err(failure),
                 Err(ReadError::Again(why)) => why,
             };
+
             tries += 1;
             if tries >= BACKUP_TRIES_MAX || progress_at.elapsed() >= self.timeout {
                 let waited = begun.elapsed();
@@ -339,59 +377,75 @@ impl Backup<'_> {
         if group == 0 {
             self.epoch = self.first_epoch(subject)?;
         }
-        let begin = BackupBegin { backup: self.id, group };
-        let (kind, answer) = (BackupBegin::KIND, BackupReady::KIND);
-        let (mut node, body) = with_retries(&self.addresses, subject, self.timeout, |address| {
-            match attempt(self.transport, address, subject, group, kind, answer, |out| {
-                begin.encode(out)
-            }) {
+
+        let (mut node, ready) = self.take_snapshot(group, subject)?;
+        let BackupReady { index, term, total, cache_bytes_max } = ready;
+        *progress_at = Instant::now();
+        self.check_layout(&mut node, group)?;
+        self.check_epoch(&mut node, group)?;
+
+        let mut bytes = Vec::new();
+        let mut first_piece = None;
+        let mut writer = match self.writer {
+            Some(writer) => writer,
+            None => {
+                // The header's version depends on the snapshot, so read the first piece early.
+                self.head.cache_bytes_max = cache_bytes_max;
+                let front = first_piece.insert(self.piece(&mut node, group, 0)?);
+                let front = BackupPiece::decode(front).map_err(ReadError::again)?;
+                Writer::begin_version(&self.head, version_of_snapshot(front.bytes), &mut bytes)
+            }
+        };
+
+        // Discard whatever an earlier attempt has written from this position on.
+        let at = writer.at() - bytes.len() as u64;
+        self.out.truncate(at)?;
+        writer.section(&Section { group, index, term, length: total }, &mut bytes);
+
+        let mut offset = 0;
+        while offset < total {
+            let piece = match first_piece.take() {
+                Some(piece) => piece,
+                None => self.piece(&mut node, group, offset)?,
+            };
+            let piece = BackupPiece::decode(&piece).map_err(ReadError::again)?;
+            let count = piece.bytes.len() as u64;
+            if piece.offset != offset || count == 0 || count > total - offset {
+                return Err(ReadError::again("a snapshot piece has the wrong offset or length"));
+            }
+
+            offset += count;
+            writer.bytes(piece.bytes, &mut bytes);
+            self.out.put(&mut bytes)?;
+
+            *progress_at = Instant::now();
+            let groups = self.head.shards + 1;
+            (self.on_progress)(Progress { group, groups, bytes: offset, total });
+        }
+
+        writer.end_section(&mut bytes);
+        self.out.put(&mut bytes)?;
+        self.writer = Some(writer);
+        Ok(())
+    }
+
+    /// Asks the leader of `group` for a snapshot. Returns the connection to that leader, and its
+    /// reply.
+    fn take_snapshot(&self, group: u32, subject: &str) -> Result<(Open, BackupReady), ReadError> {
+        let request = |out: &mut Vec<u8>| BackupBegin { backup: self.id, group }.encode(out);
+        let kind = BackupBegin::KIND;
+        let answer = BackupReady::KIND;
+        let (node, body) = with_retries(&self.addresses, subject, self.timeout, |address| {
+            match attempt(self.transport, address, subject, group, kind, answer, request) {
                 // The request changes no state, so a retry is safe. The node keeps serving the same
                 // snapshot.
                 Tried::Unanswered(why) => Tried::NotYet(why),
                 tried => tried,
             }
         })?;
-        let ready = BackupReady::decode(&body).map_err(|e| ReadError::Again(e.to_string()))?;
-        let BackupReady { index, term, total, cache_bytes_max } = ready;
-        *progress_at = Instant::now();
-        self.check_layout(&mut node, group)?;
-        self.check_epoch(&mut node, group)?;
-        let (mut bytes, mut first) = (Vec::new(), None);
-        let writer = match self.writer {
-            Some(writer) => writer,
-            None => {
-                self.head.cache_bytes_max = cache_bytes_max;
-                let front = first.insert(self.piece(&mut node, group, 0)?);
-                let front =
-                    BackupPiece::decode(front).map_err(|e| ReadError::Again(e.to_string()))?;
-                Writer::begin_version(&self.head, version_of_snapshot(front.bytes), &mut bytes)
-            }
-        };
-        let at = writer.at() - bytes.len() as u64;
-        self.out.truncate(at)?;
-        let mut writer = writer;
-        writer.section(&Section { group, index, term, length: total }, &mut bytes);
-        let mut offset = 0;
-        while offset < total {
-            let piece = first.take().map_or_else(|| self.piece(&mut node, group, offset), Ok)?;
-            let piece = BackupPiece::decode(&piece).map_err(|e| ReadError::Again(e.to_string()))?;
-            let count = piece.bytes.len() as u64;
-            if piece.offset != offset || count == 0 || count > total - offset {
-                return Err(ReadError::Again(String::from(
-                    "a snapshot piece has the wrong offset or length",
-                )));
-            }
-            offset += count;
-            writer.bytes(piece.bytes, &mut bytes);
-            self.out.put(&mut bytes)?;
-            *progress_at = Instant::now();
-            let groups = self.head.shards + 1;
-            (self.on_progress)(Progress { group, groups, bytes: offset, total });
-        }
-        writer.end_section(&mut bytes);
-        self.out.put(&mut bytes)?;
-        self.writer = Some(writer);
-        Ok(())
+
+        let ready = BackupReady::decode(&body).map_err(ReadError::again)?;
+        Ok((node, ready))
     }
 
     /// Checks for shard splits since the backup began. Called right after `node` has taken the
@@ -403,16 +457,11 @@ impl Backup<'_> {
     /// split after a shard's snapshot is harmless, because the snapshot has the data of both
     /// halves.
     fn check_layout(&mut self, node: &mut Open, group: u32) -> Result<(), ReadError> {
-        let announced = node.follow().map_err(|why| ReadError::Again(why.to_string()))?;
-        let Some((initial_shards, now)) = announced.and_then(|it| Some((it.birth, it.layout()?)))
-        else {
-            return Ok(());
-        };
-        let Some(planned) =
-            Layout::with_count(initial_shards, self.head.shards).filter(|it| *it < now)
-        else {
-            return Ok(());
-        };
+        let Some(announced) = node.follow().map_err(ReadError::again)? else { return Ok(()) };
+        let Some(now) = announced.layout() else { return Ok(()) };
+        let planned = Layout::with_count(announced.birth, self.head.shards);
+        let Some(planned) = planned.filter(|it| *it < now) else { return Ok(()) };
+
         match group.checked_sub(1) {
             None => self.head.shards = now.count(),
             Some(shard) if planned.range(shard) == now.range(shard) => {}
@@ -430,6 +479,7 @@ impl Backup<'_> {
                 tried => tried,
             }
         });
+
         match read {
             Ok((_, body)) => serving_epoch(&body),
             Err(why) if why.code().is_some_and(has_no_epochs) => Ok(Epoch::FIRST),
@@ -441,19 +491,21 @@ impl Backup<'_> {
     /// before its snapshot.
     fn check_epoch(&self, node: &mut Open, group: u32) -> Result<(), ReadError> {
         let Some(shard) = group.checked_sub(1) else { return Ok(()) };
+
         let ask = |out: &mut Vec<u8>| CacheUsage { databases: 0 }.encode(out);
         let answer = node.channel.ask_shard(shard, CacheUsage::KIND, ADMIN_ANSWER_MAX, ask);
-        let epoch = match answer.map_err(|why| ReadError::Again(why.to_string()))? {
-            (Value::KIND, body) => serving_epoch(&body)?,
-            (_, body) => {
-                match Refusal::decode(&body).map_err(|e| ReadError::Again(e.to_string()))? {
-                    refusal if Code::from_number(refusal.code).is_some_and(has_no_epochs) => {
-                        Epoch::FIRST
-                    }
-                    refusal => return Err(ReadError::Again(text_of(&refusal))),
-                }
+        let (kind, body) = answer.map_err(ReadError::again)?;
+
+        let epoch = if kind == Value::KIND {
+            serving_epoch(&body)?
+        } else {
+            let refusal = Refusal::decode(&body).map_err(ReadError::again)?;
+            if !Code::from_number(refusal.code).is_some_and(has_no_epochs) {
+                return Err(ReadError::Again(text_of(&refusal)));
             }
+            Epoch::FIRST
         };
+
         if epoch == self.epoch { Ok(()) } else { Err(ReadError::Moved(self.head.shards)) }
     }
 
@@ -462,12 +514,11 @@ impl Backup<'_> {
         match node.channel.ask(BackupRead::KIND, ADMIN_ANSWER_MAX, |out| read.encode(out)) {
             Ok((BackupPiece::KIND, body)) => Ok(body),
             Ok((Refusal::KIND, body)) => {
-                let refusal =
-                    Refusal::decode(&body).map_err(|e| ReadError::Again(e.to_string()))?;
+                let refusal = Refusal::decode(&body).map_err(ReadError::again)?;
                 Err(ReadError::Again(text_of(&refusal)))
             }
             Ok((kind, _)) => Err(ReadError::Again(format!("unexpected reply kind {:#x}", kind.0))),
-            Err(why) => Err(ReadError::Again(why.to_string())),
+            Err(why) => Err(ReadError::again(why)),
         }
     }
 }
@@ -479,10 +530,11 @@ fn has_no_epochs(code: Code) -> bool {
 
 /// Decodes the reply to [`CacheUsage`], and fails during a conversion.
 fn serving_epoch(body: &[u8]) -> Result<Epoch, ReadError> {
-    let epoch = Epoch(Value::decode(body).map_err(|e| ReadError::Again(e.to_string()))?.version);
-    let converting =
-        || ReadError::Again("the Redis databases are being converted to another layout".into());
-    epoch.is_serving().then_some(epoch).ok_or_else(converting)
+    let epoch = Epoch(Value::decode(body).map_err(ReadError::again)?.version);
+    if !epoch.is_serving() {
+        return Err(ReadError::again("the Redis databases are being converted to another layout"));
+    }
+    Ok(epoch)
 }
 
 /// The destination of a backup's bytes.
@@ -537,8 +589,9 @@ impl Partial {
         let mut name = OsString::from(last);
         name.push(format!(".{:016x}.tmp", u64::from_le_bytes(id)));
         let new = PathBuf::from(name);
-        let mut options = OpenOptions::new();
+
         // The file contains all of the cluster's data, so only its owner may read it.
+        let mut options = OpenOptions::new();
         options.write(true).create_new(true).mode(0o600);
         let file = options.open(&new).map_err(|why| Failure::File { file: new.clone(), why })?;
         Ok(Partial { last: last.to_owned(), new, file: Some(file), unsynced: 0 })
@@ -555,11 +608,14 @@ impl Partial {
     /// Syncs, verifies and renames the file. The backup is durable on return.
     fn finish(mut self) -> Result<(), Failure> {
         self.file().sync_all().map_err(|why| self.failed(why))?;
+
         // Verify first, because the file being replaced may be the last good backup.
         verify(&self.new)?;
-        let above = File::open(directory_of(&self.last));
-        let named = std::fs::rename(&self.new, &self.last).and_then(|()| above?.sync_all());
-        named.map_err(|why| self.failed(why))?;
+
+        // The new name is durable only once the directory is synced.
+        let directory = File::open(directory_of(&self.last));
+        std::fs::rename(&self.new, &self.last).map_err(|why| self.failed(why))?;
+        directory.and_then(|it| it.sync_all()).map_err(|why| self.failed(why))?;
         self.file = None;
         Ok(())
     }
@@ -576,6 +632,7 @@ impl Sink for Partial {
         self.file().write_all(bytes).map_err(|why| self.failed(why))?;
         self.unsynced += bytes.len();
         bytes.clear();
+
         // Sync every `SYNC_BYTES`, because one large sync at the end would stall a node whose WAL
         // is on the same disk.
         if self.unsynced >= SYNC_BYTES {

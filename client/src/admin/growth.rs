@@ -38,20 +38,30 @@ impl Transport {
         addresses: &[String],
         change: Planned<'_>,
     ) -> Result<Cost, Error> {
-        let (mut shards, mut joining, mut removed, mut changes) = (0, 0, Vec::new(), Vec::new());
+        let mut shards = 0;
+        let mut joining = 0;
+        let mut removed = Vec::new();
+        let mut changes = Vec::new();
         match change {
             Planned::Split(count) => shards = count,
             Planned::Join(node) => joining = node,
             Planned::Remove(nodes) => nodes.iter().for_each(|node| removed.put_u32(*node)),
             Planned::Configure(all) => changes = Change::encode_all(all),
         }
-        let (subject, preview) = (
-            "preview the change",
-            ClusterPreview { shards, joining, removed: &removed, changes: &changes },
-        );
+        let preview = ClusterPreview { shards, joining, removed: &removed, changes: &changes };
+
+        let subject = "preview the change";
         with_retries(addresses, subject, ADMIN_CALL_MAX, |address| {
-            let (kind, answer) = (ClusterPreview::KIND, ClusterCost::KIND);
-            let tried = attempt(self, address, subject, 0, kind, answer, |out| preview.encode(out));
+            let request = |out: &mut Vec<u8>| preview.encode(out);
+            let tried = attempt(
+                self,
+                address,
+                subject,
+                0,
+                ClusterPreview::KIND,
+                ClusterCost::KIND,
+                request,
+            );
             decoded(tried, |body| Cost::decode(ClusterCost::decode(body)?.cost))
         })
     }
@@ -71,15 +81,17 @@ impl Transport {
     pub fn cluster_state(&self, addresses: &[String]) -> Result<State, Error> {
         let subject = "read the cluster's state";
         let read = |address: &str| {
-            let (kind, answer) = (ClusterRead::KIND, ClusterState::KIND);
-            let tried = attempt(self, address, subject, 0, kind, answer, |out| {
-                ClusterRead { reserved: 0 }.encode(out)
-            });
+            let request = |out: &mut Vec<u8>| ClusterRead { reserved: 0 }.encode(out);
+            let tried =
+                attempt(self, address, subject, 0, ClusterRead::KIND, ClusterState::KIND, request);
             decoded(tried, |body| State::decode(ClusterState::decode(body)?.state))
         };
-        let answers = in_parallel(addresses, |address| read(address)).into_iter();
-        let states =
-            answers.filter_map(|it| if let Tried::Done(state) = it { Some(state) } else { None });
+
+        let answers = in_parallel(addresses, |address| read(address));
+        let states = answers.into_iter().filter_map(|tried| match tried {
+            Tried::Done(state) => Some(state),
+            _ => None,
+        });
         match states.max_by_key(|state| state.epoch) {
             Some(newest) => Ok(newest),
             None => with_retries(addresses, subject, ADMIN_CALL_MAX, read),

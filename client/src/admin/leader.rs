@@ -39,7 +39,8 @@ impl Open {
     pub fn follow(&mut self) -> Result<Option<ShardLayout>, ConnectionError> {
         let request = |out: &mut Vec<u8>| LayoutFollow { reserved: 0 }.encode(out);
         let (kind, body) = self.channel.ask(LayoutFollow::KIND, CONNECT_MAX, request)?;
-        let is_unknown = |it: Refusal<'_>| it.code == Code::UnknownKind.number();
+
+        let is_unknown = |refusal: Refusal<'_>| refusal.code == Code::UnknownKind.number();
         match kind {
             ShardLayout::KIND => ShardLayout::decode(&body).map(Some).map_err(failed),
             Refusal::KIND if Refusal::decode(&body).is_ok_and(is_unknown) => Ok(None),
@@ -53,8 +54,9 @@ impl Open {
         if kind != TopologyReply::KIND {
             return Err(unexpected("topology", kind, &body));
         }
-        let map =
-            ClusterMap::read(&TopologyReply::decode(&body).map_err(failed)?).map_err(failed)?;
+
+        let reply = TopologyReply::decode(&body).map_err(failed)?;
+        let map = ClusterMap::read(&reply).map_err(failed)?;
         if map.nodes.is_empty() {
             return Err(failed("the node has not joined a cluster yet"));
         }
@@ -89,20 +91,34 @@ pub(super) fn with_retries<T>(
         let what = String::from("no address is given. Name some of the cluster's nodes");
         return Err(Error::Invalid { subject, what });
     }
+
     let begun = Instant::now();
     let mut leader: Option<String> = None;
-    let (mut unanswered, mut first_denied) = (false, None);
+    let mut unanswered = false;
+    let mut first_denied = None;
     let mut pause = BACKOFF_MIN;
-    let (mut rotation, mut redirects) = (0, 0);
+    let mut rotation = 0;
+    let mut redirects = 0;
+
     loop {
-        let address = leader.take().unwrap_or_else(|| {
-            rotation += 1;
-            addresses[(rotation - 1) % addresses.len()].clone()
-        });
-        let last = match attempt(&address) {
+        let address = match leader.take() {
+            Some(leader) => leader,
+            None => {
+                let next = addresses[rotation % addresses.len()].clone();
+                rotation += 1;
+                next
+            }
+        };
+
+        let tried = attempt(&address);
+        if matches!(tried, Tried::Denied(_)) {
+            first_denied.get_or_insert_with(Instant::now);
+        }
+
+        let last = match tried {
             Tried::Done(done) => return Ok(done),
             Tried::Denied(error)
-                if first_denied.get_or_insert_with(Instant::now).elapsed() < CREDENTIAL_GRACE
+                if first_denied.is_some_and(|at| at.elapsed() < CREDENTIAL_GRACE)
                     && begun.elapsed() + pause < within =>
             {
                 error.to_string()
@@ -130,6 +146,7 @@ pub(super) fn with_retries<T>(
                 format!("{address}: {why}")
             }
         };
+
         let waited = begun.elapsed();
         if waited + pause >= within {
             return Err(match unanswered {
@@ -153,24 +170,14 @@ pub(super) fn attempt(
     answer: Kind,
     body: impl Fn(&mut Vec<u8>),
 ) -> Tried<(Open, Vec<u8>)> {
-    let opened = open(transport, address, 0).and_then(|node| {
-        let engine = engine_of_group(group, node.welcome.engines);
-        if engine == 0 { Ok(node) } else { open(transport, address, engine) }
-    });
-    // Before a backup request, tell the node that this client supports shard splits. Otherwise the
-    // node refuses to snapshot a shard that has split, because an older client would leave the new
-    // shard out of the backup.
-    let opened = opened.and_then(|mut node| match kind {
-        BackupBegin::KIND => node.follow().map(|_| node),
-        _ => Ok(node),
-    });
-    let mut node = match opened {
+    let mut node = match open_for_request(transport, address, group, kind) {
         Ok(node) => node,
         Err(why) if why.denial().is_some() => {
             return Tried::Denied(Error::at_node(subject, address, &why));
         }
         Err(why) => return Tried::NotYet(why.to_string()),
     };
+
     let reply = node.channel.ask(kind, ADMIN_ANSWER_MAX, body);
     let body = match reply {
         Ok((kind, body)) if kind == answer => return Tried::Done((node, body)),
@@ -182,6 +189,7 @@ pub(super) fn attempt(
         Ok(refusal) => refusal,
         Err(error) => return Tried::Unanswered(error.to_string()),
     };
+
     let text = text_of(&refusal);
     match Code::from_number(refusal.code) {
         Some(Code::NotLeader) => {
@@ -207,4 +215,28 @@ pub(super) fn attempt(
             detail: None,
         }),
     }
+}
+
+/// Connects to the engine that runs `group` on a node, and prepares the connection for a request of
+/// `kind`.
+fn open_for_request(
+    transport: &Transport,
+    address: &str,
+    group: u32,
+    kind: Kind,
+) -> Result<Open, ConnectionError> {
+    // The group's engine depends on the number of engines, which the node reports in its welcome.
+    let mut node = open(transport, address, 0)?;
+    let engine = engine_of_group(group, node.welcome.engines);
+    if engine != 0 {
+        node = open(transport, address, engine)?;
+    }
+
+    // Before a backup request, tell the node that this client supports shard splits. Otherwise the
+    // node refuses to snapshot a shard that has split, because an older client would leave the new
+    // shard out of the backup.
+    if kind == BackupBegin::KIND {
+        node.follow()?;
+    }
+    Ok(node)
 }

@@ -137,10 +137,11 @@ impl Transport {
     /// Like [`topology`], through this transport.
     pub fn topology(&self, addresses: &[String]) -> Result<Topology, Error> {
         let maps = self.ask_maps(addresses, Transport::reachable_map);
+
         let answers = addresses.iter().zip(&maps);
-        match conflict(
-            answers.filter_map(|(at, map)| Some((at.as_str(), map.as_ref().ok()?.cluster))),
-        ) {
+        let clusters =
+            answers.filter_map(|(at, map)| Some((at.as_str(), map.as_ref().ok()?.cluster)));
+        match conflict(clusters) {
             Some(tried) => Err(Error::unreached(&tried)),
             None => newest(addresses, maps),
         }
@@ -153,7 +154,8 @@ impl Transport {
     /// # Errors
     /// [`Error::Connect`] if no node answers.
     pub fn advertised_nodes(&self, addresses: &[String]) -> Result<Vec<Node>, Error> {
-        let maps = self.ask_maps(addresses, |it, address| open(it, address, 0)?.map());
+        let maps =
+            self.ask_maps(addresses, |transport, address| open(transport, address, 0)?.map());
         Ok(newest(addresses, maps)?.nodes)
     }
 
@@ -164,6 +166,7 @@ impl Transport {
         addresses: &mut Vec<String>,
     ) -> Result<Topology, Error> {
         let mut maps = self.ask_maps(addresses, Transport::reachable_map);
+
         let asked = addresses.clone();
         for (address, map) in asked.iter().zip(&mut maps) {
             if map.as_ref().is_ok_and(|map| map.cluster != cluster) {
@@ -171,6 +174,7 @@ impl Transport {
                 addresses.retain(|it| it != address);
             }
         }
+
         newest(&asked, maps)
     }
 
@@ -221,15 +225,16 @@ impl Transport {
             version: wire::header::VERSION,
         };
         let header = Header::new(PeerHello::KIND, 0);
-        let refused =
-            match Channel::ask_as_peer(self, address, header, CONNECT_MAX, |out| hello.encode(out))
-            {
-                Ok((PeerHello::KIND, body)) => {
-                    return Ok(PeerHello::decode(&body).map_err(failed)?.into());
-                }
-                Ok((kind, body)) => unexpected("hello", kind, &body),
-                Err(why) => why,
-            };
+        let reply =
+            Channel::ask_as_peer(self, address, header, CONNECT_MAX, |out| hello.encode(out));
+        let refused = match reply {
+            Ok((PeerHello::KIND, body)) => {
+                return Ok(PeerHello::decode(&body).map_err(failed)?.into());
+            }
+            Ok((kind, body)) => unexpected("hello", kind, &body),
+            Err(why) => why,
+        };
+
         // The peer handshake failed, so connect as a client. A node that has joined a cluster
         // accepts peer handshakes only from that cluster, but identifies itself to any client.
         match open(self, address, 0) {
@@ -250,6 +255,7 @@ impl Transport {
         if kind == PeerHello::KIND {
             return Ok(Reachability::Node(PeerHello::decode(&body).map_err(failed)?.into()));
         }
+
         match Refusal::decode(&body) {
             Ok(error) if kind == Refusal::KIND && error.code == Code::Unavailable.number() => {
                 Ok(Reachability::Nobody(text_of(&error)))
@@ -262,13 +268,19 @@ impl Transport {
     /// the advertised address if the node is not reachable there.
     fn reachable_map(&self, address: &str) -> Result<ClusterMap, ConnectionError> {
         let mut dialled = open(self, address, 0)?;
-        let (mut map, Welcome { node, cluster, .. }) = (dialled.map()?, dialled.welcome);
-        let is_same = |it: Open| (it.welcome.node, it.welcome.cluster) == (node, cluster);
+        let mut map = dialled.map()?;
+        let Welcome { node, cluster, .. } = dialled.welcome;
+
         if map.nodes.len() == 1
-            && let Some(only) = map.nodes.get_mut(&node).filter(|it| it.address != address)
-            && !open(self, &only.address, 0).is_ok_and(is_same)
+            && let Some(only) = map.nodes.get_mut(&node)
+            && only.address != address
         {
-            only.address = address.into();
+            let is_same =
+                |other: Open| other.welcome.node == node && other.welcome.cluster == cluster;
+            let is_reachable = open(self, &only.address, 0).is_ok_and(is_same);
+            if !is_reachable {
+                only.address = address.into();
+            }
         }
         Ok(map)
     }
@@ -287,7 +299,7 @@ impl Transport {
         loop {
             let maps = in_parallel(addresses, |address| ask(self, address));
             let is_denied =
-                maps.iter().any(|it| it.as_ref().is_err_and(|why| why.denial().is_some()));
+                maps.iter().any(|map| map.as_ref().is_err_and(|why| why.denial().is_some()));
             if !is_denied || maps.iter().any(Result::is_ok) || begun.elapsed() >= CREDENTIAL_GRACE {
                 return maps;
             }
@@ -323,11 +335,13 @@ fn unexpected(expected: &str, kind: Kind, body: &[u8]) -> ConnectionError {
 fn in_parallel<T: Sync, R: Send>(all: &[T], each: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let each = &each;
     std::thread::scope(|scope| {
-        let start = |it| (it, std::thread::Builder::new().spawn_scoped(scope, move || each(it)));
+        let start =
+            |item| (item, std::thread::Builder::new().spawn_scoped(scope, move || each(item)));
         let started: Vec<_> = all.iter().map(start).collect();
-        let results = started.into_iter().map(|(it, thread)| match thread {
+
+        let results = started.into_iter().map(|(item, thread)| match thread {
             Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-            Err(_) => each(it),
+            Err(_) => each(item),
         });
         results.collect()
     })
@@ -343,6 +357,7 @@ fn newest(
         let tried = tried.filter_map(|(at, map)| Some((Arc::from(at.as_str()), map.err()?)));
         return Err(Error::unreached(&tried.collect::<Vec<_>>()));
     };
+
     Ok(Topology {
         epoch: map.epoch,
         cluster: map.cluster,

@@ -46,22 +46,26 @@ impl Transport {
 fn query(transport: &Transport, address: &str) -> Result<Probe, ConnectionError> {
     let (mut channel, welcome) = Channel::visit(transport, address, 0, "probe")?;
     let Welcome { node, cluster, engines, shards, .. } = welcome;
+
+    let heartbeat = |out: &mut Vec<u8>| Heartbeat { session: [0; 16] }.encode(out);
     let mut round_trip = Duration::MAX;
     for _ in 0..3 {
         let begun = Instant::now();
-        channel
-            .ask(Heartbeat::KIND, CONNECT_MAX, |out| Heartbeat { session: [0; 16] }.encode(out))?;
+        channel.ask(Heartbeat::KIND, CONNECT_MAX, heartbeat)?;
         round_trip = round_trip.min(begun.elapsed());
     }
+
     let (kind, body) =
         channel.ask(Status::KIND, CONNECT_MAX, |out| Status { reserved: 0 }.encode(out))?;
     let status = if kind == StatusReply::KIND {
-        Some(String::from_utf8_lossy(StatusReply::decode(&body).map_err(failed)?.json).into_owned())
+        let reply = StatusReply::decode(&body).map_err(failed)?;
+        Some(String::from_utf8_lossy(reply.json).into_owned())
     } else {
         match unexpected("status", kind, &body) {
             why if why.denial().is_some() => return Err(why),
             _ => None,
         }
     };
+
     Ok(Probe { node, cluster, engines, shards, round_trip, status })
 }

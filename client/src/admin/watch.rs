@@ -82,8 +82,13 @@ impl Transport {
 impl Watch {
     /// Creates a watch that uses the first of `addresses` that answers.
     pub fn new(addresses: Vec<String>) -> Watch {
-        let (nodes, placement) = (BTreeMap::new(), BTreeMap::new());
-        Watch { addresses, transport: None, feed: None, nodes, placement }
+        Watch {
+            addresses,
+            transport: None,
+            feed: None,
+            nodes: BTreeMap::new(),
+            placement: BTreeMap::new(),
+        }
     }
 
     /// Returns the known nodes.
@@ -110,6 +115,7 @@ impl Watch {
                 Some(feed) => feed,
                 none => none.insert(Subscription::new(&self.addresses, self.transport.clone())?),
             };
+
             let left = until.saturating_duration_since(Instant::now());
             match feed.events.recv_timeout(left) {
                 Ok(FeedEvent::Subscribed { node, address }) => {
@@ -117,9 +123,8 @@ impl Watch {
                 }
                 Ok(FeedEvent::Notification { cursor, body }) => {
                     let id = feed.id;
-                    feed.handle
-                        .shared()
-                        .with(|inner, now| inner.core.ack_notifications(now, id, cursor));
+                    let shared = feed.handle.shared();
+                    shared.with(|inner, now| inner.core.ack_notifications(now, id, cursor));
                     self.on_push(&body, &mut changes).expect("the core has validated it");
                 }
                 Ok(FeedEvent::Outage(error)) => return Err(error),
@@ -139,13 +144,15 @@ impl Watch {
     /// complete, so nodes that it omits have left.
     fn learn(&mut self, nodes: Vec<Node>, placement: Vec<Placement>, changes: &mut Vec<Change>) {
         if !nodes.is_empty() {
-            let reported: BTreeMap<u32, Node> = nodes.into_iter().map(|n| (n.id, n)).collect();
+            let reported = nodes.into_iter().map(|node| (node.id, node)).collect();
             let was = std::mem::replace(&mut self.nodes, reported);
+
             let new = self.nodes.values().filter(|node| was.get(&node.id) != Some(node));
             changes.extend(new.cloned().map(Change::Node));
             let gone = was.into_values().filter(|node| !self.nodes.contains_key(&node.id));
             changes.extend(gone.map(Change::Gone));
         }
+
         for is in placement {
             let was = self.placement.insert(is.shard, is.clone());
             if was.as_ref() != Some(&is) {
@@ -160,6 +167,7 @@ impl Subscription {
         let mut config = Config::new(addresses).name("watch");
         config.transport = transport.unwrap_or(config.transport);
         config.check()?;
+
         let (handle, _) = launch(config)?;
         let feed = Feed::Topology { engine: 0 };
         let (id, events) = handle.shared().with(|inner, now| inner.subscribe(now, feed, CREDIT));

@@ -82,15 +82,16 @@ impl Batch {
     /// key is invalidated in near caches as if it were written.
     pub fn check(self, key: impl AsRef<[u8]>, version: impl Into<Option<u64>>) -> Batch {
         let expect = version.into().map_or(Expect::Absent, Expect::Version);
-        let ((expect, version), call, key) = (expect.wire(), Call::NONE, key.as_ref());
-        self.and(Ok(Op::new(CacheCheck { call, version, expect, key })))
+        let (expect, version) = expect.wire();
+        let key = key.as_ref();
+        self.and(Ok(Op::new(CacheCheck { call: Call::NONE, version, expect, key })))
     }
 
     /// Adds a write that replaces a key's TTL. The batch fails if the key is missing.
     pub fn touch(self, key: impl AsRef<[u8]>, ttl: impl Into<Option<Duration>>) -> Batch {
-        let (call, key) = (Call::NONE, key.as_ref());
+        let key = key.as_ref();
         let ttl_ms = checked_ttl_ms(ttl.into()).map_err(|what| invalid("touch", key, what));
-        self.and(ttl_ms.map(|ttl_ms| Op::new(CacheTouch { call, ttl_ms, key })))
+        self.and(ttl_ms.map(|ttl_ms| Op::new(CacheTouch { call: Call::NONE, ttl_ms, key })))
     }
 
     /// Adds an increment of a counter. See [`Cache::increment`](crate::Cache::increment).
@@ -100,9 +101,10 @@ impl Batch {
         by: i64,
         ttl: impl Into<Option<Duration>>,
     ) -> Batch {
-        let (call, by, key) = (Call::NONE, by.cast_unsigned(), key.as_ref());
+        let by = by.cast_unsigned();
+        let key = key.as_ref();
         let ttl_ms = checked_ttl_ms(ttl.into()).map_err(|what| invalid("increment", key, what));
-        self.and(ttl_ms.map(|ttl_ms| Op::new(CacheIncrement { call, by, ttl_ms, key })))
+        self.and(ttl_ms.map(|ttl_ms| Op::new(CacheIncrement { call: Call::NONE, by, ttl_ms, key })))
     }
 
     /// Adds a push to a plain queue.
@@ -166,6 +168,7 @@ impl Batch {
                 routed.begin().await?;
             }
         }
+
         for _ in 0..POLICY_CHANGES_MAX as usize * self.writes.len() {
             let Err(error) = self.call().await else { return Ok(()) };
             let Some(Detail::InBatch { place, .. }) = error.detail() else { return Err(error) };
@@ -175,34 +178,42 @@ impl Batch {
                 _ => return Err(error),
             }
         }
+
         self.call().await
     }
 
     fn call(&self) -> Pending<()> {
-        let (mut name, mut writes, mut guard) = (None, Vec::new(), self.guard.as_ref());
+        let mut name = None;
+        let mut writes = Vec::new();
+        let mut guard = self.guard.as_ref();
         for write in &self.writes {
             let op = match write {
                 Write::Ready(op) => op,
                 Write::ToTopic(routed) => &routed.op(),
             };
+
             // All writes have the same hash tag, so the first write's name determines the batch's
             // shard.
             name.get_or_insert_with(|| op.name().to_vec());
+
             // The batch is atomic, so guarding one write guards them all.
-            match guard.take_if(|_| GUARDABLE.contains(&op.facts().kind())) {
-                None => op.put_into(&mut writes),
-                guard => op.clone().guarded(guard).put_into(&mut writes),
+            if guard.is_some() && GUARDABLE.contains(&op.facts().kind()) {
+                op.clone().guarded(guard.take()).put_into(&mut writes);
+            } else {
+                op.put_into(&mut writes);
             }
         }
-        let what = match (name, guard) {
-            (None, _) => "the batch is empty. Add at least one write",
-            (_, Some(_)) => "the batch has no write that a lock can guard. Add a put or a delete",
-            (Some(name), None) => {
-                let op = Op::new(CacheBatch { call: Call::NONE, name: &name, writes: &writes });
-                return self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop));
-            }
+
+        let refuse = |what: &str| {
+            Pending::failed(Error::Invalid { subject: "write batch".into(), what: what.into() })
         };
-        Pending::failed(Error::Invalid { subject: "write batch".into(), what: what.into() })
+        let Some(name) = name else { return refuse("the batch is empty. Add at least one write") };
+        if guard.is_some() {
+            return refuse("the batch has no write that a lock can guard. Add a put or a delete");
+        }
+
+        let op = Op::new(CacheBatch { call: Call::NONE, name: &name, writes: &writes });
+        self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
     /// Sends the batch and blocks until it is applied.

@@ -43,6 +43,7 @@ impl Client {
                 let OwnedReply::Rows { cursor, rows } = answer.reply else {
                     unreachable!("the core has checked the answer's kind")
                 };
+
                 for row in Connection::each(&rows) {
                     all.push(Connected::of(row.map_err(|_| malformed())?));
                 }
@@ -56,9 +57,11 @@ impl Client {
 impl Connected {
     fn of(row: Connection<'_>) -> Connected {
         let names = |is_lock: bool| {
-            let all = Holding::each(row.holdings).flatten();
-            all.filter(|it| it.is_lock == is_lock).map(|it| it.name.to_vec()).collect()
+            let holdings = Holding::each(row.holdings).flatten();
+            let of_kind = holdings.filter(|holding| holding.is_lock == is_lock);
+            of_kind.map(|holding| holding.name.to_vec()).collect()
         };
+
         Connected {
             name: row.name.to_vec(),
             address: row.address.to_vec(),

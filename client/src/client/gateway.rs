@@ -63,8 +63,9 @@ impl Delegate {
     /// Renews a session in all shards. If the session has ended in any shard, closes it in all of
     /// them and fails with `OwnerUnknown`.
     pub fn renew(&self, owner: SessionId) -> Operation<()> {
-        let (renewed, delegate) =
-            (self.in_all_shards(&Op::new(OwnerRenew { call: Call::NONE, owner })), self.clone());
+        let renewed = self.in_all_shards(&Op::new(OwnerRenew { call: Call::NONE, owner }));
+        let delegate = self.clone();
+
         Operation::new(async move {
             let renewed = renewed.await;
             if renewed.as_ref().is_err_and(has_ended) {
@@ -124,11 +125,13 @@ impl Delegate {
         loop {
             let request = acquisition.request();
             let wait = Duration::from_millis(request.wait_ms().into());
-            let (op, name) = (Op::new(request), acquisition.name());
+            let op = Op::new(request);
+            let name = acquisition.name();
             let answer = self.handle.call_for(op, name, wait, |_, it| it.map(token)).await;
-            match acquisition
-                .on_answer(Moment::now(), answer.as_ref().copied().map_err(code_for_wait))
-            {
+
+            let progress = acquisition
+                .on_answer(Moment::now(), answer.as_ref().copied().map_err(code_for_wait));
+            match progress {
                 Progress::Next => {}
                 Progress::Granted(granted) => return Ok(granted),
                 Progress::Failed => return Err(answer.expect_err("only an error fails it")),
@@ -162,7 +165,8 @@ impl Delegate {
         scope: ReleaseScope,
         value: Option<&[u8]>,
     ) -> Pending<()> {
-        let (stores, value) = (value.is_some().into(), value.unwrap_or_default());
+        let stores = value.is_some().into();
+        let value = value.unwrap_or_default();
         let op =
             Op::new(LockReleaseAs { call: Call::NONE, owner, fence, scope, stores, name, value });
         self.handle.call(op, Duration::ZERO, None, |_, outcome| outcome.map(drop))
@@ -223,8 +227,10 @@ impl Delegate {
         Operation::new(async move {
             let mut all = Ok(());
             for outcome in outcomes.await {
-                all =
-                    if outcome.as_ref().is_err_and(has_ended) { outcome } else { all.and(outcome) };
+                match outcome {
+                    Err(ended) if has_ended(&ended) => all = Err(ended),
+                    outcome => all = all.and(outcome),
+                }
             }
             all
         })

@@ -202,7 +202,8 @@ impl Client {
 
     /// Returns a handle to the cluster's principals and roles. Its methods block.
     pub fn auth(&self) -> Auth {
-        let known = self.topology().0.into_iter().map(|node| node.address);
+        let (nodes, _) = self.topology();
+        let known = nodes.into_iter().map(|node| node.address);
         let seeds = &self.handle.shared().config.addresses;
         let others = known.filter(|address| !seeds.contains(address));
         self.transport().auth(&seeds.iter().cloned().chain(others).collect::<Vec<_>>())
@@ -244,6 +245,7 @@ impl Client {
     pub fn close_async(self) -> impl Future<Output = ()> + Send + 'static {
         let shared = self.handle.shared();
         let closed = closing::close(shared, self.handle.buffers(), shared.config.deadline);
+
         // Keep the handle until the shutdown completes, because dropping the last handle would cut
         // it short.
         let handle = self.handle;

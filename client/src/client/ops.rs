@@ -49,10 +49,12 @@ impl Delegate {
     /// Sends a cache request whose reply has rows or a value. Returns the reply's cursor or
     /// version, and those bytes. `shard` is the target of a request that has no name.
     pub fn request(&self, shard: Option<u32>, request: CacheRequest<'_>) -> Pending<(u64, Bytes)> {
-        let (op, subject) = (Op::new(Request::Cache(request)), Request::Cache(request));
+        let op = Op::new(Request::Cache(request));
+        let subject = Request::Cache(request);
         let invalid = |what: &str| {
             Pending::failed(Error::Invalid { subject: subject.to_string(), what: what.into() })
         };
+
         let replies = [QueueRows::KIND, CacheLines::KIND, CacheRows::KIND, Value::KIND];
         match shard {
             _ if !replies.contains(&op.facts().answer) => invalid("its reply has no rows or value"),
@@ -100,7 +102,7 @@ impl Delegate {
     fn outcomes(&self, op: Op) -> Pending<Vec<ops::Outcome>> {
         self.handle.call(op, Duration::ZERO, None, |_, outcome| {
             let (_, rows) = rows(outcome)?;
-            let results = Receipt::each(&rows).map(|it| ops::from_receipt(it.ok()?));
+            let results = Receipt::each(&rows).map(|receipt| ops::from_receipt(receipt.ok()?));
             results.collect::<Option<_>>().ok_or_else(|| unreadable("write"))
         })
     }
@@ -108,7 +110,9 @@ impl Delegate {
     fn snapshot(&self, op: Op) -> Pending<Snapshot> {
         self.handle.call(op, Duration::ZERO, None, |_, outcome| {
             let (mark, rows) = rows(outcome)?;
-            let (mut from, mut entries) = (Reader::new(&rows), Vec::new());
+
+            let mut from = Reader::new(&rows);
+            let mut entries = Vec::new();
             while !from.is_empty() {
                 let cache::Fetched { version, left_ms, value } =
                     cache::Fetched::read(&mut from).map_err(|_| unreadable("read"))?;
@@ -128,21 +132,21 @@ impl Delegate {
         let mut cursor = from + 1;
         while cursor <= to {
             let op = Op::new(CacheWatch { cursor, wait_ms: 0, prefix: key });
-            let changes =
-                match self.handle.call_for(op, key, Duration::ZERO, |_, it| rows(it)).await {
-                    Err(error) if error.code() == Some(wire::Code::ChangesForgotten) => {
-                        return Ok(true);
-                    }
-                    read => read?,
-                };
-            let found = cache::read_changes(&changes.1).map_err(|_| unreadable("watch keys"))?;
-            // Also return true if the returned cursor (`changes.0`) did not advance. This shard's
-            // history then ends before `to`, so `to` must be a position in another shard, and a
-            // change cannot be ruled out.
-            if found.iter().any(|change| change.key == key) || changes.0 <= cursor {
+            let read = self.handle.call_for(op, key, Duration::ZERO, |_, it| rows(it)).await;
+            let (next_cursor, changes) = match read {
+                Err(error) if error.code() == Some(wire::Code::ChangesForgotten) => {
+                    return Ok(true);
+                }
+                read => read?,
+            };
+            let found = cache::read_changes(&changes).map_err(|_| unreadable("watch keys"))?;
+
+            // Also return true if the cursor did not advance. This shard's history then ends before
+            // `to`, so `to` must be a position in another shard, and a change cannot be ruled out.
+            if found.iter().any(|change| change.key == key) || next_cursor <= cursor {
                 return Ok(true);
             }
-            cursor = changes.0;
+            cursor = next_cursor;
         }
         Ok(false)
     }

@@ -74,15 +74,14 @@ impl ProxiedSession {
     ///
     /// The id of a recently ended session is refused with the code `SessionUnknown`.
     pub fn open(&self, ttl: Duration) -> Operation<()> {
-        let (session, ttl_ms) = (self.id, millis(ttl));
+        let ttl_ms = millis(ttl);
         if !(SESSION_TTL_MS_MIN..=SESSION_TTL_MS_MAX).contains(&ttl_ms) {
             let what = out_of_range("the session TTL", SESSION_TTL_MS_MIN, SESSION_TTL_MS_MAX, ttl);
-            return Operation::new(Pending::failed(Error::Invalid {
-                subject: "open session".into(),
-                what,
-            }));
+            let invalid = Error::Invalid { subject: "open session".into(), what };
+            return Operation::new(Pending::failed(invalid));
         }
-        self.in_all_shards(&Op::new(SessionOpen { session, ttl_ms }))
+
+        self.in_all_shards(&Op::new(SessionOpen { session: self.id, ttl_ms }))
     }
 
     /// Renews the session for at least its TTL from now. If the session has ended in any shard,
@@ -90,8 +89,9 @@ impl ProxiedSession {
     pub fn renew(&self) -> Operation<()> {
         // First check that the session is alive, with a call that has no effect. `SessionOpen`
         // alone would recreate a session that ended so long ago that the shard has forgotten it.
-        let (liveness, session) =
-            (Op::new(CallCancel { call: Call::NONE, waits: 0 }), self.clone());
+        let liveness = Op::new(CallCancel { call: Call::NONE, waits: 0 });
+        let session = self.clone();
+
         Operation::new(async move {
             let liveness = session.in_all_shards(&liveness).await;
             if let Err(Error::SessionLost { .. }) = liveness {
@@ -99,6 +99,7 @@ impl ProxiedSession {
                 let _closed = session.close().await;
             }
             liveness?;
+
             // An open session keeps its TTL, so the value here is ignored.
             session.open(Duration::from_millis(SESSION_TTL_MS_MIN.into())).await
         })
@@ -128,8 +129,8 @@ impl ProxiedSession {
     /// Checks that the session holds a lock with this fencing token. If it does not, the error is
     /// the one that a release would return.
     pub fn holds(&self, name: impl AsRef<[u8]>, fence: u64) -> Pending<()> {
-        let (session, name) = (self.id, name.as_ref());
-        let check = LockWatch { session, fence, waiters_min: u32::MAX, wait_ms: 0, name };
+        let name = name.as_ref();
+        let check = LockWatch { session: self.id, fence, waiters_min: u32::MAX, wait_ms: 0, name };
         self.handle.call(Op::new(check), Duration::ZERO, None, |_, outcome| outcome.map(drop))
     }
 
@@ -157,6 +158,7 @@ impl ProxiedSession {
             let call = self.handle.call_for(op.clone(), name, Duration::ZERO, |_, it| it.map(drop));
             return Operation::new(call);
         }
+
         let outcomes = paging::in_all_shards(&self.handle, op.clone());
         Operation::new(async move {
             let mut all = Ok(());

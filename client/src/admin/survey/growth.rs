@@ -62,11 +62,10 @@ impl RespLayout {
     fn of(status: &Value) -> Option<RespLayout> {
         let row = &status["resp_layout"];
         let layout = |field: &str| row[field].as_str()?.parse().ok();
-        let (serving, refusal) = (layout("serving"), text(Some(row), "refusal"));
         Some(RespLayout {
-            serving,
+            serving: layout("serving"),
             wanted: layout("wanted")?,
-            refusal,
+            refusal: text(Some(row), "refusal"),
             version: row["version"].as_u64()?,
         })
     }
@@ -92,6 +91,20 @@ pub struct Split {
     pub is_paused: bool,
 }
 
+impl Split {
+    /// Reads the split in progress from a status. `leaders` maps a group to its leader's row.
+    fn of(status: &Value, leaders: &BTreeMap<u32, &Value>) -> Option<Split> {
+        let split = &status["split"];
+        let target = number(split, "target")?;
+        let shard = number(split, "shard")?;
+
+        let leader = leaders.get(&shard.saturating_add(1));
+        let phase = leader.map(|row| row["split_phase"].as_str().unwrap_or("serving").into());
+        let waits_for = leader.map_or_else(Vec::new, |row| ids(&row["split_waits_for"]));
+        Some(Split { target, shard, phase, waits_for, is_paused: split["paused"] == true })
+    }
+}
+
 /// A set of clients that do not support shard splits, and that share a name and a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -112,35 +125,33 @@ impl Growth {
         let Some(newest) = statuses.iter().flatten().max_by_key(|status| epoch(status)) else {
             return growth;
         };
+
         for member in newest["members"].as_array().into_iter().flatten() {
             let Some(node) = number(member, "node") else { continue };
             growth.zones.extend(text(Some(member), "zone").map(|zone| (node, zone)));
             growth.non_voting.extend((member["voting"] == false).then_some(node));
         }
+
         let mut leaders = BTreeMap::<u32, &Value>::new();
         for row in statuses.iter().flatten().flat_map(groups) {
             let Some(group) = number(row, "group") else { continue };
             for node in ids(&row["diverged"]) {
                 let nodes = growth.diverged.entry(group).or_default();
-                nodes.binary_search(&node).map(drop).unwrap_or_else(|at| nodes.insert(at, node));
+                if let Err(at) = nodes.binary_search(&node) {
+                    nodes.insert(at, node);
+                }
             }
+
             let is_newer = |other: &&Value| other["term"].as_u64() < row["term"].as_u64();
             if row["role"] == "leader" && leaders.get(&group).is_none_or(is_newer) {
                 leaders.insert(group, row);
             }
         }
+
         growth.observers = leaders.iter().map(|(group, row)| (*group, observers(row))).collect();
         growth.ahead = ahead(statuses);
         growth.failures = failures(statuses);
-        let split = &newest["split"];
-        growth.split =
-            number(split, "target").zip(number(split, "shard")).map(|(target, shard)| {
-                let leader = leaders.get(&shard.saturating_add(1));
-                let phase =
-                    leader.map(|row| row["split_phase"].as_str().unwrap_or("serving").into());
-                let waits_for = leader.map_or_else(Vec::new, |row| ids(&row["split_waits_for"]));
-                Split { target, shard, phase, waits_for, is_paused: split["paused"] == true }
-            });
+        growth.split = Split::of(newest, &leaders);
         growth.resp_layout =
             statuses.iter().flatten().filter_map(RespLayout::of).max_by_key(|it| it.version);
         growth.old_clients = old_clients(statuses);
@@ -169,6 +180,7 @@ impl Growth {
             reverted.retain(|node| is_up(node) && !intact.contains(node));
             cases.entry((reverted, sorted(intact.clone()))).or_default().push(group.group);
         }
+
         let cases = cases.into_iter();
         cases.map(|((reverted, intact), groups)| Revert { reverted, intact, groups }).collect()
     }
@@ -185,9 +197,10 @@ impl Growth {
         let mut critical = BTreeMap::<&str, Vec<u32>>::new();
         for group in &view.groups {
             let voters = group.member_ids(MemberKind::Voters);
-            let zones: Vec<&String> = voters.iter().filter_map(|it| self.zones.get(it)).collect();
+            let zones: Vec<&String> =
+                voters.iter().filter_map(|node| self.zones.get(node)).collect();
             for zone in BTreeSet::from_iter(&zones) {
-                let left = voters.len() - zones.iter().filter(|it| it == &zone).count();
+                let left = voters.len() - zones.iter().filter(|other| other == &zone).count();
                 if left <= voters.len() / 2 {
                     critical.entry(zone).or_default().push(group.group);
                 }
@@ -201,8 +214,8 @@ impl Growth {
 /// promoted.
 pub(super) fn observers(row: &Value) -> Vec<u32> {
     let members = row["members"].as_array().into_iter().flatten();
-    let learners =
-        members.filter(|it| it["standing"] != "voter").filter_map(|it| number(it, "node"));
+    let learners = members.filter(|member| member["standing"] != "voter");
+    let learners = learners.filter_map(|member| number(member, "node"));
     let wanted = ids(&row["observers"]);
     learners.filter(|node| wanted.contains(node)).collect()
 }
@@ -229,11 +242,13 @@ fn ahead(statuses: &[Option<Value>]) -> BTreeMap<u32, Vec<u32>> {
 
 fn old_clients(statuses: &[Option<Value>]) -> Vec<OldClient> {
     let mut all = BTreeMap::<_, u32>::new();
-    for row in statuses.iter().flatten().filter_map(|it| it["old_clients"].as_array()).flatten() {
+    let lists = statuses.iter().flatten().filter_map(|status| status["old_clients"].as_array());
+    for row in lists.flatten() {
         let key = ["name", "address"].map(|field| text(Some(row), field).unwrap_or_default());
         let connections = all.entry(key).or_default();
         *connections = connections.saturating_add(number(row, "connections").unwrap_or(0));
     }
+
     let rows = all.into_iter();
     rows.map(|([name, address], connections)| OldClient { name, address, connections }).collect()
 }

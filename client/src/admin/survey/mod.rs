@@ -109,6 +109,7 @@ impl View {
         };
         let probes = &Vec::from_iter(probes.iter().map(own));
         let statuses = statuses(probes);
+
         let nodes = topology.nodes.iter().zip(probes.iter().zip(&statuses));
         let nodes = nodes.map(|(node, (probe, status))| Node {
             id: node.id,
@@ -120,17 +121,21 @@ impl View {
             level_max: status.as_ref().and_then(|status| status["level_max"].as_u64()),
             standing: standing(&statuses, node.id),
             epoch: status.as_ref().and_then(epoch),
-            keeps: status.iter().flat_map(groups).filter_map(|g| number(g, "group")).collect(),
+            keeps: status.iter().flat_map(groups).filter_map(|row| number(row, "group")).collect(),
         });
+        let nodes: Vec<Node> = nodes.collect();
+
         let rows: Vec<(u32, &Value)> = (topology.nodes.iter().zip(&statuses))
             .flat_map(|(node, status)| status.iter().flat_map(groups).map(|row| (node.id, row)))
             .collect();
-        let nodes: Vec<Node> = nodes.collect();
         let mut groups =
-            Vec::from_iter((0..=topology.shards).map(|it| Group::new(it, &rows, &nodes)));
+            Vec::from_iter((0..=topology.shards).map(|id| Group::new(id, &rows, &nodes)));
         for failed in growth::failures(&statuses).into_keys() {
-            groups.iter_mut().for_each(|group| group.exclude(failed));
+            for group in &mut groups {
+                group.exclude(failed);
+            }
         }
+
         View {
             cluster: topology.cluster.iter().map(|byte| format!("{byte:02x}")).collect(),
             epoch: topology.epoch,
@@ -168,16 +173,17 @@ impl View {
     /// Returns the reason why the meta shard cannot accept a membership change, or `None` if it
     /// can.
     pub fn membership_blocker(&self) -> Option<String> {
-        let own = self.groups.first().filter(|group| group.state() >= State::NoLeader)?;
-        let (voters, missing) = (own.member_ids(MemberKind::Voters), &own.missing);
-        Some(match own.state() {
+        let meta = self.groups.first().filter(|group| group.state() >= State::NoLeader)?;
+        let voters = meta.member_ids(MemberKind::Voters);
+
+        Some(match meta.state() {
             State::NoMajority if voters.is_empty() => String::from(
                 "no reachable node has a replica of the meta shard (group 0), which must commit the change. Start its nodes; if they are permanently lost, see `tercetd recover --help`",
             ),
             State::NoMajority => format!(
                 "the meta shard (group 0), which must commit the change, is without a majority: its voters are nodes {}, and nodes {} do not answer. Start them; if they are permanently lost, see `tercetd recover --help`",
                 format_ranges(&sorted(voters)),
-                format_ranges(&sorted(missing.clone()))
+                format_ranges(&sorted(meta.missing.clone()))
             ),
             _ => String::from(
                 "the meta shard (group 0), which must commit the change, has no leader. Run the command again",
@@ -207,12 +213,13 @@ impl View {
 impl Group {
     fn new(id: u32, rows: &[(u32, &Value)], nodes: &[Node]) -> Group {
         let rows = rows.iter().filter(|(_, row)| number(row, "group") == Some(id));
+        let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
+        let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
+
         // Count a replica as the leader unless it reports `serves: false`; older releases omit that
         // field. If several replicas claim to lead, use the one with the highest term, because only
         // it can commit.
         let leads = |row: &Value| row["role"] == "leader" && row["serves"] != false;
-        let hears = |row: &Value| row["role"] == "follower" && row["leader"].is_u64();
-        let hears_of_leader = rows.clone().any(|(_, row)| hears(row));
         let order = |row: &Value| (leads(row), row["term"].as_u64(), row["commit"].as_u64());
         let Some((node, row)) = rows.max_by_key(|(_, row)| order(row)) else {
             return Group {
@@ -226,20 +233,22 @@ impl Group {
                 changing: false,
             };
         };
+        let leader = leads(row).then_some(*node);
+
         let member = |member: &Value| {
             Some(Member { node: number(member, "node")?, voter: member["standing"] == "voter" })
         };
-        let wanted = row["wanted"].as_array();
-        let wanted = wanted.map(|w| w.iter().filter_map(as_number).collect());
         let observers = growth::observers(row);
         let members = row["members"].as_array().into_iter().flatten().filter_map(member);
-        let members: Vec<Member> = members.filter(|it| !observers.contains(&it.node)).collect();
-        let leader = leads(row).then_some(*node);
+        let members: Vec<Member> =
+            members.filter(|member| !observers.contains(&member.node)).collect();
+
         let reported = |node: u32| {
             let peers = row["peers"].as_array()?;
             peers.iter().find(|peer| number(peer, "node") == Some(node))?["there"].as_bool()
         };
-        let keeps = |node: u32| nodes.iter().any(|it| it.id == node && it.keeps.contains(&id));
+        let keeps =
+            |node: u32| nodes.iter().any(|known| known.id == node && known.keeps.contains(&id));
         let is_there = |node: u32| match leader {
             Some(leader) if leader == node => row["pages"]["lacking"].as_u64().unwrap_or(0) == 0,
             Some(_) => reported(node).unwrap_or_else(|| keeps(node)),
@@ -247,6 +256,10 @@ impl Group {
         };
         let voters = members.iter().filter(|member| member.voter).map(|member| member.node);
         let missing = voters.filter(|node| !is_there(*node)).collect();
+
+        let wanted = row["wanted"].as_array();
+        let wanted = wanted.map(|ids| ids.iter().filter_map(as_number).collect());
+        let lacks_observers = observers.len() < growth::ids(&row["observers"]).len();
         Group {
             group: id,
             leader,
@@ -255,8 +268,7 @@ impl Group {
             hears_of_leader,
             wanted,
             preferred: number(row, "preferred"),
-            changing: row["changing"] == true
-                || observers.len() < growth::ids(&row["observers"]).len(),
+            changing: row["changing"] == true || lacks_observers,
         }
     }
 
@@ -290,6 +302,7 @@ impl Group {
         let voters = self.member_ids(MemberKind::Voters);
         let there = voters.len() - self.missing.len();
         let wanted = self.wanted.as_ref().map_or(0, BTreeSet::len);
+
         match self.leader {
             None if there <= voters.len() / 2 && !self.hears_of_leader => State::NoMajority,
             None => State::NoLeader,
@@ -387,12 +400,11 @@ pub fn statuses(probes: &[Result<Probe, crate::Error>]) -> Vec<Option<Value>> {
 pub fn messages_lost(statuses: &[Option<Value>]) -> BTreeMap<u32, u64> {
     let mut lost = BTreeMap::new();
     for row in statuses.iter().flatten().flat_map(groups) {
-        if let (Some(group), Some(count @ 1..)) =
-            (number(row, "group"), row["pages"]["messages_lost"].as_u64())
-        {
-            let most = lost.entry(group).or_default();
-            *most = count.max(*most);
-        }
+        let Some(group) = number(row, "group") else { continue };
+        let Some(count @ 1..) = row["pages"]["messages_lost"].as_u64() else { continue };
+
+        let most = lost.entry(group).or_default();
+        *most = count.max(*most);
     }
     lost
 }
@@ -428,7 +440,10 @@ fn standing(statuses: &[Option<Value>], node: u32) -> Option<String> {
         let row = rows.iter().find(|row| number(row, "node") == Some(node))?;
         Some((epoch(status), text(Some(row), "standing")?))
     };
-    statuses.iter().flatten().filter_map(reported).max_by_key(|(epoch, _)| *epoch).map(|(_, s)| s)
+
+    let reports = statuses.iter().flatten().filter_map(reported);
+    let (_, newest) = reports.max_by_key(|(epoch, _)| *epoch)?;
+    Some(newest)
 }
 
 /// Returns the topology epoch from a node's status.
